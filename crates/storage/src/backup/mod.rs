@@ -162,7 +162,8 @@ pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> 
                 Reason::Folder,
                 format!("cannot delete {name}: {error}"),
             )),
-            _ => Ok(()),
+            // Nothing is found in an empty mount point either.
+            _ => store.check_in_place().await,
         };
     }
     let listing = store.objects().list(Some(&store.path(name))).map_err(failed);

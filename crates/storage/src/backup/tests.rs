@@ -128,6 +128,77 @@ async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
     assert_eq!(deleted.unwrap_err().reason, Reason::Unreachable);
 }
 
+#[tokio::test]
+async fn nothing_is_written_to_the_place_of_a_folder_that_was_unmounted_after_it_was_opened() {
+    let parent = tempfile::tempdir().unwrap();
+    let (path, away) = (parent.path().join("store"), parent.path().join("away"));
+    let opened = store(&path);
+    let repository = Repository::new(opened.clone(), "t_1", &[1; 32]);
+    back_up(&repository, "b_1", SECRET).await;
+    let other = store(&parent.path().join("other"));
+    other.put_text("wal", "text").await.unwrap();
+
+    fs::rename(&path, &away).unwrap();
+    for has_mount_point in [false, true] {
+        if has_mount_point {
+            fs::create_dir(&path).unwrap();
+        }
+        let (mut parts, now) = (Parts::begin().unwrap(), std::time::SystemTime::now());
+        for result in [
+            repository.write("b_2", &mut parts, SECRET, drop).await,
+            opened
+                .put_retained("audit/1", "record".into(), now)
+                .await
+                .map(drop),
+            other.copy_object("wal", &opened).await,
+            delete_folder(&opened, "tenants/t_1").await,
+        ] {
+            let error = result.unwrap_err();
+            assert_eq!(error.reason, Reason::Folder);
+            assert!(error.what.contains("was unmounted"), "{error}");
+        }
+    }
+    fs::remove_dir(&path).unwrap();
+    fs::rename(&away, &path).unwrap();
+    back_up(&repository, "b_2", SECRET).await;
+    assert_eq!(read(&repository, "b_1").await.unwrap(), SECRET);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_meets_an_unmount_fails_or_is_in_the_store() {
+    let parent = tempfile::tempdir().unwrap();
+    let (path, away) = (parent.path().join("store"), parent.path().join("away"));
+    for round in 0..200 {
+        let opened = store(&path);
+        let writer = tokio::spawn(async move {
+            let mut written = Vec::new();
+            for name in (0..1_000).map(|number| format!("{round}/{number}/object")) {
+                if opened.put_text(&name, "text").await.is_err() {
+                    break;
+                }
+                written.push(name);
+            }
+            written
+        });
+        std::thread::sleep(std::time::Duration::from_micros(round * 5));
+        fs::rename(&path, &away).unwrap();
+        let written = writer.await.unwrap();
+        assert!(!path.exists(), "round {round} wrote beside the store");
+        assert!(written.iter().all(|name| away.join(name).is_file()));
+        fs::rename(&away, &path).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_failed_write_names_the_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("file"), "").unwrap();
+    let error = store(folder.path()).put_text("file/a b#%", "").await.unwrap_err();
+    assert_eq!(error.reason, Reason::Folder);
+    let path = folder.path().join("file");
+    assert!(error.what.contains(path.to_str().unwrap()), "{error}");
+}
+
 /// A repository with one backup of two parts, and an empty one under another key.
 async fn original_and_copy(
     folders: &[tempfile::TempDir; 2],

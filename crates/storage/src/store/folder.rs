@@ -1,18 +1,162 @@
 //! Uses a local folder as an object store.
+//!
+//! The folder is usually a mount. If it is unmounted during a backup, its path leads to an empty folder on the host's
+//! own disk, where writes would succeed and be lost. So a store writes only to the folder that it opened.
 
-use std::fmt::Display;
-use std::fs;
-use std::path::Path;
+use std::fmt::{self, Display};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use futures::stream::BoxStream;
 use object_store::local::LocalFileSystem;
+use object_store::path::Path as Name;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult,
+};
+use rustix::fs::{Mode, OFlags};
 
 use super::error::{Reason, StoreError};
 
-/// Opens the folder, creating it if it is missing. Every write is synced.
-pub(super) fn open(folder: &Path) -> Result<LocalFileSystem, StoreError> {
-    fs::create_dir_all(folder).map_err(|error| failed(folder, error))?;
-    let store = LocalFileSystem::new_with_prefix(folder).map_err(|error| failed(folder, error))?;
-    Ok(store.with_fsync(true))
+/// An open folder. Every write is synced.
+#[derive(Clone, Debug)]
+pub(super) struct Folder {
+    path: PathBuf,
+    files: Arc<LocalFileSystem>,
+    handle: Arc<File>,
+}
+
+impl Folder {
+    /// Creates the folder if it is missing.
+    pub(super) fn open(path: &Path) -> Result<Folder, StoreError> {
+        fs::create_dir_all(path).map_err(|error| failed(path, error))?;
+        let files = LocalFileSystem::new_with_prefix(path).map_err(|error| failed(path, error))?;
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let handle = rustix::fs::open(path, flags, Mode::empty()).map_err(|error| failed(path, error))?;
+        Ok(Folder {
+            path: path.to_owned(),
+            files: Arc::new(files.with_fsync(true)),
+            handle: Arc::new(handle.into()),
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Fails if the path no longer leads to the folder that was opened.
+    pub(super) async fn check_in_place(&self) -> Result<(), StoreError> {
+        let (path, opened) = (self.path.clone(), self.opened());
+        let compared = tokio::task::spawn_blocking(move || {
+            let opened = identity(Path::new(&opened)).map_err(|error| failed(&path, error))?;
+            match identity(&path) {
+                Ok(found) if found == opened => Ok(()),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&path, error)),
+                _ => Err(failed(
+                    &path,
+                    "was unmounted or moved while in use; mount it again",
+                )),
+            }
+        });
+        compared.await.map_err(|error| failed(&self.path, error))?
+    }
+
+    /// A path to the folder that was opened, wherever it is now. It is valid while `self` lives.
+    fn opened(&self) -> String {
+        format!("/proc/self/fd/{}", self.handle.as_raw_fd())
+    }
+
+    /// Writes through the handle, because the folder may go away right after the check.
+    async fn put(
+        self,
+        name: Name,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> object_store::Result<PutResult> {
+        self.check_in_place().await.map_err(wrap)?;
+        let (files, opened) = (LocalFileSystem::new().with_fsync(true), self.opened());
+        let path = Name::parse(format!("{opened}/{name}"))?;
+        match files.put_opts(&path, payload, options).await {
+            Err(error) if !matches!(error, object_store::Error::AlreadyExists { .. }) => {
+                let mut error = StoreError::of_store(&error);
+                error.what = error.what.replace(&opened, &self.path.to_string_lossy());
+                Err(wrap(error))
+            }
+            put => put,
+        }
+    }
+}
+
+impl Display for Folder {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.display().fmt(to)
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for Folder {
+    async fn put_opts(
+        &self,
+        name: &Name,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> object_store::Result<PutResult> {
+        // A task keeps the handle open until the write ends, also if the caller stops waiting.
+        let put = tokio::spawn(self.clone().put(name.clone(), payload, options));
+        put.await.map_err(|error| wrap(failed(&self.path, error)))?
+    }
+
+    /// An upload that began in the folder cannot be completed elsewhere: its last step renames its file by path.
+    async fn put_multipart_opts(
+        &self,
+        name: &Name,
+        options: PutMultipartOptions,
+    ) -> object_store::Result<Box<dyn MultipartUpload>> {
+        self.check_in_place().await.map_err(wrap)?;
+        let upload = self.files.put_multipart_opts(name, options).await?;
+        self.check_in_place().await.map_err(wrap)?;
+        Ok(upload)
+    }
+
+    async fn get_opts(&self, name: &Name, options: GetOptions) -> object_store::Result<GetResult> {
+        self.files.get_opts(name, options).await
+    }
+
+    fn delete_stream(
+        &self,
+        names: BoxStream<'static, object_store::Result<Name>>,
+    ) -> BoxStream<'static, object_store::Result<Name>> {
+        self.files.delete_stream(names)
+    }
+
+    fn list(&self, prefix: Option<&Name>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+        self.files.list(prefix)
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Name>) -> object_store::Result<ListResult> {
+        self.files.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Name, to: &Name, options: CopyOptions) -> object_store::Result<()> {
+        self.check_in_place().await.map_err(wrap)?;
+        self.files.copy_opts(from, to, options).await
+    }
+}
+
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|found| (found.dev(), found.ino()))
+}
+
+/// [`StoreError::of_store`] finds the error again.
+fn wrap(error: StoreError) -> object_store::Error {
+    object_store::Error::Generic {
+        store: "folder",
+        source: Box::new(error),
+    }
 }
 
 /// Removes the files of abandoned uploads, which `object_store` names `<name>#<number>`, and returns their number.

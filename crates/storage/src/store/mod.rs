@@ -17,7 +17,6 @@ mod settings;
 mod transport;
 mod upload;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
@@ -25,13 +24,14 @@ use object_store::path::Path;
 
 pub use self::credentials::aws_credentials;
 pub use self::error::{Reason, StoreError, error_chain};
+use self::folder::Folder;
 pub use self::location::Location;
 pub use self::retained::{ObjectLock, Put};
 use self::s3::Bucket;
 pub use self::settings::{Inline, S3Settings};
 pub use self::upload::Upload;
 
-/// The objects at one [`Location`].
+/// The objects at one [`Location`]. Open it for each operation: a folder cannot be unmounted while its store is open.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
@@ -41,7 +41,7 @@ pub struct Store {
 
 #[derive(Clone)]
 enum Backend {
-    Folder(PathBuf),
+    Folder(Folder),
     Bucket(Bucket),
 }
 
@@ -58,11 +58,14 @@ impl Store {
         inline: &Inline,
     ) -> Result<Store, StoreError> {
         match location {
-            Location::Folder(path) => Ok(Store {
-                objects: Arc::new(folder::open(path)?),
-                backend: Backend::Folder(path.clone()),
-                prefix: None,
-            }),
+            Location::Folder(path) => {
+                let folder = Folder::open(path)?;
+                Ok(Store {
+                    objects: Arc::new(folder.clone()),
+                    backend: Backend::Folder(folder),
+                    prefix: None,
+                })
+            }
             Location::Bucket { bucket, prefix } => {
                 let bucket = Bucket::open(bucket, settings, inline)?;
                 Ok(Store {
@@ -82,8 +85,16 @@ impl Store {
     /// The folder, unless the store is a bucket.
     pub fn folder(&self) -> Option<&std::path::Path> {
         match &self.backend {
-            Backend::Folder(path) => Some(path),
+            Backend::Folder(folder) => Some(folder.path()),
             Backend::Bucket(_) => None,
+        }
+    }
+
+    /// Fails if the store is a folder that was unmounted or moved since it was opened.
+    pub async fn check_in_place(&self) -> Result<(), StoreError> {
+        match &self.backend {
+            Backend::Folder(folder) => folder.check_in_place().await,
+            Backend::Bucket(_) => Ok(()),
         }
     }
 
@@ -129,8 +140,8 @@ impl Store {
         is_abandoned: impl Fn(&str) -> bool + Send + 'static,
     ) -> Result<usize, StoreError> {
         match &self.backend {
-            Backend::Folder(path) => {
-                let path = path.clone();
+            Backend::Folder(folder) => {
+                let path = folder.path().to_owned();
                 tokio::task::spawn_blocking(move || folder::abort_uploads(&path, is_abandoned))
                     .await
                     .map_err(|error| StoreError::new(Reason::Other, error.to_string()))?

@@ -9,6 +9,7 @@ use object_store::ObjectStoreExt;
 use prost::Message;
 use reeve_domain::audit_store::{self, Order, UsedStore, layout, regional};
 use reeve_domain::checkpoint::Lock;
+use reeve_domain::erasure::erase;
 use reeve_domain::values::Name;
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
@@ -21,6 +22,8 @@ use crate::authority::FLEET_AUDIT_KEY;
 /// No agent seals so large a segment. Whoever else can write to the store must not exhaust the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
+/// Where agents keep backups. Until a store has its marker, only this tells it from an empty mount point.
+const BACKUPS_FOLDER: &str = "tenants/";
 
 /// An open store. Errors are sentences that name it.
 #[derive(Clone)]
@@ -74,8 +77,13 @@ async fn open_to_write(
 ) -> Result<AuditStore, String> {
     let store = open(node, state, chosen)?;
     match regional::all(state).iter().any(|known| known.url == chosen.url) {
-        true => store.check_mounted()?,
-        false => drop(store.create(layout::MARKER, MARKER_TEXT.into()).await?),
+        true => store.check_mounted(layout::MARKER)?,
+        false => {
+            if erase::has_backups(state, &chosen.name) {
+                store.check_mounted(BACKUPS_FOLDER)?;
+            }
+            store.create(layout::MARKER, MARKER_TEXT.into()).await?;
+        }
     }
     Ok(store)
 }
@@ -90,7 +98,7 @@ pub(crate) fn all(node: &NodeContext, state: &State) -> Vec<Result<AuditStore, S
 pub(crate) fn open_used(node: &NodeContext, state: &State, used: &UsedStore) -> Result<AuditStore, String> {
     let removed = || format!("store {} was removed; add {} again", used.name, used.url);
     let store = open(node, state, used.find(state).ok_or_else(removed)?)?;
-    store.check_mounted().map(|()| store)
+    store.check_mounted(layout::MARKER).map(|()| store)
 }
 
 fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<AuditStore, String> {
@@ -154,13 +162,12 @@ impl AuditStore {
     }
 
     /// Writing to an empty mount point would leave the records on this node's own disk.
-    fn check_mounted(&self) -> Result<(), String> {
+    fn check_mounted(&self, expected: &str) -> Result<(), String> {
         match self.store.folder() {
-            Some(folder) if !folder.join(layout::MARKER).is_file() => Err(format!(
-                "store {}: {} has no {} on this node; mount the same folder on every registry node",
+            Some(folder) if !folder.join(expected).exists() => Err(format!(
+                "store {}: {} has no {expected} on this node; mount the same folder on every registry node",
                 self.name,
-                folder.display(),
-                layout::MARKER
+                folder.display()
             )),
             _ => Ok(()),
         }

@@ -67,7 +67,22 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     app.sql("early", "CREATE TABLE sent_abroad ()").await?;
     arrives(&eu, "sent_abroad").await?;
     app.expect("audit set --regional-store us", 2, &["no store us"])?;
+
+    // The first records do not go to a folder that lacks the store's backups.
+    app.expect("backup create early", 0, &[])?;
+    let (backups, unmounted) = (vn.join("tenants"), fleet.dir().join("unmounted"));
+    fs::rename(&backups, &unmounted)?;
     app.expect("audit set --regional-store vn", 0, &["region vn", "the fleet"])?;
+    app.sql("early", "CREATE TABLE first_here ()").await?;
+    until("the leader to refuse the folder", TIMEOUT, async || {
+        let log = fs::read_to_string(fleet.node(1)?.log())?;
+        Ok(log.contains("has no tenants/ on this node").then_some(()))
+    })
+    .await?;
+    ensure!(!vn.join("audit").exists(), "an empty mount point was written to");
+    fs::rename(&unmounted, &backups)?;
+    arrives(&vn, "first_here").await?;
+
     app.expect("backup store rm vn", 2, &["audit store of region vn"])?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
     app.expect(

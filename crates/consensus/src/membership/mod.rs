@@ -102,7 +102,9 @@ impl MembershipView {
 
     /// Voters that are off the roll, and without whom the others could not decide.
     fn needed(&self, state: &State) -> Vec<u64> {
-        let Some(voters) = self.configs.first().filter(|_| self.configs.len() == 1) else {
+        // State lists no node before the cluster is bootstrapped.
+        let is_settled = self.configs.len() == 1 && !state.nodes.is_empty();
+        let Some(voters) = self.configs.first().filter(|_| is_settled) else {
             return Vec::new();
         };
         let gone = voters
@@ -507,6 +509,7 @@ mod tests {
         needed.well = [1, 2].into();
         assert_eq!(next_move(&roll(&[1, 3]), &needed), None);
         assert_eq!(needed.needed(&roll(&[1, 3])), [2]);
+        assert!(needed.needed(&roll(&[])).is_empty());
         needed.well.insert(3);
         assert_eq!(
             next_move(&roll(&[1, 3]), &needed),

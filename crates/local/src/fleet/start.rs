@@ -221,8 +221,8 @@ impl Fleet {
         .await?
     }
 
-    /// A program that died is told at once, with the end of its log.
-    fn ensure_alive(&self) -> Result<()> {
+    /// Fails if a node or an agent has exited, with the end of its log.
+    pub fn ensure_alive(&self) -> Result<()> {
         self.nodes
             .iter()
             .try_for_each(|node| node.process().ensure_running())?;

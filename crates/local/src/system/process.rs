@@ -234,13 +234,18 @@ impl Process {
         &self.log
     }
 
-    /// The last lines of its log.
+    /// The last lines of its log, after the last panic above them: a backtrace or a verbose log would hide that.
     pub(crate) fn tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         let from = lines.len().saturating_sub(LOG_LINES_SHOWN);
-        format!("{}:\n  {}", self.log.display(), lines[from..].join("\n  "))
+        let panic = lines[..from]
+            .iter()
+            .rposition(|line| line.contains(" panicked at "));
+        let panic = panic.map_or(&[][..], |at| &lines[at..from.min(at + 2)]);
+        let shown = [panic, &lines[from..]].concat();
+        format!("{}:\n  {}", self.log.display(), shown.join("\n  "))
     }
 }
 
@@ -309,7 +314,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_dies_is_told_with_the_end_of_its_log() {
-        let (_dir, process) = shell("echo no such file >&2; exit 3");
+        let (_dir, process) =
+            shell("echo main panicked at a.rs; echo why; seq 20; echo no such file >&2; exit 3");
         process.start().unwrap();
         let dead = poll::until("its death", STOP_TIMEOUT, async || {
             Ok(process.ensure_running().err())
@@ -319,6 +325,7 @@ mod tests {
             message.contains("exit status: 3") && message.contains("no such file"),
             "{message}"
         );
+        assert!(message.contains("panicked at a.rs\n  why\n"), "{message}");
         let once = process
             .run_once(vec!["-c".into(), "echo bad token; exit 1".into()])
             .await;

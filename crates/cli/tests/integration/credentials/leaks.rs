@@ -45,7 +45,7 @@ fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
 /// What every process of the fleet was started with; and none may leave its memory behind.
 fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
     let mut captured = Vec::new();
-    let mut ours = 0;
+    let mut ours = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let path = entry?.path();
         let Ok(command) = fs::read(path.join("cmdline")) else {
@@ -55,7 +55,6 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
         if !line.contains(&*dir.to_string_lossy()) {
             continue;
         }
-        ours += 1;
         let limits = fs::read_to_string(path.join("limits"))?;
         let core = limits.lines().find(|line| line.starts_with("Max core file size"));
         let core = core.context("no such limit")?;
@@ -69,8 +68,9 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
                 bytes: fs::read(path.join(part))?,
             });
         }
+        ours.push(line);
     }
-    ensure!(ours >= 5, "{ours} processes were looked at");
+    ensure!(ours.len() >= 5, "only these processes were found: {ours:#?}");
     Ok(captured)
 }
 
@@ -125,7 +125,7 @@ fn keys(dir: &Path, secrets: &mut Secrets) -> Result<()> {
     let mut known = 0;
     for path in files(dir)? {
         let text = fs::read(&path).unwrap_or_default();
-        let Some(at) = text.windows(11).position(|w| w == b"PRIVATE KEY") else {
+        let Some(at) = memchr::memmem::find(&text, b"PRIVATE KEY") else {
             continue;
         };
         is_guarded(&path)?;
@@ -278,6 +278,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
 
     keys(&dir, &mut secrets)?;
     tokens(&dir, &mut secrets)?;
+    fleet.ensure_alive()?;
     captured.extend(processes(&dir)?);
     for node in fleet.nodes() {
         captured.push(page(node.http()).await?);

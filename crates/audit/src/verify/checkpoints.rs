@@ -42,7 +42,7 @@ pub(super) async fn verify(
     let own = trust.checkpoint.as_ref();
     let (mut history, mut last, mut last_hash) = (History::default(), 0, Hash::default());
     while let Some((number, bytes)) = reads.next().await {
-        let bytes = bytes?;
+        let Some(bytes) = bytes? else { continue };
         let hash = digest::of_bytes(&[&bytes]);
         if own.is_some_and(|own| own.checkpoint.number == number && own.hash != hash) {
             let detail = format!("checkpoint {number} differs from your copy: the history was rewritten");

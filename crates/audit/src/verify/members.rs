@@ -133,14 +133,19 @@ impl<'a> Chain<'a> {
         report: &mut Report,
     ) -> Result<(), StoreError> {
         let reads = stored.iter().map(|(entry, (name, object))| async move {
+            let Some(bytes) = object.read().await? else {
+                return Ok::<_, StoreError>(None);
+            };
             let mut found = Report::default();
-            let segment = self.read(*entry, name, object, &mut found).await;
-            (*entry, segment, found)
+            let segment = self.check(*entry, name, object, &bytes, &mut found).await?;
+            Ok(Some((*entry, segment, found)))
         });
         let mut reads = stream::iter(reads).buffered(PARALLEL);
         let (mut last, mut before) = (self.expired, self.signed_head(self.expired));
-        while let Some((entry, segment, mut found)) = reads.next().await {
-            let segment = segment?;
+        while let Some(read) = reads.next().await {
+            let Some((entry, segment, mut found)) = read? else {
+                continue;
+            };
             report.problems.append(&mut found.problems);
             report.database_records += found.database_records;
             if entry > last + 1 {
@@ -158,15 +163,16 @@ impl<'a> Chain<'a> {
     }
 
     /// Checks an entry and its parts. `None` if the entry is unreadable.
-    async fn read(
+    async fn check(
         &self,
         entry: u64,
         member: &Name,
         object: &Object<'_>,
+        bytes: &[u8],
         report: &mut Report,
     ) -> Result<Option<Checked>, StoreError> {
         let number = self.checkpoint_of(entry);
-        let segment = match objects::parse_segment(&object.read().await?) {
+        let segment = match objects::parse_segment(bytes) {
             Ok(segment) => segment,
             Err(why) => {
                 report.add(Kind::Altered, number, format!("{}: {why}", object.name));
@@ -185,7 +191,10 @@ impl<'a> Chain<'a> {
                 continue;
             }
             let id = PartName::id(member, segment.header.sequence, index, &hash);
-            let copies = self.parts.get(&id).map_or(&[][..], Vec::as_slice);
+            let mut copies = Vec::new();
+            for (name, copy) in self.parts.get(&id).into_iter().flatten() {
+                copies.extend(copy.read().await?.map(|bytes| (name, copy, bytes)));
+            }
             if copies.is_empty() {
                 let owner = if tenant.is_empty() { "the server" } else { tenant };
                 let detail = format!(
@@ -195,8 +204,8 @@ impl<'a> Chain<'a> {
                 report.add(Kind::Missing, number, detail);
                 continue;
             }
-            for (name, copy) in copies {
-                let part = objects::parse_segment(&copy.read().await?);
+            for (name, copy, bytes) in copies {
+                let part = objects::parse_segment(&bytes);
                 let is_intact = part.is_ok_and(|part| part.hash == hash && part.records.contains_key(tenant));
                 // A search finds a part by its name.
                 if !is_intact || !objects::is_name_of(name, summary) {

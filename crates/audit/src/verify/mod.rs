@@ -118,6 +118,10 @@ pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Repor
     let history = checkpoints::verify(stores, trust, now, &mut report).await?;
     shards::verify(stores, &history, &mut report).await?;
     members::verify(stores, &history, trust, &mut report).await?;
+    // A folder that was unmounted meanwhile seems to lack everything.
+    for store in stores {
+        store.check_in_place().await?;
+    }
     report
         .problems
         .sort_by_key(|problem| (problem.kind, problem.checkpoint));
@@ -137,9 +141,9 @@ struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// Empty if it was removed after it was listed.
-    async fn read(&self) -> Result<Bytes, StoreError> {
-        Ok(objects::read(self.store, &self.name).await?.unwrap_or_default())
+    /// `None` if it was removed after it was listed. It then counts as never listed, so that the finding is the same.
+    async fn read(&self) -> Result<Option<Bytes>, StoreError> {
+        objects::read(self.store, &self.name).await
     }
 }
 

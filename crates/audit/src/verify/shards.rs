@@ -41,7 +41,8 @@ pub(super) async fn verify(
         let mut reads = stream::iter(reads).buffered(PARALLEL);
         let mut links = HashMap::new();
         while let Some((object, bytes)) = reads.next().await {
-            if let Err(why) = read_links(shard, &bytes?, &mut links) {
+            let Some(bytes) = bytes? else { continue };
+            if let Err(why) = read_links(shard, &bytes, &mut links) {
                 report.add(Kind::Altered, 0, format!("{}: {why}", object.name));
             }
         }

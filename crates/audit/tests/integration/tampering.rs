@@ -1,9 +1,11 @@
 //! Verification finds each kind of change to a store.
 
 use std::fs;
+use std::future::poll_fn;
+use std::pin::pin;
 
 use reeve_audit::checkpoint::Signed;
-use reeve_audit::verify::{Kind, Trust};
+use reeve_audit::verify::{self, Kind, Trust};
 
 use crate::fixture::{A, Registry, kinds};
 
@@ -71,6 +73,64 @@ async fn every_object_that_is_removed_emptied_changed_or_swapped_is_found() {
         fs::write(file, original).unwrap();
     }
     assert_eq!(kinds(&registry.verify(&trust).await), []);
+}
+
+/// Calls `change` when `work` is polled for the `at`th time. `None` if it has ended before that.
+async fn interrupted<T>(work: impl Future<Output = T>, at: usize, change: impl Fn()) -> Option<T> {
+    let (mut work, mut polls) = (pin!(work), 0);
+    let result = poll_fn(|context| {
+        polls += 1;
+        if polls == at {
+            change();
+        }
+        work.as_mut().poll(context)
+    })
+    .await;
+    (polls >= at).then_some(result)
+}
+
+#[tokio::test]
+async fn an_object_that_is_removed_during_a_verification_is_missing_and_not_altered() {
+    let (registry, checkpoints) = three_days("ann", 1).await;
+    let trust = registry.trust(checkpoints.last());
+    for folder in ["checkpoints/", "registry/", "members/", "postgres/"] {
+        let file = registry.files(&[folder]).remove(1);
+        let original = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        let expected = registry.verify(&trust).await;
+        assert_eq!(kinds(&expected), [Kind::Missing]);
+        for at in 1.. {
+            fs::write(&file, &original).unwrap();
+            let remove = || fs::remove_file(&file).unwrap();
+            let Some(report) = interrupted(registry.verify(&trust), at, remove).await else {
+                break;
+            };
+            // It may have been read already.
+            if !report.problems.is_empty() {
+                assert_eq!(report.problems, expected.problems);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_is_unmounted_during_a_verification_is_not_called_damaged() {
+    let (registry, checkpoints) = three_days("ann", 1).await;
+    let (trust, stores) = (registry.trust(checkpoints.last()), [registry.store.clone()]);
+    let (folder, parent) = (registry.store.folder().unwrap(), tempfile::tempdir().unwrap());
+    let away = parent.path().join("away");
+    let unmount = || {
+        fs::rename(folder, &away).unwrap();
+        fs::create_dir(folder).unwrap();
+    };
+    for at in 1.. {
+        match interrupted(verify::stores(&stores, &trust, registry.now), at, unmount).await {
+            Some(Ok(report)) => assert_eq!(kinds(&report), []),
+            Some(Err(error)) => assert!(error.what.contains("was unmounted"), "{error}"),
+            None => break,
+        }
+        fs::rename(&away, folder).unwrap();
+    }
 }
 
 #[tokio::test]

@@ -71,8 +71,9 @@ fn proven_words(statement: Statement) -> impl Iterator<Item = String> {
 
 /// Reads a database's names, or none if PostgreSQL does not answer. Blocks.
 pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
-    let read = async {
-        let mut session = server.control(database).await?;
+    let (server, name) = (server.clone(), database.to_owned());
+    let read = async move {
+        let mut session = server.control(&name).await?;
         let mut names = catalog_names(&mut session).await?;
         names.extend(
             sqlx::query_scalar::<_, String>(SHARED_NAMES)
@@ -83,8 +84,10 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
         Ok::<_, Error>(names)
     };
     let runtime = tokio::runtime::Handle::current();
-    match tokio::task::block_in_place(|| runtime.block_on(tokio::time::timeout(READ_TIMEOUT, read))) {
-        Ok(Ok(names)) => names,
+    // When the agent stops, a task is cancelled. A timer that this thread polled itself would panic.
+    let task = runtime.spawn(tokio::time::timeout(READ_TIMEOUT, read));
+    match tokio::task::block_in_place(|| runtime.block_on(task)) {
+        Ok(Ok(Ok(names))) => names,
         _ => {
             debug!(
                 database,
@@ -155,5 +158,44 @@ impl<'a> Redactor<'a> {
         self.names.add((self.read_catalog)(database));
         self.names.note_read(database, READ_EVERY);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+    use std::sync::mpsc;
+
+    use reeve_database::server::capabilities::Capabilities;
+    use reeve_database::server::connector::{Connector, Programs, Transport};
+
+    use super::*;
+
+    #[test]
+    fn a_read_of_the_catalog_ends_without_a_panic_when_the_agent_stops() {
+        let folder = tempfile::tempdir().unwrap();
+        let silent = UnixListener::bind(folder.path().join(".s.PGSQL.5432")).unwrap();
+        let connector = Connector {
+            transport: Transport::Socket(folder.path().to_owned()),
+            port: 5432,
+            account: "admin".to_owned(),
+            major: 18,
+            programs: Programs {
+                bin_dir: Default::default(),
+                run_as: None,
+            },
+        };
+        // The runtime stops its timers just before its sockets, so most rounds miss the moment.
+        for _ in 0..500 {
+            let (connector, (send, read)) = (connector.clone(), mpsc::channel());
+            let runtime = tokio::runtime::Runtime::new().unwrap();
+            runtime.spawn_blocking(move || {
+                let server = Server::new(connector, Capabilities::of_superuser(18));
+                send.send(read_catalog(&server, "postgres"))
+            });
+            let _session = silent.accept().unwrap();
+            drop(runtime);
+            assert_eq!(read.recv(), Ok(Vec::new()));
+        }
     }
 }

@@ -24,7 +24,14 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
     let reading = tokio::task::spawn_blocking(move || {
         let state = own.consensus.published().state.clone();
         let runtime = own.audit_log.runtime.clone();
-        runtime.block_on(stop.run_until_cancelled(attempt(&own, &state)))
+        runtime.block_on(async {
+            // A timer that is polled after the runtime has stopped panics.
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => None,
+                attempt = attempt(&own, &state) => Some(attempt),
+            }
+        })
     });
     let attempt = reading.await.map_err(|error| error.to_string())?;
     // Another leader may have removed expired records meanwhile.

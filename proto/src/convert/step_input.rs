@@ -241,6 +241,7 @@ fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
     v1::TakeBackup {
         backup: Some(backup_ref(&take.backup)),
         store_has_backups: backups.any(|backup| backup.at.store == take.backup.store),
+        store_has_archives: backup::wal_archive::has_archives(state, &take.backup.store),
         slug: slug.map(ToString::to_string).unwrap_or_default(),
         ..Default::default()
     }

@@ -9,7 +9,7 @@ use reeve_domain::TenantId;
 use reeve_domain::ids::BackupId;
 use reeve_host::store::open;
 use reeve_proto::v1::{self, BackupRef, ErrorReason};
-use reeve_storage::backup::{Repository, both_failed, check_mounted, create_key, missing_key, read_key};
+use reeve_storage::backup::{Expected, Repository, both_failed, create_key, missing_key, read_key};
 use reeve_storage::store::{Reason, Store, StoreError};
 use zeroize::Zeroizing;
 
@@ -71,14 +71,22 @@ pub(crate) async fn writable(
     order: &v1::TakeBackup,
 ) -> Result<Repository, Error> {
     let ((first, copy), tenant) = (stores_of(api, backup).await?, &backup.tenant_id);
-    let first = unlock_or_create(api, &first, tenant, order.store_has_backups);
+    let expected = Expected {
+        backups: order.store_has_backups,
+        archives: order.store_has_archives,
+    };
+    let first = unlock_or_create(api, &first, tenant, expected);
     let Some(copy) = copy.filter(|_| order.point_in_time.is_some()) else {
         return Ok(first.await?);
     };
     match in_time(first).await {
         Ok(repository) => Ok(repository),
         Err(cause) => {
-            let second = unlock_or_create(api, &copy, tenant, true).await;
+            let expected = Expected {
+                backups: true,
+                archives: false,
+            };
+            let second = unlock_or_create(api, &copy, tenant, expected).await;
             Ok(second.map_err(|error| both_failed(cause, error))?)
         }
     }
@@ -96,12 +104,10 @@ async fn unlock_or_create(
     api: &Api,
     access: &v1::StoreAccess,
     tenant: &str,
-    has_backups: bool,
+    expected: Expected,
 ) -> Result<Repository, StoreError> {
     let store = open(access)?;
-    if has_backups {
-        check_mounted(&store)?;
-    }
+    expected.check_mounted(&store)?;
     let wrapped = match read_key(&store, tenant).await? {
         Some(wrapped) => wrapped,
         None => {

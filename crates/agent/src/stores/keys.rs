@@ -10,7 +10,7 @@ use reeve_client::grpc::Api;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::store;
 use reeve_proto::v1::{RewrapBackupKeysRequest, StoreKeysOrder, SyncStoreKeysRequest, TenantKeyObject};
-use reeve_storage::backup::{check_mounted, delete_ring, read_key, replace_key, tenants, write_ring};
+use reeve_storage::backup::{Expected, delete_ring, read_key, replace_key, tenants, write_ring};
 use reeve_storage::store::{Reason, Store, StoreError};
 use tonic::Code;
 use tracing::{debug, info, warn};
@@ -68,9 +68,11 @@ async fn update(
     report: &mut SyncStoreKeysRequest,
 ) -> Result<(), StoreError> {
     let store = store::open(&order.store.clone().unwrap_or_default())?;
-    if order.has_backups {
-        check_mounted(&store)?;
-    }
+    let expected = Expected {
+        backups: order.has_backups,
+        archives: order.has_archives,
+    };
+    expected.check_mounted(&store)?;
     failpoint::at(FAILPOINT, false, Failpoint::Before).await;
     for wal_key in &order.wal_keys {
         write_ring(&store, *wal_key, order.ring_json.as_bytes()).await?;

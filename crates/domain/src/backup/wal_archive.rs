@@ -285,6 +285,12 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     Ok(Change::of(format!("{RESOURCE_PREFIX}wal/{name}")).with_group(&name))
 }
 
+/// Whether a store is known to hold an archive, so that an empty folder in its place is one that is not mounted.
+pub fn has_archives(state: &State, store: &Name) -> bool {
+    let mut all = state.wal_archives.values().flatten();
+    all.any(|archive| archive.at.store == *store && archive.contents.is_some())
+}
+
 /// The groups that have something to restore in a store.
 pub(super) fn groups_in<'a>(state: &'a State, store: &'a Name) -> impl Iterator<Item = &'a Name> {
     let all = state.wal_archives.values().flatten();

@@ -11,7 +11,7 @@ use reeve_storage::backup::{check_mounted, delete_folder};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use super::writer::{Writer, name_of};
+use super::writer::{Writer, expected_of, name_of};
 use super::{Pitr, config, wal};
 use crate::mode::Mode;
 use crate::store;
@@ -97,6 +97,8 @@ async fn follow(
     )) = writer.as_mut().zip(wanted.as_ref())
     {
         known.exists = wanted.exists;
+        known.store_has_backups = wanted.store_has_backups;
+        known.store_has_archives = wanted.store_has_archives;
         known.copy.clone_from(&wanted.copy);
         if known == wanted {
             return None;
@@ -118,24 +120,58 @@ async fn follow(
 }
 
 async fn delete(expired: WalRepository) -> Option<WalArchiveRef> {
-    let deleting = async {
-        let folder = config::folder_of(&expired)?;
-        delete_folder(
-            &store::store(&expired.store.clone().unwrap_or_default())?,
-            &folder,
-        )
-        .await?;
-        if let Some(copy) = expired.copy.as_ref().map(store::store).transpose()? {
-            check_mounted(&copy)?;
-            delete_folder(&copy, &folder).await?;
-        }
-        Ok::<(), Error>(())
-    };
-    if let Err(error) = deleting.await {
+    if let Err(error) = delete_folders(&expired).await {
         warn!(%error, folder = expired.folder, "cannot delete an expired WAL archive");
         tokio::time::sleep(DELETE_PAUSE).await;
         return None;
     }
     info!(folder = expired.folder, "deleted an expired WAL archive");
     expired.archive
+}
+
+async fn delete_folders(expired: &WalRepository) -> Result<(), Error> {
+    let folder = config::folder_of(expired)?;
+    let store = store::store(&expired.store.clone().unwrap_or_default())?;
+    expected_of(expired).check_mounted(&store)?;
+    delete_folder(&store, &folder).await?;
+    if let Some(copy) = expired.copy.as_ref().map(store::store).transpose()? {
+        check_mounted(&copy)?;
+        delete_folder(&copy, &folder).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_proto::v1::StoreAccess;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_archive_is_not_called_deleted_because_its_store_is_unmounted() {
+        for (has_backups, proof) in [(true, "tenants"), (false, "instances")] {
+            let mount_point = tempfile::tempdir().unwrap();
+            let expired = WalRepository {
+                store: Some(StoreAccess {
+                    url: format!("file://{}", mount_point.path().display()),
+                    ..Default::default()
+                }),
+                folder: "vn-1.1.0".to_owned(),
+                store_has_backups: has_backups,
+                store_has_archives: true,
+                ..Default::default()
+            };
+            let error = delete_folders(&expired).await.unwrap_err();
+            assert!(error.to_string().contains("must be mounted"), "{error}");
+
+            let archive = mount_point.path().join("instances/vn-1.1.0");
+            std::fs::create_dir(mount_point.path().join(proof)).unwrap();
+            std::fs::create_dir_all(&archive).unwrap();
+            // The second time, the first report was lost.
+            for _ in 0..2 {
+                delete_folders(&expired).await.unwrap();
+                assert!(!archive.exists());
+            }
+        }
+    }
 }

@@ -8,6 +8,7 @@ use reeve_database::backoff::Backoff;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
 use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
+use reeve_storage::backup::Expected;
 use reeve_storage::backup::pgbackrest::ROOT;
 use reeve_storage::backup::wal::Segment;
 use reeve_storage::store::Store;
@@ -191,6 +192,7 @@ impl Writer {
         if self.repository.exists {
             pgbackrest.check().await?;
         } else {
+            expected_of(&self.repository).check_mounted(&store)?;
             make_folders(host, &store, &self.repository)?;
             pgbackrest.run(&["stanza-create"]).await?;
         }
@@ -321,6 +323,13 @@ pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepositor
         }
     }
     Ok(())
+}
+
+pub(super) fn expected_of(repository: &WalRepository) -> Expected {
+    Expected {
+        backups: repository.store_has_backups,
+        archives: repository.store_has_archives,
+    }
 }
 
 /// Tells repositories apart in the file that turns archiving on.

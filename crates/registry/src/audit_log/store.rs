@@ -22,8 +22,9 @@ use crate::authority::FLEET_AUDIT_KEY;
 /// No agent seals so large a segment. Whoever else can write to the store must not exhaust the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
-/// Where agents keep backups. Until a store has its marker, only this tells it from an empty mount point.
+/// Where agents keep backups and WAL. Until a store has its marker, only these tell it from an empty mount point.
 const BACKUPS_FOLDER: &str = "tenants/";
+const ARCHIVES_FOLDER: &str = "instances/";
 
 /// An open store. Errors are sentences that name it.
 #[derive(Clone)]
@@ -81,6 +82,8 @@ async fn open_to_write(
         false => {
             if erase::has_backups(state, &chosen.name) {
                 store.check_mounted(BACKUPS_FOLDER)?;
+            } else if backup::wal_archive::has_archives(state, &chosen.name) {
+                store.check_mounted(ARCHIVES_FOLDER)?;
             }
             store.create(layout::MARKER, MARKER_TEXT.into()).await?;
         }

@@ -99,7 +99,7 @@ pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), Sto
 /// The error for an object that should exist. An empty store is more likely the wrong place than a damaged backup.
 pub async fn missing(store: &Store, what: &str) -> StoreError {
     match tenants(store).await {
-        Ok(tenants) if tenants.is_empty() => empty(),
+        Ok(tenants) if tenants.is_empty() => empty("backups"),
         Ok(_) => StoreError::new(Reason::Damaged, format!("{what} is missing")),
         Err(error) => error,
     }
@@ -108,14 +108,36 @@ pub async fn missing(store: &Store, what: &str) -> StoreError {
 /// For a store that should hold backups: fails if it is a folder without any.
 pub fn check_mounted(store: &Store) -> Result<(), StoreError> {
     match store.folder() {
-        Some(folder) if !folder.join(ROOT).exists() => Err(empty()),
+        Some(folder) if !folder.join(ROOT).exists() => Err(empty("backups")),
         _ => Ok(()),
     }
 }
 
-fn empty() -> StoreError {
-    let why = "it holds none of its backups. A folder must be mounted at the same path on every database host; if \
-               the store was lost, add a new one";
+/// What the registry knows to be in a store.
+#[derive(Clone, Copy, Debug)]
+pub struct Expected {
+    pub backups: bool,
+    pub archives: bool,
+}
+
+impl Expected {
+    /// Fails if the store is a folder without it. Backups are proof enough, so that lost WAL does not stop them.
+    pub fn check_mounted(self, store: &Store) -> Result<(), StoreError> {
+        match store.folder() {
+            _ if self.backups => check_mounted(store),
+            Some(folder) if self.archives && !folder.join(pgbackrest::ROOT).exists() => {
+                Err(empty("WAL archives"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn empty(what: &str) -> StoreError {
+    let why = format!(
+        "it holds none of its {what}. A folder must be mounted at the same path on every database host; if the store \
+         was lost, add a new one"
+    );
     StoreError::new(Reason::Unreachable, why)
 }
 

@@ -10,6 +10,7 @@ mod keys;
 mod kills;
 mod many_tables;
 mod mask;
+mod mounts;
 mod point_in_time;
 mod reach;
 mod relocate;

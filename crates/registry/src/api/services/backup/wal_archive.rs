@@ -3,6 +3,7 @@
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
+use reeve_domain::erasure::erase;
 use reeve_domain::operation::{self, Task};
 use reeve_domain::relocation::whole_server::ServerRestore;
 use reeve_domain::{Command, Operation, Refusal, State};
@@ -110,6 +111,8 @@ pub(super) fn repository(
             .is_some_and(|group| reeve_domain::integrity::guard::is_primary_damaged(state, group)),
         copy: copy_message(authority, state, store)?,
         exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
+        store_has_backups: erase::has_backups(state, &store.name),
+        store_has_archives: wal_archive::has_archives(state, &store.name),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Has one agent for each backup store write the current ring there, and encrypt its tenants' key objects again.
 
-use reeve_domain::backup::Store;
+use reeve_domain::backup::{Store, wal_archive};
 use reeve_domain::erasure::erase;
 use reeve_domain::keys::{self, Order, Ring};
 use reeve_domain::{Command, State, TenantId};
@@ -81,6 +81,7 @@ fn order(
             .collect(),
         prefix: tenant_key::prefix(ring),
         has_backups: erase::has_backups(state, &store.name),
+        has_archives: wal_archive::has_archives(state, &store.name),
     })
 }
 

@@ -237,10 +237,9 @@ fn arrival_input(
 
 fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
     let slug = deleted::slug_of(state, former::current_id(state, &take.backup.owner));
-    let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     v1::TakeBackup {
         backup: Some(backup_ref(&take.backup)),
-        store_has_backups: backups.any(|backup| backup.at.store == take.backup.store),
+        store_has_backups: erasure::erase::has_backups(state, &take.backup.store),
         store_has_archives: backup::wal_archive::has_archives(state, &take.backup.store),
         slug: slug.map(ToString::to_string).unwrap_or_default(),
         ..Default::default()

@@ -302,6 +302,22 @@ pub fn find<'a>(state: &'a State, tenant: &TenantId, id: Option<&BackupId>) -> R
 pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(&mut Catalog) -> T) -> T {
     let known = state.backups.remove(tenant);
     let mut catalog = known.map(Arc::unwrap_or_clone).unwrap_or_default();
+    // Before the change, which may remove a store's last backup.
+    if state.cluster.version >= crate::version::RELEASE_0_3 {
+        for name in catalog.backups.iter().map(|backup| &backup.at.store) {
+            if let Some(store) = state
+                .backup_stores
+                .get(name)
+                .filter(|store| !store.has_held_backups)
+            {
+                let store = Store {
+                    has_held_backups: true,
+                    ..store.clone()
+                };
+                state.backup_stores.insert(name.clone(), store);
+            }
+        }
+    }
     let result = change(&mut catalog);
     let is_needed = match state.tenants.contains_key(tenant) {
         true => catalog != Catalog::default(),

@@ -32,6 +32,9 @@ pub struct Store {
     pub added: Stamp,
     /// Of the command that first added it; the highest in a region receives its new backups.
     pub revision: Revision,
+    /// Tenants' keys stay in it after their backups. Adding it again resets this, for a folder that was emptied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_held_backups: bool,
 }
 
 /// How to reach a bucket.
@@ -160,6 +163,7 @@ pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, O
         pitr_days,
         added,
         revision,
+        has_held_backups: false,
     };
     Ok((store, original.map(|store| store.name.clone())))
 }

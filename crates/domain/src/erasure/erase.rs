@@ -182,10 +182,14 @@ pub(crate) fn note_providers(state: &mut State) {
     }
 }
 
-/// Whether a store is known to hold backups, so that an empty folder in its place is one that is not mounted.
+/// Whether a store is known to hold backups or their keys, so that an empty folder in its place is one that is not mounted.
 pub fn has_backups(state: &State, store: &Name) -> bool {
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     state.store_copies.get(store).is_some_and(|copy| copy.is_started)
+        || state
+            .backup_stores
+            .get(store)
+            .is_some_and(|store| store.has_held_backups)
         || backups.any(|backup| backup.at.store == *store)
 }
 

@@ -62,4 +62,8 @@ fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() 
     let removal = world.start_remove(1, &last, true).unwrap();
     assert_eq!(world.finish(&removal), Status::Done);
     assert!(world.state.backups.is_empty());
+
+    // The tenant's key is still there, so an empty folder is not the store.
+    let store = world.state.backup_stores.keys().next().unwrap().clone();
+    assert!(reeve_domain::erasure::erase::has_backups(&world.state, &store));
 }

@@ -21,6 +21,8 @@ pub(super) struct Fallback {
     repository: Shared<BoxFuture<'static, Result<Repository, StoreError>>>,
     /// Why the copy was first read. From then on it is asked first.
     cause: OnceLock<StoreError>,
+    /// The first store could not be opened, so `cause` is its answer to every read.
+    is_alone: bool,
 }
 
 impl Repository {
@@ -32,6 +34,7 @@ impl Repository {
         let fallback = Fallback {
             repository: copy.boxed().shared(),
             cause: OnceLock::new(),
+            is_alone: false,
         };
         Repository {
             fallback: Some(Arc::new(fallback)),
@@ -41,11 +44,15 @@ impl Repository {
 
     /// For a copy that is read because the first store could not be opened.
     pub fn instead_of(self, cause: StoreError) -> Repository {
-        let repository = self.clone().with_copy(std::future::ready(Ok(self)));
-        if let Some(fallback) = &repository.fallback {
-            fallback.cause.get_or_init(|| cause);
+        let fallback = Fallback {
+            repository: std::future::ready(Ok(self.clone())).boxed().shared(),
+            cause: cause.into(),
+            is_alone: true,
+        };
+        Repository {
+            fallback: Some(Arc::new(fallback)),
+            ..self
         }
-        repository
     }
 
     /// Why anything was read from the copy.
@@ -61,8 +68,9 @@ impl Repository {
             return read(self.clone()).await;
         };
         let from_copy = || async { read(fallback.repository.clone().await?).await };
-        if fallback.cause.get().is_some() {
+        if let Some(cause) = fallback.cause.get() {
             return match from_copy().await {
+                Err(second) if fallback.is_alone => Err(both_failed(cause.clone(), second)),
                 Err(second) => read(self.clone())
                     .await
                     .map_err(|first| both_failed(first, second)),

@@ -239,6 +239,19 @@ async fn each_object_is_read_from_the_store_that_has_it_intact() {
 }
 
 #[tokio::test]
+async fn a_backup_that_the_copy_lacks_is_not_damaged_while_the_original_is_down() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (original, copy, _) = original_and_copy(&folders, SECRET).await;
+    original.copy_to("b_1", &copy).await.unwrap();
+    back_up(&original, "b_2", SECRET).await;
+    for reason in [Reason::Unreachable, Reason::Damaged] {
+        let alone = copy.clone().instead_of(StoreError::new(reason, "the original"));
+        assert_eq!(read(&alone, "b_1").await.unwrap(), SECRET);
+        assert_eq!(read(&alone, "b_2").await.unwrap_err().reason, reason);
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_or_expired_backup_is_not_copied() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);

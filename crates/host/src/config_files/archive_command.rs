@@ -9,6 +9,11 @@ use crate::installation::Installation;
 
 /// While one of these files exists PostgreSQL archives its WAL, so losing one discards nothing. Each names the repository.
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
+/// Holds the repository's path on one line, and is empty for a bucket.
+pub(crate) const REPOSITORY_FILE: &str = "repository";
+/// pgBackRest writes from inside a repository's folder, and by this path. If the store is unmounted meanwhile, the
+/// folder's own path leads to the empty mount point, where pgBackRest would create it again and report success.
+pub(crate) const WORKING_FOLDER: &str = "/proc/self/cwd";
 
 /// The folder of the configuration with which this server archives.
 pub(crate) fn folder(installation: &Installation) -> PathBuf {
@@ -19,12 +24,15 @@ pub(crate) fn folder(installation: &Installation) -> PathBuf {
 pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, String); 2] {
     let folder = folder(installation);
     let [switch, copy] = SWITCHES.map(|name| shell_quote(&folder.join(name)));
-    let pgbackrest = shell_command(&folder);
+    let (pgbackrest, file) = (shell_command(&folder), shell_quote(&folder.join(REPOSITORY_FILE)));
+    let enter = format!("read -r to <{file} && cd \"$to\" && export PGBACKREST_REPO1_PATH={WORKING_FOLDER}");
+    let push =
+        format!("wal=$PWD/%p; test ! -s {file} || {{ {enter}; }} && {pgbackrest} archive-push \"$wal\"");
     [
         ("archive_mode", "on".to_owned()),
         (
             "archive_command",
-            format!("test ! -e {switch} && test ! -e {copy} || {pgbackrest} archive-push %p"),
+            format!("test ! -e {switch} && test ! -e {copy} || {{ {push}; }}"),
         ),
     ]
 }

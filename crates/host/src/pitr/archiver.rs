@@ -109,7 +109,7 @@ async fn follow(
         .take()
         .filter(|former| Some(name_of(&former.repository)) != name)
     {
-        Some(former) => former.finish().await,
+        Some(former) => former.finish(wanted.as_ref()).await,
         None => None,
     };
     match wanted {

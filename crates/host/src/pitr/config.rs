@@ -73,6 +73,15 @@ pub(super) fn folder_of(repository: &WalRepository) -> Result<String, Error> {
     }
 }
 
+/// The repository's absolute path, unless it is in a bucket.
+pub(super) fn path_of(repository: &WalRepository) -> Result<Option<String>, Error> {
+    let url = repository.store.as_ref().map_or("", |store| &store.url);
+    match Location::parse(url).map_err(unsupported)? {
+        Location::Folder(root) => absolute(&root.join(folder_of(repository)?)).map(Some),
+        Location::Bucket { .. } => Ok(None),
+    }
+}
+
 /// `own` is a private folder, which holds `ca.crt` if the store has a CA of its own.
 pub(super) fn render(
     repository: &WalRepository,

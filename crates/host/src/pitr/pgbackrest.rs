@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
 use super::{archive_error, config, unsupported};
-use crate::config_files::archive_command::absolute;
+use crate::config_files::archive_command::{REPOSITORY_FILE, WORKING_FOLDER, absolute};
 use crate::handle::Host;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -21,19 +21,23 @@ const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Less traffic than this within a timeout is only keep-alives and retries.
 const PROGRESS_BYTES: u64 = 1 << 20;
 const ERROR_CHARS_MAX: usize = 300;
+/// The commands that write to an existing repository.
+const WRITERS: [&str; 3] = ["archive-push", "backup", "expire"];
 
 /// A repository, and the private folder that holds its configuration.
 #[derive(Clone)]
 pub(super) struct PgBackRest {
     pub(super) host: Host,
     pub(super) folder: PathBuf,
+    /// The repository's folder. `None` in a bucket.
+    path: Option<String>,
     /// The name and the text of each file of the configuration.
     files: Vec<(&'static str, String)>,
 }
 
 /// The version of pgBackRest, if it is installed and supports this PostgreSQL.
 pub async fn check_program(host: &Host) -> Result<[u32; 3], Error> {
-    let output = program(host).arg("version").output().await?;
+    let output = program(host, None).arg("version").output().await?;
     if !output.status.success() {
         return Err(unsupported(
             "pgbackrest is not on the agent's PATH; install the package pgbackrest. Per-tenant backups continue",
@@ -54,10 +58,16 @@ impl PgBackRest {
         let text = config::render(repository, host.settings(), &folder, version)?;
         let options = repository.store.as_ref().and_then(|store| store.s3.as_ref());
         let ca = options.map(|options| ("ca.crt", options.ca_pem.clone()));
+        let path = config::path_of(repository)?;
+        let line = path.as_ref().map(|path| format!("{path}\n")).unwrap_or_default();
         let pgbackrest = PgBackRest {
             host: host.clone(),
             folder,
-            files: ca.into_iter().chain([(CONFIG_FILE, text)]).collect(),
+            path,
+            files: ca
+                .into_iter()
+                .chain([(REPOSITORY_FILE, line), (CONFIG_FILE, text)])
+                .collect(),
         };
         pgbackrest.write_files()?;
         Ok(pgbackrest)
@@ -137,7 +147,8 @@ impl PgBackRest {
         mut on_line: impl FnMut(&str),
     ) -> Result<(), Error> {
         let name = args.first().unwrap_or(&"");
-        let mut command = program(&self.host);
+        let inside = self.path.as_deref().filter(|_| WRITERS.contains(name));
+        let mut command = program(&self.host, inside);
         command.args(pgbackrest::options(&self.folder, log)?).args(args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let (Some(stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
@@ -169,7 +180,8 @@ impl PgBackRest {
         if status.success() {
             return Ok(());
         }
-        let why = summary(&String::from_utf8_lossy(&errors));
+        let errors = String::from_utf8_lossy(&errors);
+        let why = summary(&errors.replace(WORKING_FOLDER, inside.unwrap_or(WORKING_FOLDER)));
         Err(archive_error(format!(
             "pgbackrest {name} failed ({status}): {why}"
         )))
@@ -197,7 +209,7 @@ pub(super) fn summary(error: &str) -> String {
 }
 
 /// Found on PATH, as PostgreSQL finds it. The agent's environment does not configure it.
-fn program(host: &Host) -> Command {
+fn program(host: &Host, inside: Option<&str>) -> Command {
     let mut command = host.installation().command("/usr/bin/env");
     pgbackrest::clear_environment(&mut command);
     command.env("PGAPPNAME", marks::marked("reeve-backup"));
@@ -205,6 +217,12 @@ fn program(host: &Host) -> Command {
         "PGOPTIONS",
         SessionSettings::superuser(host.installation().data_version()).text(),
     );
+    if let Some(repository) = inside {
+        // `env` changes the folder, so that a mount that hangs blocks no thread of the agent.
+        command
+            .args(["--chdir", repository])
+            .env("PGBACKREST_REPO1_PATH", WORKING_FOLDER);
+    }
     command.arg("pgbackrest").kill_on_drop(true);
     command
 }

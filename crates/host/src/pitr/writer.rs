@@ -33,6 +33,8 @@ const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
 /// After this, the WAL that a former repository has not taken goes to the next one.
 const FINISH_WAIT: Duration = Duration::from_secs(60);
+/// The same within one store, while WAL is arriving there: it may have piled up during an outage.
+const BACKLOG_WAIT: Duration = Duration::from_secs(900);
 const LIST_EVERY: Duration = Duration::from_secs(300);
 const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(10);
 const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(1_800);
@@ -95,14 +97,19 @@ impl Writer {
     }
 
     /// Archives the last commits before the group changes its repository, and returns the report of where this one ends.
-    pub(super) async fn finish(mut self) -> Option<WalArchiveReport> {
-        let is_archiving = self.error.is_none() && wal::is_archiving(&self.host, &name_of(&self.repository));
-        if !is_archiving || !self.contents.as_ref()?.growing {
+    pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
+        // A new WAL key takes effect when its ring has reached the store, so an outage has just ended.
+        let wait = match next.is_some_and(|next| next.store == self.repository.store) {
+            true => BACKLOG_WAIT,
+            false if self.error.is_none() => FINISH_WAIT,
+            false => return None,
+        };
+        if !wal::is_archiving(&self.host, &name_of(&self.repository)) || !self.contents.as_ref()?.growing {
             return None;
         }
         let (mark, began) = (Mark::write(&self.host).await.ok()?, Instant::now());
         while !mark.wait(&self.host, MARK_WAIT).await {
-            if began.elapsed() >= FINISH_WAIT || mark.is_stalled(&self.host).await.ok()? {
+            if began.elapsed() >= wait || mark.is_stalled(&self.host).await.ok()? {
                 return None;
             }
         }

@@ -49,13 +49,14 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     fleet.shutdown().await
 }
 
-struct Unmounted {
+/// As after a lazy unmount, whoever is inside the store stays there.
+pub struct Unmounted {
     mount_point: PathBuf,
     contents: PathBuf,
 }
 
 impl Unmounted {
-    fn begin(fleet: &Fleet, store: &str) -> Result<Unmounted> {
+    pub fn begin(fleet: &Fleet, store: &str) -> Result<Unmounted> {
         let (mount_point, contents) = (fleet.backup_dir(store), fleet.dir().join("unmounted"));
         fs::rename(&mount_point, &contents)?;
         fs::create_dir(&mount_point)?;
@@ -65,7 +66,8 @@ impl Unmounted {
         })
     }
 
-    fn end(self) -> Result<()> {
+    /// Fails if anything was written to the mount point.
+    pub fn end(self) -> Result<()> {
         let written: Vec<_> = fs::read_dir(&self.mount_point)?.collect();
         ensure!(written.is_empty(), "the mount point has {written:?}");
         Ok(fs::rename(&self.contents, &self.mount_point)?)

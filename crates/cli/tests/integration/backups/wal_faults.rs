@@ -3,6 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::{Fleet, until};
@@ -10,6 +11,7 @@ use reeve_support::s3::{Options, Server};
 
 use super::disk_full::SmallDisk;
 use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
+use super::mounts::Unmounted;
 use super::point_in_time::restore;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,6 +119,60 @@ async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unmounts_during_writes_and_before_a_new_wal_key_lose_no_time() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    app.add_scans("hue", 40).await?;
+    fleet.add_backup_stores(7).await?;
+    let archives = fleet.backup_dir("vn").join("instances");
+    let has_file = |text: &str| {
+        let files = files_below(&archives).unwrap_or_default();
+        files.iter().any(|file| file.to_string_lossy().contains(text))
+    };
+    let unmount_at = async |text: &str| {
+        let found = async {
+            while !has_file(text) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, found)
+            .await
+            .context(text.to_owned())?;
+        Unmounted::begin(&fleet, "vn")
+    };
+    let store = unmount_at("/bundle/").await?;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    store.end()?;
+    switch_wal(&app).await?;
+    app.open_window("hue").await?;
+
+    // Each round unmounts at another moment of an `archive-push`.
+    for round in 0..12 {
+        app.wait_archived(&switch_wal(&app).await?).await?;
+        switch_wal(&app).await?;
+        tokio::time::sleep(Duration::from_millis(round * round)).await;
+        let store = Unmounted::begin(&fleet, "vn")?;
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        store.end()?;
+    }
+
+    let store = Unmounted::begin(&fleet, "vn")?;
+    let (time, digest) = moment(&app).await?;
+    switch_wal(&app).await?;
+    alert(&app, "WalArchiveStalled").await?;
+    app.admit("hue", 1).await?;
+    app.expect("key rotate --wal --no-wait", 0, &[])?;
+    store.end()?;
+    let has_switched = async || Ok((fs::read_dir(&archives)?.count() == 2).then_some(()));
+    until("a new archive", TIMEOUT, has_switched).await?;
+    app.open_window("hue").await?;
+    app.expect(&restore("hue", &time), 0, &[])?;
+    app.expect_digest("hue", &digest).await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
     let dir = tempfile::tempdir()?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
@@ -135,12 +191,7 @@ async fn waiting_wal_is_given_up_before_it_fills_the_disk() -> Result<()> {
     app.wait_archived(&segment).await?;
     let first = fleet.postgres(GROUP)?.data_dir().join("pg_wal").join(first);
     let is_reused = async || Ok((!first.exists()).then_some(()));
-    reeve_local::until(
-        "the space to be reused",
-        std::time::Duration::from_secs(60),
-        is_reused,
-    )
-    .await?;
+    reeve_local::until("the space to be reused", Duration::from_secs(60), is_reused).await?;
     // More than the disk has room for.
     for _ in 0..8 {
         switch_wal(&app).await?;

@@ -90,10 +90,10 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
         0,
         &[],
     )?;
-    // The move would create it again in the other region.
-    app.sql("roams", "CREATE TABLE before_move (); DROP TABLE before_move")
-        .await?;
+    app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
+    // The move would create it again in the other region. If it were dropped at once, its name might be redacted.
+    app.sql("roams", "DROP TABLE before_move").await?;
     app.expect(
         "compliance report early",
         10,

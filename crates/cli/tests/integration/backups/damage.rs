@@ -88,10 +88,9 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         // Audit records name tables, and hold no values.
         let names_tables = text.contains("patient") && !file.starts_with(store.join("audit"));
-        ensure!(
-            !names_tables && !text.contains("Nguy"),
-            "{file:?} is not encrypted"
-        );
+        // Plain or escaped. Four bytes would occur by chance in one of 500 encrypted parts.
+        let has_name = text.contains("Nguyễn") || text.contains(r"Nguy\u");
+        ensure!(!names_tables && !has_name, "{file:?} is not encrypted");
     }
     let extract = |rest: &str| format!("backup extract {} --root-key {rest}", store.display());
     let (key, out) = (

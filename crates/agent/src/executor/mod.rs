@@ -387,7 +387,12 @@ impl StepExecutor {
         let undo = key.direction() == Direction::Undo;
         wait_until_due(order).await;
 
-        let queue = self.lock_for(kind.lock(order.input.as_ref()), key, &tenant.id);
+        let lock = kind.lock(order.input.as_ref());
+        // An erasure also runs on groups that only have access to one of the tenant's stores.
+        if lock == Lock::Tenant && kind.goal() != Goal::EraseTenant {
+            self.ordered.lock().insert(tenant.id.clone(), false);
+        }
+        let queue = self.lock_for(lock, key, &tenant.id);
         let _guard = queue.mutex.lock().await;
         let _step_end = StepEndGuard(&queue);
         // While this attempt waited, the operation may have started a rollback or another attempt.
@@ -427,10 +432,7 @@ impl StepExecutor {
 
     fn lock_for(&self, lock: Lock, key: &StepKey, tenant: &TenantId) -> Arc<TenantLock> {
         match lock {
-            Lock::Tenant => {
-                self.ordered.lock().insert(tenant.clone(), false);
-                self.tenants.lock().entry(tenant.clone()).or_default().clone()
-            }
+            Lock::Tenant => self.tenants.lock().entry(tenant.clone()).or_default().clone(),
             // The isolation check skips the shadow database while this is held.
             Lock::Shadow => self
                 .tenants

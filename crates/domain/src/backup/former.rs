@@ -5,7 +5,7 @@
 
 use super::take::Take;
 use super::window::{self, Part, Stay};
-use super::{BackupRef, Catalog, Kind, deleted, store};
+use super::{BackupRef, Catalog, Kind, deleted, store, wal_archive};
 use crate::ids::{BackupId, OperationId, TenantId};
 use crate::operation::{self, Goal};
 use crate::refusal::Refusal;
@@ -58,9 +58,12 @@ pub(super) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
     stays.drain(..stays.len().saturating_sub(STAYS_MAX));
 }
 
-/// Whether a WAL archive still holds some of it.
+/// Whether a WAL archive still holds some of it, or will once the WAL that is waiting has arrived.
 pub(super) fn is_archived(state: &State, stay: &Stay) -> bool {
-    !stay.parts(state, state.clock).is_empty()
+    let newest = wal_archive::of(state, &stay.group).last();
+    let is_awaited = state.cluster.version >= version::RELEASE_0_3
+        && newest.is_some_and(|archive| archive.awaits(state, stay.arrived));
+    is_awaited || !stay.parts(state, state.clock).is_empty()
 }
 
 /// Forgets the deleted tenants that were remembered only for a WAL archive that no longer holds them.

@@ -160,6 +160,12 @@ impl Archive {
         succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
     }
 
+    /// Whether its primary is still to extend it to this time.
+    pub(super) fn awaits(&self, state: &State, time: Stamp) -> bool {
+        let is_later = self.ranges().last().is_some_and(|last| last.until < time);
+        is_later && self.has_open_end() && self.is_reported_on(state)
+    }
+
     /// Whether every commit so far is in it, or can be sent there at once.
     pub fn is_up_to_date(&self, state: &State, now: Stamp) -> bool {
         self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS

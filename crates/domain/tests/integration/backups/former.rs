@@ -131,3 +131,33 @@ fn a_deleted_tenant_without_backups_is_forgotten_with_its_wal_or_its_retention()
         assert_eq!(deleted::find(&world.state, "cho-ray"), None);
     }
 }
+
+#[test]
+fn a_tenant_that_lived_only_during_a_stall_is_remembered_until_the_archive_has_a_gap() {
+    for has_gap in [false, true] {
+        let mut world = archiving();
+        let created = world.state.tenants[&tenant(1)].created.0;
+        let before = (created - 2, created - 1);
+        let mut stalled = report(&world, "vn-1", &[before]);
+        if let backup::wal_archive::News::Status { error, .. } = &mut stalled.news {
+            *error = Some("the store is down".to_owned());
+        }
+        send(&mut world, stalled.clone());
+        let time = world.now + 1_000;
+        world.now += 60_000;
+        let delete = world.start_delete(1, true).unwrap();
+        assert_eq!(world.finish(&delete), Status::Done);
+        send(&mut world, stalled);
+        assert_eq!(deleted::find(&world.state, "cho-ray"), Some(&tenant(1)));
+
+        world.now += 60_000;
+        let ranges = match has_gap {
+            true => vec![before, (world.now, world.now)],
+            false => vec![(before.0, world.now)],
+        };
+        let recovered = report(&world, "vn-1", &ranges);
+        send(&mut world, recovered);
+        assert_eq!(deleted::find(&world.state, "cho-ray").is_none(), has_gap);
+        assert_eq!(copy(&mut world, 1, time, 7).is_err(), has_gap);
+    }
+}

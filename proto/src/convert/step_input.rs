@@ -283,6 +283,7 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 rows: taken.rows,
                 schema_version: taken.schema_version,
                 slot_lsn: taken.slot_lsn,
+                in_copy: taken.in_copy,
             })
         }
         v1::step_report::Result::InvalidIndexes(invalid) => {

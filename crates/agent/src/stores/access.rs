@@ -64,12 +64,12 @@ pub(crate) fn fallback_note(repository: &Repository) -> String {
     repository.fallback_cause().map(note).unwrap_or_default()
 }
 
-/// For writing a backup. One that a restore makes from the WAL archive may go to the copy, where the load finds it.
+/// For writing a backup. One that a restore makes from the WAL archive may go to the copy; then the flag is set.
 pub(crate) async fn writable(
     api: &Api,
     backup: &BackupRef,
     order: &v1::TakeBackup,
-) -> Result<Repository, Error> {
+) -> Result<(Repository, bool), Error> {
     let ((first, copy), tenant) = (stores_of(api, backup).await?, &backup.tenant_id);
     let expected = Expected {
         backups: order.store_has_backups,
@@ -77,17 +77,17 @@ pub(crate) async fn writable(
     };
     let first = unlock_or_create(api, &first, tenant, expected);
     let Some(copy) = copy.filter(|_| order.point_in_time.is_some()) else {
-        return Ok(first.await?);
+        return Ok((first.await?, false));
     };
     match in_time(first).await {
-        Ok(repository) => Ok(repository),
+        Ok(repository) => Ok((repository, false)),
         Err(cause) => {
             let expected = Expected {
                 backups: true,
                 archives: false,
             };
             let second = unlock_or_create(api, &copy, tenant, expected).await;
-            Ok(second.map_err(|error| both_failed(cause, error))?)
+            Ok((second.map_err(|error| both_failed(cause, error))?, true))
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A second store that gets a copy of another: who copies what, how far behind it is, and how it takes over.
 //!
-//! Primaries' agents copy by themselves, and report here. The catalog names only the original store.
+//! Primaries' agents copy by themselves, and report here. The catalog names the original store, except for a backup
+//! that a restore wrote to the copy while the original was down.
 
 use std::collections::{BTreeMap, BTreeSet};
 

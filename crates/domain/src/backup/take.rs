@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, former, store};
+use super::{BACKUPS_MAX, Backup, BackupRef, Kind, Status, former, store, store_copy};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
 use crate::operation::task::{self, NewTask, Workflow};
 use crate::operation::{self, Executor, Goal, Operation, Priority, SchedulingOptions, StepResult, Task};
@@ -46,6 +46,9 @@ pub struct Taken {
     /// For the first backup of an online move: the position of its slot's snapshot.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot_lsn: u64,
+    /// The store was down, and the backup is in the store's copy instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_copy: bool,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -124,6 +127,9 @@ impl Workflow for Take {
         let Some(StepResult::BackupTaken(taken)) = result else {
             return Err(task::missing_result());
         };
+        if let Some(copy) = store_copy::copy_of(state, &self.backup.store).filter(|_| taken.in_copy) {
+            self.backup.store = copy.name.clone();
+        }
         // A database host's clock must not decide which backup is the latest, or when one expires.
         let data_time = match self.kind {
             Kind::PointInTime => taken.data_time,

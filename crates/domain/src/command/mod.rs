@@ -483,7 +483,7 @@ impl Command {
                     })
                     .since_if(RELEASE_0_3, match &report.result {
                         Some(StepResult::MovePlanned(_) | StepResult::ChangesPublished(_)) => true,
-                        Some(StepResult::BackupTaken(taken)) => taken.slot_lsn != 0,
+                        Some(StepResult::BackupTaken(taken)) => taken.slot_lsn != 0 || taken.in_copy,
                         _ => false,
                     })
                     .detail(move || {

@@ -54,7 +54,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
     if order.is_final {
         unlisted::refuse_any(context.hosting.server(), &services.api, &context.tenant.id).await?;
     }
-    let repository = access::writable(&services.api, backup, order).await?;
+    let (repository, in_copy) = access::writable(&services.api, backup, order).await?;
     let (manifest, source) = match repository.find(&backup.backup_id).await? {
         Some(committed) => (committed, "an earlier attempt"),
         None => {
@@ -90,7 +90,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
     if let Err(error) = repository.tidy(&backup.backup_id, &manifest).await {
         warn!(%error, "the parts of an earlier attempt stay until the backup expires");
     }
-    Ok(Outcome::Done(proof(&manifest, source)))
+    Ok(Outcome::Done(proof(&manifest, source, in_copy)))
 }
 
 /// `Some` for the first backup of an online move.
@@ -321,11 +321,15 @@ fn on_standby(error: Error) -> Error {
     }
 }
 
-fn proof(manifest: &Manifest, source: &str) -> Proof {
+fn proof(manifest: &Manifest, source: &str, in_copy: bool) -> Proof {
     let (rows, tables) = (manifest.rows(), manifest.tables.len());
     let reached = match manifest.is_point_in_time {
         true => format!("; replay reached {}", clock::show(manifest.data_time_micros)),
         false => String::new(),
+    };
+    let place = match in_copy {
+        true => "; written to the store's copy, because the store is down",
+        false => "",
     };
     Proof {
         result: Some(v1::step_report::Result::BackupTaken(v1::BackupTaken {
@@ -337,9 +341,10 @@ fn proof(manifest: &Manifest, source: &str) -> Proof {
             rows,
             schema_version: manifest.schema_version,
             slot_lsn: manifest.slot_lsn.unwrap_or_default(),
+            in_copy,
         })),
         ..Proof::of(format!(
-            "{rows} rows in {tables} tables, dumped by {source} and read back{reached}"
+            "{rows} rows in {tables} tables, dumped by {source} and read back{reached}{place}"
         ))
         .with_warnings(&manifest.warnings)
     }

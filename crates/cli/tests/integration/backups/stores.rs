@@ -180,6 +180,9 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
     app.expect_digest("hue", &backed_up).await?;
     app.expect(&format!("restore hue --time {time} --confirm hue"), 0, &[])?;
     app.expect_digest("hue", &at_time).await?;
+    let listed = app.list("hue").await?.backups;
+    let in_copy: Vec<_> = listed.iter().filter(|backup| backup.store == "far").collect();
+    ensure!(in_copy.len() == 1 && holds(&in_copy[0].id)?, "{listed:?}");
     ensure!(before.iter().all(|file| file.exists()), "the copy lost files");
 
     app.expect("backup store rm vn --force", 0, &[])?;

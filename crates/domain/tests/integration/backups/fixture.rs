@@ -238,6 +238,7 @@ impl TestCluster {
         let result = match (step.goal, direction, outcome) {
             (Goal::TakeBackup, Direction::Forward, Outcome::Done) => Some(StepResult::BackupTaken(Taken {
                 slot_lsn: u64::from(online::is_online_move(self.op(operation))) * SLOT_LSN,
+                in_copy: false,
                 data_time: Stamp(self.now),
                 size_bytes: 1_000,
                 database_bytes: 8_000,

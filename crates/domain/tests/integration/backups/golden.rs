@@ -310,6 +310,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
     commands.extend(accepting);
     commands.extend(online::grown_commands());
+    commands.push((
+        "ReportStep.BackupTaken.in_copy",
+        super::store_copies::backup_in_copy(),
+    ));
     commands.push(("Backup.go_live", Command::Backup(super::mask::go_live(7, "copy"))));
 
     let delete = Delete {

@@ -6,10 +6,11 @@ use reeve_domain::alert::Kind;
 use reeve_domain::backup::store_check::{self, Outcome, Verdict};
 use reeve_domain::backup::store_copy::{self, LAG_MAX_MS, Lag, Report, Round};
 use reeve_domain::backup::{Command, store, wal_archive};
-use reeve_domain::{BackupId, Stamp};
+use reeve_domain::operation::{self, Goal, StepResult};
+use reeve_domain::{BackupId, OperationId, Stamp};
 
 use super::fixture::*;
-use super::wal_archive::{archiving, report, send};
+use super::wal_archive::{archiving, at, report, send};
 use crate::fixture::{TestCluster, name};
 
 pub fn copy(store: &str, of: &str, region: &str) -> store::Add {
@@ -311,6 +312,37 @@ fn a_copy_takes_the_place_of_its_original_with_what_has_reached_it() {
         store::current(&world.state, &name("vn")).unwrap().name,
         name("far")
     );
+}
+
+/// Starts a restore to a time, and returns the report that its backup went to the copy.
+fn restore_through_copy(world: &mut TestCluster) -> (OperationId, operation::Report) {
+    archive(world, "vn-1");
+    let restore = world.start_restore(1, at(world.now)).unwrap();
+    world.run_until(&restore, Goal::TakeBackup);
+    let mut report = world.step_report(&restore, operation::Outcome::Done).unwrap();
+    if let Some(StepResult::BackupTaken(taken)) = &mut report.result {
+        taken.in_copy = true;
+    }
+    (restore, report)
+}
+
+pub fn backup_in_copy() -> reeve_domain::Command {
+    reeve_domain::Command::ReportStep(restore_through_copy(&mut with_copy()).1)
+}
+
+#[test]
+fn a_backup_that_a_restore_wrote_to_the_copy_is_listed_and_loaded_there() {
+    let mut world = with_copy();
+    let (restore, report) = restore_through_copy(&mut world);
+    world.say_report(report).outcome.unwrap();
+    assert_eq!(world.op(&restore).backups()[0].store, name("far"));
+    assert_eq!(world.finish(&restore), operation::Status::Done);
+    assert_eq!(world.catalog(1).backups[0].at.store, name("far"));
+    assert_eq!(lag(&world).pending_backups, 0);
+    assert_refused(world.backup(remove("far", false)), "it holds backups");
+
+    world.backup(remove("wal", true)).unwrap();
+    assert_eq!(world.catalog(1).backups.len(), 1);
 }
 
 #[test]

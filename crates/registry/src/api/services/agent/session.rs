@@ -409,7 +409,11 @@ impl Session {
         let key = wire.key.clone();
         let call = self.call_now();
         let proposed = match convert::report(&self.agent, wire) {
-            Ok(report) => {
+            Ok(mut report) => {
+                if let Some(operation::StepResult::BackupTaken(taken)) = &mut report.result {
+                    // Nodes of release 0.2 know only the original store.
+                    taken.in_copy &= self.ctx.state().cluster.version >= reeve_domain::version::RELEASE_0_3;
+                }
                 let permit = policy::for_step(&self.ctx.state(), &call.caller, &report)?;
                 let is_counted = operation::is_counted(&self.ctx.state(), &report);
                 let intent = Intent::new(Command::ReportStep(report));

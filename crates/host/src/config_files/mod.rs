@@ -144,7 +144,7 @@ impl ConfigFiles {
 
     /// The text of postgresql.conf. Where a setting appears twice, PostgreSQL takes the later line.
     fn conf(&self) -> String {
-        let mut conf = self.base_conf() + &self.members.replication_conf();
+        let mut conf = self.base_conf() + &self.members.replication_conf() + &self.members.kept_wal_conf();
         for (name, value) in archive_settings(&self.installation) {
             conf += &format!("{name} = {}\n", quote_setting(&value));
         }
@@ -252,6 +252,24 @@ impl ConfigFiles {
         // A server that is down reads the files when it starts.
         let _ = self.postmaster.signal_reload();
         written
+    }
+
+    /// Raises `wal_keep_size`, or with 0 puts it back. Repeat it after an error.
+    pub(crate) async fn set_kept_wal_mb(&self, megabytes: u64) -> Result<(), Error> {
+        let kept = &self.members.kept_wal_mb;
+        if kept.load(Ordering::SeqCst) == megabytes {
+            return Ok(());
+        }
+        let _files = self.lock().await;
+        let before = kept.swap(megabytes, Ordering::SeqCst);
+        if self.installation.has_data() {
+            self.write_conf()
+                .inspect_err(|_| kept.store(before, Ordering::SeqCst))?;
+        }
+        // A server that is down reads the file when it starts.
+        let _ = self.postmaster.signal_reload();
+        info!(megabytes, "changed how much WAL is kept for the archive");
+        Ok(())
     }
 
     /// Blocks writes to the generated files until the guard is dropped.

@@ -8,6 +8,7 @@ pub mod standbys;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
     wal_receiver_timeout = '5s'\n";
+/// Followed by a number of megabytes. It comes after the usual value, and takes precedence.
+const KEPT_WAL: &str = "# For WAL that the archive lacks.\nwal_keep_size = ";
 /// The feedback keeps the primary from removing catalog rows that a copied slot needs. A group's own value comes later
 /// in the file, and takes precedence.
 const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
@@ -54,13 +57,39 @@ pub struct MemberSettings {
 pub struct Members {
     installation: Arc<Installation>,
     pub(crate) settings: Mutex<MemberSettings>,
+    needed_wal_mb: AtomicU64,
+    /// The part of that for which this member has room.
+    pub(crate) kept_wal_mb: AtomicU64,
 }
 
 impl Members {
     pub(crate) fn new(installation: Arc<Installation>) -> Members {
+        // A restart of the agent must not release the WAL.
+        let conf = read_conf(&installation.settings.data_dir);
+        let kept = conf
+            .split_once(KEPT_WAL)
+            .and_then(|(_, rest)| rest.lines().next()?.parse().ok());
         Members {
             installation,
             settings: Mutex::default(),
+            needed_wal_mb: kept.unwrap_or(0).into(),
+            kept_wal_mb: kept.unwrap_or(0).into(),
+        }
+    }
+
+    /// How much WAL a member must keep to have all that the archive lacks. 0: no more than usual.
+    pub(crate) fn needed_wal_mb(&self) -> u64 {
+        self.needed_wal_mb.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_needed_wal_mb(&self, needed: u64) {
+        self.needed_wal_mb.store(needed, Ordering::Relaxed);
+    }
+
+    pub(crate) fn kept_wal_conf(&self) -> String {
+        match self.kept_wal_mb.load(Ordering::SeqCst) {
+            0 => String::new(),
+            kept => format!("{KEPT_WAL}{kept}\n"),
         }
     }
 
@@ -143,8 +172,12 @@ impl Members {
 
 /// Whether a data directory was last configured for a group with standbys.
 pub(crate) fn is_configured_for_standbys(data_dir: &Path) -> bool {
+    read_conf(data_dir).contains(HEADING)
+}
+
+fn read_conf(data_dir: &Path) -> String {
     let conf = fs::read(data_dir.join("postgresql.conf")).unwrap_or_default();
-    String::from_utf8_lossy(&conf).contains(HEADING)
+    String::from_utf8_lossy(&conf).into_owned()
 }
 
 /// Creates the role unless it exists. It has no password, so only a certificate lets it in.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 use super::writer::{Writer, expected_of, name_of};
-use super::{Pitr, config, wal};
+use super::{Pitr, config, keep, wal};
 use crate::mode::Mode;
 use crate::store;
 
@@ -26,6 +26,7 @@ pub(super) async fn run(pitr: Pitr) {
     loop {
         // An agent that restarts is closed for a moment, while PostgreSQL archives on.
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
+        *pitr.archive.lock() = keep::Archive::Unknown;
         // If this member is promoted later, the group may have another repository by then.
         if has_ended || host.mode() == Mode::Standby {
             wal::stop_archiving(host);
@@ -50,7 +51,7 @@ async fn term(pitr: &Pitr) {
     let mut former = None;
     loop {
         if syncing.is_empty() {
-            request.report = former.take().or_else(|| writer.as_ref().map(Writer::report));
+            request.report = former.take().or_else(|| writer.as_ref()?.report());
             if let Some(Ok(deleted)) = deleting.try_join_next() {
                 request.deleted = deleted;
             }
@@ -60,6 +61,7 @@ async fn term(pitr: &Pitr) {
         if let Ok(Some(Ok(Some(response)))) = tokio::time::timeout(SYNC_EVERY, syncing.join_next()).await {
             request.deleted = None;
             former = follow(pitr, &mut writer, response.repository).await;
+            *pitr.archive.lock() = writer.as_ref().map_or(keep::Archive::Absent, Writer::archive);
             if let Some(expired) = response.expired.filter(|_| deleting.is_empty()) {
                 deleting.spawn(delete(expired));
             }
@@ -69,6 +71,7 @@ async fn term(pitr: &Pitr) {
                 writer.list_soon();
             }
             writer.tick().await;
+            *pitr.archive.lock() = writer.archive();
         }
         tokio::time::sleep(SYNC_EVERY).await;
     }

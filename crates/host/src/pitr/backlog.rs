@@ -7,7 +7,7 @@ use reeve_database::Error;
 use reeve_storage::backup::wal::SEGMENT_BYTES;
 use tracing::{error, warn};
 
-use super::{archive_error, wal};
+use super::{Pitr, archive_error, keep, wal};
 use crate::disk;
 use crate::handle::Host;
 
@@ -49,20 +49,25 @@ pub(super) async fn fault(host: &Host) -> Option<Error> {
     Some(archive_error(why))
 }
 
-/// Gives up the WAL that waits for a store, before it fills the disk and so stops every tenant.
-pub(super) async fn protect_disk(host: Host) {
+/// Keeps the WAL that waits for a store, and gives it up before it fills the disk and so stops every tenant.
+pub(super) async fn watch(pitr: Pitr) {
+    let host = &pitr.host;
     let folder = host.settings().data_dir.join("pg_wal");
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
+        let archive = *pitr.archive.lock();
+        let backlog = Backlog::of(host);
+        keep::update(host, archive, backlog.map(|backlog| backlog.segments)).await;
         let is_low = || disk::low_space(&folder).is_some();
-        if Backlog::of(&host).is_some_and(|backlog| backlog.must_go(is_low())) {
+        if backlog.is_some_and(|backlog| backlog.must_go(is_low())) {
             error!(
                 "the disk is nearly full; WAL that could not be archived is discarded, which leaves a gap"
             );
-            wal::stop_archiving(&host);
+            wal::stop_archiving(host);
+            keep::update(host, archive, Some(0)).await;
             // It wakes PostgreSQL's archiver.
             let _ = host.postmaster().signal_reload();
-            if let Err(error) = release_discarded(&host).await {
+            if let Err(error) = release_discarded(host).await {
                 warn!(%error, "the discarded WAL stays on the disk until the next checkpoint");
             }
         }
@@ -110,7 +115,8 @@ impl Backlog {
                 backlog.oldest = backlog.oldest.max(age.unwrap_or_default());
             }
         }
-        Some(backlog)
+        // If it was turned off meanwhile, some segments were discarded before they were counted.
+        wal::is_on(host).then_some(backlog)
     }
 
     /// Whether it has taken a third of the space that it had.

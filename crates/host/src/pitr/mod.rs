@@ -12,6 +12,7 @@ mod clock;
 mod config;
 mod continuity;
 mod copy;
+mod keep;
 mod listing;
 mod pgbackrest;
 mod recover;
@@ -41,6 +42,7 @@ pub struct Pitr {
     scratch: Arc<tokio::sync::Mutex<scratch::Slot>>,
     /// A recovery has failed, so the archive may not be as it was last listed.
     is_listing_due: Arc<AtomicBool>,
+    archive: Arc<parking_lot::Mutex<keep::Archive>>,
     arrivals: Arc<parking_lot::Mutex<server::Arrivals>>,
 }
 
@@ -52,11 +54,12 @@ impl Pitr {
             api,
             scratch: Arc::default(),
             is_listing_due: Arc::default(),
+            archive: Arc::default(),
             arrivals: Arc::default(),
         };
         let tasks = pitr.host.tasks();
         tasks.spawn("WAL archiver", archiver::run(pitr.clone()));
-        tasks.spawn("WAL backlog", backlog::protect_disk(pitr.host.clone()));
+        tasks.spawn("WAL backlog", backlog::watch(pitr.clone()));
         tasks.spawn(
             "scratch cleanup",
             scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()),

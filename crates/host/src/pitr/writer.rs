@@ -21,7 +21,7 @@ use super::continuity::Base;
 use super::listing::Listing;
 use super::pgbackrest::PgBackRest;
 use super::wal::{self, Mark};
-use super::{archive_error, backlog, config, unsupported};
+use super::{archive_error, backlog, config, keep, unsupported};
 use crate::config_files::archive_command;
 use crate::handle::Host;
 use crate::store;
@@ -83,13 +83,22 @@ impl Writer {
         }
     }
 
-    pub(super) fn report(&self) -> WalArchiveReport {
+    pub(super) fn archive(&self) -> keep::Archive {
+        match (&self.contents, self.repository.exists) {
+            (Some(_), _) => keep::Archive::Listed,
+            (None, true) => keep::Archive::NotListed,
+            (None, false) => keep::Archive::Absent,
+        }
+    }
+
+    /// `None` while it knows nothing of an archive that it took over, since a report would clear that one's error.
+    pub(super) fn report(&self) -> Option<WalArchiveReport> {
         let error = self.error.as_ref().or(self.backup_error.as_ref());
-        WalArchiveReport {
+        (error.is_some() || self.archive() != keep::Archive::NotListed).then(|| WalArchiveReport {
             archive: self.repository.archive.clone(),
             contents: self.contents.clone(),
             error: error.map(Error::to_string).unwrap_or_default(),
-        }
+        })
     }
 
     pub(super) fn list_soon(&mut self) {
@@ -104,6 +113,11 @@ impl Writer {
             false if self.error.is_none() => FINISH_WAIT,
             false => return None,
         };
+        // The first listing archives what a former primary left.
+        let deadline = Instant::now() + wait;
+        while self.archive() == keep::Archive::NotListed && Instant::now() < deadline {
+            self.advance().await.ok()?;
+        }
         if !wal::is_archiving(&self.host, &name_of(&self.repository)) || !self.contents.as_ref()?.growing {
             return None;
         }
@@ -115,7 +129,7 @@ impl Writer {
         }
         self.extend_to(&mark);
         self.contents.as_mut()?.growing = false;
-        Some(self.report())
+        self.report()
     }
 
     /// Does what is due. A base backup goes on in the background.

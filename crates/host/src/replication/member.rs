@@ -288,6 +288,7 @@ impl Member {
             error: errors.join("; "),
             lease_ms,
             admitted_revision,
+            needed_wal_mb: self.host.members().needed_wal_mb(),
             peers: saved.topology.peer_names(),
             reinit_revision: saved.reinit_done,
             diverged: saved.diverged.as_ref().map(|wal| v1::DivergedWal {

@@ -47,6 +47,7 @@ pub(super) struct Answer {
     pub admission_version: u64,
     /// Not 0: the registry waits for this member to confirm that admission.
     awaited_revision: u64,
+    needed_wal_mb: Option<u64>,
     /// The role and epoch in the report that it answers.
     pub reported: (MemberRole, u64),
 }
@@ -160,6 +161,7 @@ impl Exchange<'_> {
                 has_lease: false,
                 admission_version: 0,
                 awaited_revision: 0,
+                needed_wal_mb: None,
                 reported: call.reported,
             }));
         }
@@ -177,6 +179,9 @@ impl Exchange<'_> {
                 member
                     .admission
                     .offer(answer.admission_version, answer.awaited_revision);
+                if let Some(needed) = answer.needed_wal_mb {
+                    member.host.members().set_needed_wal_mb(needed);
+                }
                 member.answers.send_replace(Some(answer));
                 if std::mem::take(&mut self.failures) >= FAILURES_LOGGED_AT {
                     info!("the registry answers replication reports again");
@@ -247,6 +252,7 @@ fn parse(
         topology,
         admission_version: response.admission_version,
         awaited_revision: response.awaited_revision,
+        needed_wal_mb: response.needed_wal_mb,
         reported,
     })
 }

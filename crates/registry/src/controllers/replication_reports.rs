@@ -100,6 +100,15 @@ impl ReplicationTracker {
         Some(view)
     }
 
+    /// How much WAL a member last said that its standbys must keep. `None` unless it reports as the primary.
+    pub fn needed_wal_mb(&self, primary: &Name) -> Option<u64> {
+        self.in_this_term(|memory| {
+            let last = memory.members.get(primary)?;
+            let is_primary = last.is_fresh(Instant::now()) && last.report.role == Role::Primary;
+            is_primary.then_some(last.details.needed_wal_mb)
+        })?
+    }
+
     /// The number that changes whenever the group's admission does.
     pub fn admission_version(&self, state: &State, group: &Group) -> u64 {
         self.admissions.lock().version(state, group)

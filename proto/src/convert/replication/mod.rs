@@ -46,6 +46,8 @@ pub struct ReportDetails {
     pub admitted_revision: Revision,
     /// A standby: the change streams' slots that it could use after a promotion.
     pub synced_slots: BTreeSet<String>,
+    /// How much WAL a member must keep to have all that the WAL archive lacks.
+    pub needed_wal_mb: u64,
 }
 
 impl ReportDetails {
@@ -162,6 +164,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         lost_slots,
         reinit_revision: Revision(wire.reinit_revision),
         admitted_revision: Revision(wire.admitted_revision),
+        needed_wal_mb: wire.needed_wal_mb,
         synced_slots: (wire.synced_slots.iter().take(SLOTS_MAX))
             .map(|slot| text(slot))
             .collect(),

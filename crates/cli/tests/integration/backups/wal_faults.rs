@@ -53,6 +53,59 @@ async fn times_on_both_sides_of_a_failover_are_restored() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).members(3).start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    let start = app.open_window("hue").await?.ranges[0].start_time;
+    let outgrow_wal_keep_size = async || {
+        for _ in 0..70 {
+            switch_wal(&app).await?;
+        }
+        for agent in fleet.agents() {
+            app.as_superuser("postgres", "CHECKPOINT").await?;
+            fleet.wait_replicated(GROUP).await?;
+            agent.postgres().ask("postgres", "CHECKPOINT").await?;
+        }
+        anyhow::Ok(())
+    };
+
+    fleet.wait_replicated(GROUP).await?;
+    let store = Unmounted::begin(&fleet, "vn")?;
+    outgrow_wal_keep_size().await?;
+    app.expect(&format!("group switchover {GROUP}"), 0, &[])?;
+    outgrow_wal_keep_size().await?;
+    let (time, digest) = moment(&app).await?;
+    let lost = fleet.wait_replicated(GROUP).await?.name();
+    fleet.lose_host(lost)?;
+    until("a failover", TIMEOUT, async || {
+        Ok((fleet.primary(GROUP).await?.name() != lost).then_some(()))
+    })
+    .await?;
+    app.admit("hue", 1).await?;
+    app.as_superuser("postgres", "CHECKPOINT").await?;
+    fleet.restore_host(lost)?;
+    store.end()?;
+
+    let window = app.open_window("hue").await?;
+    ensure!(
+        window.ranges.len() == 1 && window.ranges[0].start_time == start,
+        "{window:?}"
+    );
+    app.expect(&restore("hue", &time), 0, &[])?;
+    app.expect_digest("hue", &digest).await?;
+    for agent in fleet.agents() {
+        until("the WAL to be released", TIMEOUT, async || {
+            let kept = agent.postgres().ask("postgres", "SHOW wal_keep_size").await?;
+            Ok((kept == "1GB").then_some(()))
+        })
+        .await?;
+    }
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -> Result<()> {
     let failpoints = Failpoints::new()?;
     let fleet = failpoints.enable(small_fleet()).start().await?;

@@ -79,6 +79,9 @@ pub(crate) async fn sync(
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
         admission_version: tracker.admission_version(&state, group),
         awaited_revision: super::opening::awaited_from(&state, group, &agent),
+        needed_wal_mb: tracker
+            .needed_wal_mb(&group.primary)
+            .filter(|_| group.primary != agent),
         revision: state.revision.0,
         cluster_id: (state.external_groups.get(&group.name))
             .map_or_else(String::new, |external| external.cluster_id.clone()),

@@ -1,0 +1,93 @@
+//! Has every member keep the WAL that the archive lacks, so that whichever becomes the primary can still archive it.
+//!
+//! PostgreSQL holds back only a primary's own segments, and only while it archives. So the primary works out how much
+//! is needed, its replication reports carry that to the standbys, and each member raises its `wal_keep_size`.
+
+use std::fs;
+use std::path::Path;
+
+use reeve_storage::backup::wal::SEGMENT_BYTES;
+use tracing::debug;
+
+use crate::handle::Host;
+use crate::mode::Mode;
+
+const SEGMENT_MB: u64 = SEGMENT_BYTES >> 20;
+/// What a member with standbys always keeps. The setting changes in steps of this size.
+const USUAL_MB: u64 = 1_024;
+/// For what is written until the standbys have raised their setting.
+const MARGIN_MB: u64 = 512;
+/// The largest `wal_keep_size`.
+const ALL_MB: u64 = i32::MAX as u64;
+
+/// What a primary knows of its group's archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Archive {
+    /// The registry has not answered yet.
+    #[default]
+    Unknown,
+    /// There is none, or it is new and has no history to continue.
+    Absent,
+    /// It may lack any segment from before this agent began to write it.
+    NotListed,
+    /// It lacks only the segments that PostgreSQL has waiting.
+    Listed,
+}
+
+/// `waiting_segments` is `None` while archiving is off. While the need is unknown, as during a change of the primary,
+/// the last one stays in force.
+pub(super) async fn update(host: &Host, archive: Archive, waiting_segments: Option<u64>) {
+    let needed = match archive {
+        _ if host.mode() != Mode::Primary => None,
+        Archive::Unknown => None,
+        Archive::NotListed => Some(ALL_MB),
+        Archive::Listed if host.members().has_standbys() => waiting_segments.map(needed_mb),
+        Archive::Listed | Archive::Absent => Some(0),
+    };
+    if let Some(needed) = needed {
+        host.members().set_needed_wal_mb(needed);
+    }
+    let kept = match host.members().needed_wal_mb() {
+        0 => Some(0),
+        needed => room_mb(&host.settings().data_dir.join("pg_wal")).map(|room| kept_mb(needed, room)),
+    };
+    if let Some(kept) = kept
+        && let Err(error) = host.config_files().set_kept_wal_mb(kept).await
+    {
+        debug!(%error, "cannot change wal_keep_size");
+    }
+}
+
+/// 0 if the usual setting is enough.
+fn needed_mb(waiting_segments: u64) -> u64 {
+    above_usual((waiting_segments * SEGMENT_MB + MARGIN_MB).next_multiple_of(USUAL_MB))
+}
+
+/// At most half of the room, because a standby cannot free space at once, and a full disk may stop commits.
+fn kept_mb(needed_mb: u64, room_mb: u64) -> u64 {
+    above_usual(needed_mb.min(room_mb / 2).min(ALL_MB) / USUAL_MB * USUAL_MB)
+}
+
+fn above_usual(megabytes: u64) -> u64 {
+    if megabytes > USUAL_MB { megabytes } else { 0 }
+}
+
+/// The free space, and what the WAL takes now.
+fn room_mb(folder: &Path) -> Option<u64> {
+    let (disk, files) = (rustix::fs::statvfs(folder).ok()?, fs::read_dir(folder).ok()?);
+    Some(((disk.f_bavail * disk.f_frsize) >> 20) + files.count() as u64 * SEGMENT_MB)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_is_kept_with_a_margin_in_up_to_half_of_the_room() {
+        assert_eq!([0, 32, 33, 96, 97].map(needed_mb), [0, 0, 2_048, 2_048, 3_072]);
+        assert_eq!(kept_mb(3_072, 100_000), 3_072);
+        assert_eq!(kept_mb(ALL_MB, 100_000), 49_152);
+        assert_eq!(kept_mb(ALL_MB, 4_000), 0);
+        assert!(kept_mb(u64::MAX, u64::MAX) <= ALL_MB);
+    }
+}

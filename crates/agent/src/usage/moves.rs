@@ -195,6 +195,8 @@ impl Sweeper {
 fn note(what: &str, name: &str, removed: Result<(), Error>) {
     match removed {
         Ok(()) => info!(what, name, "removed what a move has left"),
+        // The database is gone, as after the move's own end.
+        Err(error) if error.code() == "3D000" => {}
         Err(error) => warn!(what, name, %error, "cannot remove what a move has left"),
     }
 }

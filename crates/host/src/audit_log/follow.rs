@@ -64,7 +64,12 @@ impl Cursor {
 
     /// `current` is the text of `current_logfiles`, read before this call.
     pub(super) fn advance(&mut self, folder: &Path, current: &str) -> io::Result<Batch> {
-        let (names, mut batch) = (names(folder)?, Batch::default());
+        let (found, mut batch) = (names(folder)?, Batch::default());
+        // While the data directory is being replaced there is none, and the files come back with the new one.
+        if found.is_empty() && (!folder.parent().is_some_and(Path::exists) || !names(folder)?.is_empty()) {
+            return Ok(batch);
+        }
+        let names = found;
         self.0.retain(|name, position| {
             let is_there = names.contains(name);
             if !is_there && !position.is_finished {

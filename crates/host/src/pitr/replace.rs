@@ -1,14 +1,16 @@
 //! Puts a restored data directory in place of that of a group's only member.
 
 use std::path::Path;
+use std::{fs, io};
 
 use reeve_database::Error;
 use reeve_storage::files::rename;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::disk::read_if_there;
 use crate::handle::Host;
 use crate::installation::auto_conf::AUTO_CONF;
+use crate::installation::logs::is_log_name;
 
 /// Stops PostgreSQL and swaps the directories. The former one is kept in the work folder, since an operator may have
 /// made roles or settings there.
@@ -27,6 +29,9 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
         let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
         host.installation()
             .write_owned(&restored.join(AUTO_CONF), &own_settings)?;
+        if let Err(error) = link_logs(host, &data_dir.join("log"), &restored.join("log")) {
+            warn!(%error, "PostgreSQL's log stays in the former data directory, and the audit may report a gap");
+        }
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         let kept = host
             .installation()
@@ -43,6 +48,18 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.server().close_idle_sessions();
     host.postmaster().forget_start_failures();
     host.config_files().configure()
+}
+
+/// The audit has not read the end of this member's log yet.
+fn link_logs(host: &Host, from: &Path, to: &Path) -> io::Result<()> {
+    host.installation().make_owned_folder(to, 0o700)?;
+    for file in fs::read_dir(from)? {
+        let name = file?.file_name();
+        if name.to_str().is_some_and(is_log_name) && !to.join(&name).exists() {
+            fs::hard_link(from.join(&name), to.join(&name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Starts a data directory that another agent ran before. Safe to repeat.

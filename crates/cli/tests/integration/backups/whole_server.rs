@@ -116,6 +116,8 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;
     app.expect(&format!("group cancel {GROUP}"), 0, &["ended at"])?;
+    let alerts = app.admin.json("alert ls", 0)?.to_string();
+    ensure!(!alerts.contains("LOG_LOST"), "{alerts}");
     drop(app);
     fleet.shutdown().await
 }

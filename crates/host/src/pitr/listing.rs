@@ -72,16 +72,18 @@ impl PgBackRest {
     /// not archived yet.
     pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
         let wal = self.host.settings().data_dir.join("pg_wal");
-        let history_file = History::file_name(archived.timeline);
-        let text = history_file
-            .as_ref()
+        let text = History::file_name(archived.timeline)
             .map(|name| std::fs::read_to_string(wal.join(name)))
             .transpose()?;
         let history = History::parse(archived.timeline, &text.unwrap_or_default());
         let info = self.info(&[]).await?;
         let (mut segments, timelines) = self.files().await?;
-        if let Some(name) = history_file.filter(|_| !timelines.contains_key(&archived.timeline)) {
-            self.run(&["archive-push", &absolute(&wal.join(name))?]).await?;
+        // Earlier ones too: PostgreSQL's search for the latest timeline ends at the first number that has no file.
+        let missing = (1..=archived.timeline).filter(|timeline| !timelines.contains_key(timeline));
+        for path in missing.filter_map(History::file_name).map(|name| wal.join(name)) {
+            if path.exists() {
+                self.run(&["archive-push", &absolute(&path)?]).await?;
+            }
         }
         let listing = Listing::new(&info, &segments, history, Some(archived));
         for segment in &listing.continuity.missing {

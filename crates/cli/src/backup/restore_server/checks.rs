@@ -46,17 +46,16 @@ pub(super) async fn unlogged_tables(
     Ok(warnings)
 }
 
-/// Reads the WAL around `stop_lsn` into a check.
+/// Reads the WAL around `stop_lsn` into a check. `files` is the output of `pgbackrest repo-ls`.
 pub(super) async fn read_wal(
     target: &Target,
+    files: &str,
     bin_dir: &Path,
     stop_lsn: u64,
     check: &mut Check,
 ) -> Result<(), Failure> {
-    let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
-    let files = target.pgbackrest(&list).await?;
     let folder = target.folder.display();
-    for name in segments_from(&files, stop_lsn) {
+    for name in segments_from(files, stop_lsn) {
         if !check.wants_segment() {
             break;
         }

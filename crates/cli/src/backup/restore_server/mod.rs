@@ -258,6 +258,12 @@ impl Target {
         let time = time.transpose().map_err(failed)?;
         let stop = time.map_or(Stop::End, Stop::Time);
 
+        let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
+        let files = self.pgbackrest(&list).await?;
+        // If the last history file is lost, a base backup of its timeline can still be restored.
+        let written = info.newest_segment().map_or(0, |segment| segment.timeline);
+        let timeline = newest_timeline(&files).filter(|timeline| *timeline >= written);
+
         session.say("restoring a base backup");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut restore = pgbackrest::restore_args(&self.folder).map_err(failed)?;
@@ -269,7 +275,7 @@ impl Target {
         self.pgbackrest(&restore).await?;
 
         session.say("replaying WAL");
-        let mut replayed = self.replay(&bin_dir, stop).await?;
+        let mut replayed = self.replay(&bin_dir, timeline, stop).await?;
         if let Some(target) = time.map(jiff::Timestamp::as_microsecond) {
             let last = replayed
                 .last_commit
@@ -277,7 +283,8 @@ impl Target {
                 .ok()
                 .map(jiff::Timestamp::as_microsecond);
             let mut check = Check::new(target, replayed.end_lsn, last);
-            if let Err(failure) = checks::read_wal(self, &bin_dir, replayed.end_lsn, &mut check).await {
+            if let Err(failure) = checks::read_wal(self, &files, &bin_dir, replayed.end_lsn, &mut check).await
+            {
                 check = Check::default();
                 let warning = format!("jumps of the server's clock were not checked: {}", failure.why);
                 replayed.warnings.push(warning);
@@ -289,7 +296,7 @@ impl Target {
                     let _ = fs::remove_dir_all(self.folder.join(name));
                 }
                 self.pgbackrest(&restore).await?;
-                replayed = self.replay(&bin_dir, Stop::Lsn(lsn)).await?;
+                replayed = self.replay(&bin_dir, timeline, Stop::Lsn(lsn)).await?;
             }
             replayed.warnings.extend(check.warnings());
         }
@@ -316,7 +323,7 @@ impl Target {
     }
 
     /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
-    async fn replay(&self, bin_dir: &Path, target: Stop) -> Result<Replayed, Failure> {
+    async fn replay(&self, bin_dir: &Path, timeline: Option<u32>, target: Stop) -> Result<Replayed, Failure> {
         let socket_dir = self
             .folder
             .display()
@@ -333,6 +340,7 @@ impl Target {
             format!("--restore_command={}", replay::restore_command(&pgbackrest)),
             "--recovery_target_action=promote".to_owned(),
         ];
+        options.extend(timeline.map(|timeline| format!("--recovery_target_timeline={timeline}")));
         options.extend(target.setting().map(|(name, value)| format!("--{name}={value}")));
         let server = self.start(bin_dir, &options, "recovery.log").await?;
         let options = PgConnectOptions::new_without_pgpass()
@@ -432,6 +440,14 @@ async fn stop(mut server: Child, signal: Signal) -> Result<ExitStatus, Failure> 
     server.wait().await.map_err(failed)
 }
 
+/// From the output of `pgbackrest repo-ls`. PostgreSQL's own search ends at the first number that has no history file.
+fn newest_timeline(files: &str) -> Option<u32> {
+    let names = files
+        .lines()
+        .filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
+    names.filter_map(|name| u32::from_str_radix(name, 16).ok()).max()
+}
+
 /// Parses the output of `pgbackrest info`, and refuses an archive without a base backup.
 fn read_info(output: &str) -> Result<Info, Failure> {
     if output.contains("[FormatError]") || output.contains("[CryptoError]") {
@@ -471,8 +487,8 @@ fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure
 
 fn replay_failure(log: &str) -> Failure {
     if log.contains(replay::TARGET_NOT_REACHED) {
-        return failed("the archive has no commit after that time")
-            .fix("choose an earlier time, or leave out --time");
+        return failed("the archive has no commit after that time, or lacks a WAL segment before it")
+            .fix("choose an earlier time, or leave out --time to see how far the archive can be replayed");
     }
     let errors = log.lines().filter(|line| {
         ["ERROR:", "FATAL:", "PANIC:"]

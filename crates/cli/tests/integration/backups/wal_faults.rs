@@ -13,6 +13,7 @@ use super::disk_full::SmallDisk;
 use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT, files_below, small_fleet};
 use super::mounts::Unmounted;
 use super::point_in_time::restore;
+use super::whole_server::{PATIENTS, ask, open_folder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn times_on_both_sides_of_a_failover_are_restored() -> Result<()> {
@@ -92,6 +93,22 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
         window.ranges.len() == 1 && window.ranges[0].start_time == start,
         "{window:?}"
     );
+
+    // An archive of release 0.2 may lack the history file of a primary that never reached the store.
+    let files = files_below(&repository(&fleet)?)?;
+    let history = files.iter().find(|file| file.ends_with("00000002.history"));
+    fs::remove_file(history.context("the second timeline has no history file")?)?;
+    let out = open_folder()?;
+    let restore_server = format!(
+        "backup restore-server {} {GROUP} --root-key {} --out {}",
+        fleet.backup_dir("vn").display(),
+        fleet.dir().join("root.key").display(),
+        out.path().join("server").display()
+    );
+    let restored = app.admin.json(&restore_server, 0)?;
+    ensure!(restored["wal_missing"] == false, "{restored}");
+    ensure!(ask(&restored, &app.database("hue")?, PATIENTS)? == app.sql("hue", PATIENTS).await?);
+
     app.expect(&restore("hue", &time), 0, &[])?;
     app.expect_digest("hue", &digest).await?;
     for agent in fleet.agents() {

@@ -32,6 +32,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("report.replay_lsn", ANY),
                 ("report.lease_ms", ANY),
                 ("report.admitted_revision", ANY),
+                ("report.needed_wal_mb", ANY),
                 ("report.synced_slots", ANY),
                 ("report.synced_slots[]", ANY),
                 ("report.peers", FieldKind::Many(16)),

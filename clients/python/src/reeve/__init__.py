@@ -1,7 +1,8 @@
 """Connects a service to each tenant's PostgreSQL database."""
 
-from ._context import Tenant, bind_tenant, current_tenant
+from ._context import bind_tenant, current_tenant
 from ._logins import require_tenant, tenant_secret
+from ._tenant import Tenant
 from ._token import TokenOptions
 from ._user import UserId, run_as_user
 from .client import Health, Reeve

@@ -8,7 +8,7 @@ from typing import Any, TypedDict, cast
 
 from . import _wire
 from ._claims import Claim, Kind
-from ._context import Tenant
+from ._tenant import Tenant
 from .errors import ConfigError
 
 Endpoint = tuple[str, int]

@@ -77,9 +77,13 @@ def subject(text: str) -> Claim:
     return Claim("subject", text)
 
 
+def is_id(text: str) -> bool:
+    return bool(_ID.fullmatch(text))
+
+
 def name(text: str) -> Claim:
     """An id, a slug, or a domain if it has a dot."""
-    if _ID.fullmatch(text):
+    if is_id(text):
         return Claim("id", text)
     return domain(text) if "." in text else slug(text)
 

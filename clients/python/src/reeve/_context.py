@@ -3,27 +3,20 @@
 import functools
 import inspect
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
 from ._anyio import is_generator_step
+from ._exec import exec_tenant
+from ._tenant import Tenant
 from .errors import NoTenant, WrongTenant
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 ASYNC_GENERATOR = "a FastAPI dependency or streamed body that yields inside run_as must be `async def`"
-
-
-@dataclass(frozen=True, slots=True)
-class Tenant:
-    id: str
-    slug: str
-    region: str = field(compare=False)
-    schema_version: int = field(compare=False)
-    settings: Mapping[str, bool | int | str] = field(compare=False)
 
 
 @dataclass(slots=True)
@@ -45,15 +38,42 @@ class Scope:
 _scope: ContextVar[Scope | None] = ContextVar("reeve_scope", default=None)
 # Only tests set it.
 _default: Tenant | None = None
+# The tenant of `manage.py as_tenant`, for the threads that its command starts.
+_command_tenant: Tenant | None = None
+# The ids of the first two tenants that this process has run as. `None` stands for a request without one.
+_entered: set[str | None] = set()
 
 
 def tenant_or_none() -> Tenant | None:
     scope = _scope.get()
     if scope is None:
-        return _default
+        return _default or _process_tenant()
     if scope.conflicts:
         raise WrongTenant(ASYNC_GENERATOR)
     return scope.tenant
+
+
+def _process_tenant() -> Tenant | None:
+    """Once a process has worked for a second tenant, a thread without a context may belong to either."""
+    tenant = _command_tenant or exec_tenant()
+    if tenant and _entered - {tenant.id} and threading.current_thread() is not threading.main_thread():
+        return None
+    return tenant
+
+
+def _note_entry(tenant: Tenant | None) -> None:
+    if len(_entered) < 2:
+        _entered.add(tenant.id if tenant else None)
+
+
+def has_entered_a_context() -> bool:
+    return bool(_entered)
+
+
+def dedicate_process(tenant: Tenant) -> None:
+    """Gives this tenant to all code without a context, for the rest of the process's life."""
+    global _command_tenant
+    _command_tenant = tenant
 
 
 def tenant_id_or_none() -> str | None:
@@ -62,7 +82,7 @@ def tenant_id_or_none() -> str | None:
 
 
 def current_tenant() -> Tenant:
-    """The tenant of the running request or `run_as` block. There is no default: without one it raises `NoTenant`."""
+    """The tenant of the running request, `run_as` block or `reeve rollout exec`. Without one it raises `NoTenant`."""
     tenant = tenant_or_none()
     if tenant is None:
         raise NoTenant(
@@ -118,6 +138,7 @@ def use_default(tenant: Tenant | None) -> Iterator[None]:
 
 @contextmanager
 def enter(tenant: Tenant, user: Callable[[], object] | None = None) -> Iterator[Tenant]:
+    _note_entry(tenant)
     outer = _scope.get()
     scope = Scope(tenant, outer.request if outer else None, threading.get_ident(), user=user)
     is_discarded = is_generator_step()
@@ -147,6 +168,7 @@ class RequestContext:
     """
 
     def __init__(self, tenant: Tenant | None, user: Callable[[], object] | None = None) -> None:
+        _note_entry(tenant)
         self.tenant = tenant
         self._scope: Scope | None = Scope(tenant, self, user=user)
 

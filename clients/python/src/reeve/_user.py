@@ -11,7 +11,7 @@ from urllib.parse import quote
 from uuid import UUID
 
 from ._anyio import is_generator_step
-from ._context import Scope, _scope, default_tenant
+from ._context import Scope, _scope, tenant_or_none
 
 UserId = str | int | UUID | None
 """`None` and the empty string stand for no user."""
@@ -33,7 +33,7 @@ def run_as_user(user_id: UserId) -> Iterator[None]:
     # Starlette discards the context of a sync generator at `yield`. The rest of the block must not get the outer user.
     is_discarded = is_generator_step()
     contested = outer if is_discarded else None
-    token = _scope.set(replace(outer or Scope(default_tenant()), user=lambda: user_id, user_conflicts=0))
+    token = _scope.set(replace(outer or Scope(tenant_or_none()), user=lambda: user_id, user_conflicts=0))
     if contested:
         contested.user_conflicts += 1
     try:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
@@ -17,18 +18,19 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 import psycopg
 from psycopg.rows import TupleRow, tuple_row
 
-from . import _claims, _gevent
+from . import _claims, _exec, _gevent
 from ._budget import Budget
-from ._catalog import TenantFilter
+from ._catalog import Resolution, TenantFilter
 from ._claims import Claim
 from ._connection import AsyncConnection, Connection
-from ._context import Tenant, current_tenant, default_tenant, enter
+from ._context import current_tenant, default_tenant, enter
 from ._identity import Folder
 from ._pool import Driver, Lease, Pool
 from ._registry import parse_nodes
 from ._routing import Request, Router
 from ._session import Session
-from ._source import Health, Source
+from ._source import FixedSource, Health, Source
+from ._tenant import Tenant
 from ._token import TokenOptions
 from ._waiting import Background, Wait, blocking, run_blocking, suspending
 from .errors import BadRequest, ConfigError, TenantNotFound
@@ -233,11 +235,12 @@ class Reeve:
         return self
 
     async def _resolve(self, claim: Claim, wait: Wait) -> Tenant:
-        return (await self._start().pool.resolve(claim, wait)).tenant
+        return (await self._pool(claim).resolve(claim, wait)).tenant
 
     async def _wait_for_switch(self, tenant_id: str, wait: Wait) -> None:
-        if self._start().pool.is_held(tenant_id):
-            await self._resolve(Claim("id", tenant_id), wait)
+        claim = Claim("id", tenant_id)
+        if self._pool(claim).is_held(tenant_id):
+            await self._resolve(claim, wait)
 
     async def _route(self, request: Request, wait: Wait) -> Tenant:
         source = self._start().source
@@ -256,7 +259,13 @@ class Reeve:
 
     async def _borrow(self, read: bool, driver: Driver) -> Lease:
         tenant = current_tenant()
-        return await self._start().pool.borrow(tenant.id, read, driver)
+        return await self._pool(Claim("id", tenant.id)).borrow(tenant.id, read, driver)
+
+    def _pool(self, claim: Claim) -> Pool:
+        """Under `reeve rollout exec`, that tenant's connections use the migration's login, and need no registry."""
+        tenant = _exec.exec_tenant()
+        is_own = tenant and not self._fake_source and claim in (Claim("id", tenant.id), Claim("slug", tenant.slug))
+        return (_exec_client(tenant) if is_own else self)._start().pool
 
     async def _tenants(self, only: TenantFilter, wait: Wait) -> list[Tenant]:
         source = self._start().source
@@ -334,6 +343,15 @@ class TenantContext:
 @dataclass(frozen=True, slots=True)
 class _Failed:
     error: Exception
+
+
+@cache
+def _exec_client(tenant: Tenant) -> Reeve:
+    claims = frozenset({Claim("id", tenant.id), Claim("slug", tenant.slug)})
+    resolution = Resolution(tenant, "active", claims, _exec.connection_string(), write=("exec", 0))
+    reeve = Reeve(max_connections=_exec.SESSIONS_MAX, timeout=60)
+    reeve._fake_source = lambda _, on_change: FixedSource([resolution], on_change)
+    return reeve
 
 
 def _results(tenants: list[Tenant], outcomes: Sequence[T | _Failed]) -> dict[str, T]:

@@ -1,23 +1,20 @@
 """For an application's tests: tenants without a registry, and a test for leaks between them."""
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Literal
 
-from psycopg.conninfo import conninfo_to_dict
-
 from . import _claims
-from ._catalog import Catalog, Endpoint, Resolution
+from ._catalog import Resolution
 from ._claims import Claim
-from ._context import Tenant, use_default
+from ._context import use_default
 from ._leaks import Leak, LeakTest, MarkedTenant
-from ._source import Health, Login
-from ._waiting import Wait
+from ._source import FixedSource
+from ._tenant import Tenant
 from .client import Reeve
-from .errors import ConfigError
 
 __all__ = ["FakeReeve", "FakeTenant", "Leak", "LeakTest", "MarkedTenant", "use_tenants"]
 
@@ -83,27 +80,4 @@ def use_tenants(reeve: Reeve, tenants: Iterable[FakeTenant], *, default: str | N
 
 def _set_fakes(reeve: Reeve, tenants: list[FakeTenant]) -> None:
     resolutions = [tenant._resolution() for tenant in tenants]
-    reeve._fakes, reeve._fake_source = tenants, lambda _, on_change: _FakeSource(resolutions, on_change)
-
-
-class _FakeSource:
-    def __init__(self, resolutions: list[Resolution], on_change: Callable[[str], None]) -> None:
-        self.catalog = Catalog(on_change)
-        self.catalog.replace(resolutions, 0)
-
-    async def find(self, claim: Claim, wait: Wait) -> Resolution | None:
-        return self.catalog.get(claim)
-
-    async def login(self, resolution: Resolution, endpoint: Endpoint, wait: Wait) -> Login:
-        if not resolution.database:
-            raise ConfigError(f"the fake tenant {resolution.tenant.slug} has no database_url")
-        return Login(conninfo_to_dict(resolution.database), 0, lambda: None, lambda: None)
-
-    async def ready(self, timeout: float, wait: Wait) -> None:
-        pass
-
-    def health(self) -> Health:
-        return Health(ok=True, stale=False)
-
-    def close(self) -> None:
-        pass
+    reeve._fakes, reeve._fake_source = tenants, lambda _, on_change: FixedSource(resolutions, on_change)

@@ -9,8 +9,9 @@ from django.core.files.base import ContentFile
 from django.core.files.storage import default_storage, storages
 from ward.models import Note
 
-from reeve import current_tenant
+from reeve import WrongTenant, current_tenant
 from reeve._context import RequestContext
+from reeve._exec import TEMPLATE
 from reeve.testing import FakeReeve, FakeTenant
 
 reeve = FakeReeve([FakeTenant("a"), FakeTenant("b")])
@@ -93,3 +94,16 @@ def test_an_upload_that_fits_without_the_tenants_folder_still_fits(monkeypatch: 
     monkeypatch.setattr(Note.scan.field, "upload_to", f"patients/{'1' * 36}/visits/{'2' * 36}")
     name = upload("x.pdf")
     assert name.startswith(current_tenant().id) and name.endswith("/x.pdf") and read(name) == "new"
+
+
+def test_no_tenant_changes_a_file_that_a_migration_wrote_in_the_template() -> None:
+    with RequestContext(TEMPLATE):
+        seeded = upload("x.pdf")
+    with reeve.run_as("a"):
+        for mode in ("wb", "r+"):
+            with pytest.raises(WrongTenant, match="save a new file"):
+                default_storage.open(seeded, mode)
+        assert storages["overwriting"].save(seeded, ContentFile(b"a")) == f"{current_tenant().id}/scans/x.pdf"
+        default_storage.delete(seeded)
+    with reeve.run_as("b"):
+        assert read(seeded) == "new"

@@ -15,6 +15,8 @@ from django.core.files.storage.handler import StorageHandler
 from django.db.models.fields.files import FieldFile, FileField
 
 from .._context import tenant_id_or_none
+from .._exec import TEMPLATE
+from ..errors import WrongTenant
 from ._client import shared
 
 TENANT_FOLDER = re.compile(r"t_[0-9a-z]{12,}")
@@ -98,6 +100,14 @@ def _call(storage: Any, alias: str, method: str, /, *args: Any, **options: Any) 
     name, *rest = args or [options.pop("path" if "path" in options else "name", "")]
     if name is None and method == "save":
         name = (rest[0] if rest else options["content"]).name
+    if tenant_id != TEMPLATE.id and str(name).startswith(f"{TEMPLATE.id}/"):
+        # The rows of every tenant that was created from the template name this file.
+        if method == "delete":
+            return None
+        if method == "open" and set(rest[0] if rest else options.get("mode", "")) & set("wax+"):
+            raise WrongTenant(f"tenants share {name}, which a migration wrote in the template; save a new file instead")
+        if method == "save":
+            name = f"{tenant_id}/{str(name).partition('/')[2]}"
     with _translated():
         if name is None or isinstance(name, _SharedName) or tenant_id in str(name) or os.path.isabs(name):
             return call(name, *rest, **options)

@@ -1,6 +1,5 @@
 """Django's PostgreSQL backend, with connections that are borrowed for the current tenant."""
 
-import os
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -32,14 +31,12 @@ class NoTenantError(NoTenant, ImproperlyConfigured, OperationalError):
     """`runserver` and `makemigrations` skip their look at the database when it fails with these."""
 
 
-def _tenant_id() -> str | None:
-    """`None` under `reeve rollout exec`, which has chosen the database for this whole process."""
+def _tenant_id() -> str:
     try:
-        return current_tenant().id
+        tenant = current_tenant()
     except NoTenant as error:
-        if "REEVE_EXEC_TENANT" in os.environ:
-            return None
         raise NoTenantError(str(error)) from None
+    return tenant.id
 
 
 class DatabaseClient(client.DatabaseClient):
@@ -81,8 +78,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         options = {name: value for name, value in conn_params.items() if name not in FORBIDDEN}
         level = self.settings_dict["OPTIONS"].get("isolation_level")
         self.isolation_level = psycopg.IsolationLevel(level or psycopg.IsolationLevel.READ_COMMITTED)
-        if _tenant_id() is None:
-            return psycopg.connect(os.environ["DATABASE_URL"], **options)
+        _tenant_id()
         _setup.install()
         driver = Driver.sync(("django", self.alias), Connection, **options)
         self._lease = run_blocking(get_reeve()._borrow(self._read, driver))

@@ -11,9 +11,10 @@ from django.http import HttpRequest, HttpResponse, StreamingHttpResponse
 from django.utils.module_loading import import_string
 
 from .. import _gevent
-from .._context import RequestContext, Tenant, tenant_or_none
+from .._context import RequestContext, tenant_or_none
 from .._failures import log_refusal, refusal
 from .._routing import Paths, Request
+from .._tenant import Tenant
 from .._user import RequestUser
 from .._waiting import blocking, run_blocking, suspending
 from ..errors import ReeveError, WrongTenant

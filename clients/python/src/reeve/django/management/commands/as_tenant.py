@@ -5,6 +5,7 @@ from typing import Any
 
 from django.core.management import BaseCommand, CommandError, CommandParser, execute_from_command_line
 
+from ...._context import dedicate_process
 from ....errors import ReeveError
 from ..._client import get_reeve
 
@@ -21,7 +22,10 @@ class Command(BaseCommand):
         if not command:
             raise CommandError("name a command after the tenant")
         try:
-            with get_reeve().run_as(tenant):
+            with get_reeve().run_as(tenant) as current:
+                # With `call_command`, the process may be a server whose other threads work for other tenants.
+                if self._called_from_command_line:  # type: ignore[attr-defined]
+                    dedicate_process(current)
                 execute_from_command_line(["manage.py", *command])
         except ReeveError as error:
             raise CommandError(error) from error

@@ -64,9 +64,9 @@ class Session:
 
     async def find(self, claim: Claim, wait: Wait) -> Resolution | None:
         if self._watch.age() < OUTAGE_MAX:
-            if resolution := self.catalog.get(claim):
+            if (resolution := self.catalog.get(claim)) and resolution.state != "provisioning":
                 return resolution
-            if self._not_found.get(claim, 0) > time.monotonic():
+            if not resolution and self._not_found.get(claim, 0) > time.monotonic():
                 return None
         return await wait(self._background.submit(self._find(claim)))
 
@@ -151,7 +151,11 @@ class Session:
     async def _find(self, claim: Claim) -> Resolution | None:
         # Only the watch lists a tenant that is not serving.
         await self._listed(CALL_TIMEOUT)
-        if (resolution := self.catalog.get(claim)) or claim.kind == "id":
+        resolution = self.catalog.get(claim)
+        if resolution and resolution.state == "provisioning":
+            # Its creator may learn that it is ready, and use it, before the watch reports that.
+            claim = Claim("slug", resolution.tenant.slug)
+        elif resolution or claim.kind == "id":
             return resolution
         if claim not in self._lookups:
             task = self._lookups[claim] = asyncio.create_task(self._look_up(claim))

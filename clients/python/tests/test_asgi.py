@@ -2,13 +2,16 @@
 
 import asyncio
 import contextvars
+import sys
 import unittest
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
+from unittest import mock
 
 import httpx
 import jwt
+import uvicorn
 from fastapi import Depends, FastAPI, Request, WebSocket
 from fastapi.responses import StreamingResponse
 from starlette.middleware.sessions import SessionMiddleware
@@ -72,7 +75,7 @@ class Asgi(unittest.IsolatedAsyncioTestCase):
             await self.get(served, "b", "/")
 
     async def test_a_session_is_valid_at_one_tenant_in_any_order_of_middleware(self) -> None:
-        for order in ("sessions outside", "sessions inside", "around the application"):
+        for order in ("sessions outside", "sessions inside", "around the application", "in a mounted application"):
             served = app = FastAPI()
 
             @app.get("/")
@@ -89,9 +92,35 @@ class Asgi(unittest.IsolatedAsyncioTestCase):
                 app.add_middleware(TenantMiddleware, reeve=self.reeve)
             if order == "around the application":
                 served = TenantMiddleware(app, self.reeve)
+            if order == "in a mounted application":
+                served = FastAPI()
+                served.mount("/", app)
+                served.add_middleware(TenantMiddleware, reeve=self.reeve)
             cookie = (await self.get(served, "a", "/?name=admin")).headers["set-cookie"].split(";")[0]
             sessions = [(await self.get(served, slug, "/", cookie=cookie)).json() for slug in "ab"]
             self.assertEqual(sessions, [{"user": "admin"}, {}], order)
+
+    async def test_uvicorn_starts_only_if_the_protections_hold(self) -> None:
+        async def starts(**options: Any) -> bool:
+            app = FastAPI()
+            app.add_middleware(TenantMiddleware, reeve=self.reeve, **options)
+            config = uvicorn.Config(app, log_config=None)
+            config.load()
+            lifespan = config.lifespan_class(config)
+            await lifespan.startup()
+            has_started = not lifespan.should_exit
+            await lifespan.shutdown()
+            return has_started
+
+        self.assertTrue(await starts(strict=True))
+        with mock.patch.dict(sys.modules, slowapi=mock.Mock()), self.assertLogs(level="INFO") as logs:
+            started = [await starts(), await starts(strict=True), await starts(strict=True, shared=["slowapi"])]
+        self.assertEqual(started, [True, False, True])
+        self.assertRegex("".join(logs.output), r"(?s)not protected: slowapi \(.*strict mode.*exempted: slowapi")
+        unbound = property(lambda self: vars(self)["app"], SessionMiddleware.app.fset)
+        with mock.patch.object(SessionMiddleware, "app", unbound), self.assertLogs(level="ERROR") as logs:
+            self.assertFalse(await starts())
+        self.assertIn("Starlette's sessions: ", logs.output[0])
 
     async def test_a_session_without_an_owner_is_accepted_only_if_it_selects_the_tenant(self) -> None:
         app = FastAPI()

@@ -1,14 +1,16 @@
 """Keeps tenants apart in a Celery result backend that they share."""
 
 import re
+from collections.abc import Iterator
 from functools import cache, wraps
 from typing import Any
 
 from celery import Celery
-from celery.backends.base import Backend, DisabledBackend
+from celery.backends.base import Backend, BaseKeyValueStoreBackend, DisabledBackend
 from celery.result import AsyncResult
 
 from ._context import tenant_id_or_none
+from ._probe import Finding, only_its_tenant_accepts, probe
 from .errors import ConfigError, WrongTenant
 
 OWNER = "reeve_tenant"
@@ -54,6 +56,32 @@ def refuse_shared_ids(app: Celery) -> None:
         return send(*args, **options)
 
     app.send_task = send_task
+
+
+def find_results(app: Celery) -> Iterator[Finding]:
+    try:
+        backend = app._get_backend()
+    except Exception as error:  # noqa: BLE001 (a process that never reads a result may lack the backend's library)
+        yield Finding("celery-results", "not protected", f"not checked, because the backend raised {error!r}")
+        return
+    if isinstance(backend, BaseKeyValueStoreBackend):
+        remedy = "the result backend does not store a result's tenant; use a backend of Celery's own, or django-db"
+        yield probe("Celery's results", lambda: _is_result_guarded(app, backend), remedy)
+    elif _is_shared(backend):
+        remedy = "any tenant that has a task's id can read its result; use Redis or django-db as the result backend"
+        yield Finding("celery-results", "not protected", remedy)
+
+
+def _is_result_guarded(app: Celery, backend: Any) -> bool:
+    """`backend` is a new instance, which gets a dictionary in place of its server."""
+    stored: dict[Any, Any] = {}
+    backend.get, backend._set_with_state = stored.get, lambda key, value, _: stored.update({key: value})
+
+    def store() -> str:
+        backend._store_result("probe", "value", "SUCCESS")
+        return "probe"
+
+    return only_its_tenant_accepts(store, lambda task_id: AsyncResult(task_id, backend, app=app).result, WrongTenant)
 
 
 def _is_shared(backend: Any) -> bool:

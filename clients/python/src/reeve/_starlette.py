@@ -1,12 +1,18 @@
 """Binds Starlette's cookie sessions to the tenant. Their signature alone would be valid at every tenant."""
 
-from collections.abc import MutableMapping
+import sys
+from collections.abc import Iterator, MutableMapping
+from functools import cache
+from importlib.util import find_spec
 from typing import Any
 
-from ._context import tenant_id_or_none
+from ._context import _scope, tenant_id_or_none
+from ._probe import Finding, only_its_tenant_accepts, probe
+from ._waiting import run_blocking
 
 OWNER = "reeve_tenant"
 SELECTS_TENANT = "reeve.session_selects_tenant"
+BOUND = "reeve.bound_session"
 
 
 class ResolverScope(dict[str, Any]):
@@ -32,8 +38,9 @@ class BoundSession:
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Any, send: Any) -> None:
         session = scope.get("session")
-        if not isinstance(session, dict) or (tenant_id := tenant_id_or_none()) is None:
+        if not isinstance(session, dict) or scope.get(BOUND) is session or (tenant_id := tenant_id_or_none()) is None:
             return await self.app(scope, receive, send)  # type: ignore[no-any-return]
+        scope[BOUND] = session
         # The methods of `dict` do not make Starlette send the cookie again.
         owner = dict.pop(session, OWNER, tenant_id if scope.get(SELECTS_TENANT) else None)
         if owner != tenant_id:
@@ -48,24 +55,55 @@ class BoundSession:
 
 
 def bind_sessions(app: Any) -> Any:
-    """Covers a `SessionMiddleware` on either side of the tenant's middleware."""
-    inner = app
-    # The limit is for proxies and mocks, which have every attribute.
-    for _ in range(100):
-        if _is_session_middleware(type(inner)):
-            inner.app = BoundSession(inner.app)
-            return app
-        # A whole Starlette application builds its middleware on its first call.
-        listed = getattr(inner, "user_middleware", None)
-        for index, middleware in enumerate(listed) if isinstance(listed, list) else ():
-            if _is_session_middleware(middleware.cls):
-                inner.user_middleware.insert(index + 1, type(middleware)(BoundSession))
-                inner.middleware_stack = None
-                return app
-        inner = getattr(inner, "app", None)
+    """Covers a `SessionMiddleware` on either side of the tenant's middleware, also in a mounted application."""
+    if middleware := _session_middleware():
+        _bind_instances(middleware)
     return BoundSession(app)
 
 
-def _is_session_middleware(kind: Any) -> bool:
-    names = (f"{base.__module__}.{base.__name__}" for base in getattr(kind, "__mro__", ()))
-    return "starlette.middleware.sessions.SessionMiddleware" in names
+def find() -> Iterator[Finding]:
+    if "starlette.middleware.sessions" in sys.modules:
+        remedy = "something has replaced SessionMiddleware or its attribute `app`; remove that patch"
+        yield probe("Starlette's sessions", _is_cookie_bound, remedy)
+
+
+def _session_middleware() -> Any:
+    """`None` without Starlette, or without the optional library that its sessions need."""
+    if "starlette" not in sys.modules or not find_spec("itsdangerous"):
+        return None
+    from starlette.middleware.sessions import SessionMiddleware
+
+    return SessionMiddleware
+
+
+@cache
+def _bind_instances(middleware: Any) -> None:
+    """A property also reaches subclasses, and the instances that exist already."""
+
+    def inner_app(instance: Any) -> Any:
+        # Outside the tenant's middleware there is no context, though a test may have a default tenant.
+        return BoundSession(vars(instance)["app"]) if _scope.get() else vars(instance)["app"]
+
+    middleware.app = property(inner_app, lambda instance, app: vars(instance).update(app=app))
+
+
+def _is_cookie_bound() -> bool:
+    def request(cookie: bytes) -> tuple[bool, bytes]:
+        """Returns whether the request was signed in, and the cookie of its response."""
+        seen, headers = [], {}
+
+        async def sign_in(scope: Any, _: Any, send: Any) -> None:
+            seen.append("user" in scope["session"])
+            scope["session"]["user"] = 1
+            await send({"type": "http.response.start", "status": 200, "headers": []})
+
+        async def send(message: Any) -> None:
+            headers.update(message["headers"])
+
+        scope = {"type": "http", "headers": [(b"cookie", cookie)]}
+        run_blocking(middleware(sign_in, "probe")(scope, None, send))
+        return seen[0], headers[b"set-cookie"].partition(b";")[0]
+
+    middleware = _session_middleware()
+    _bind_instances(middleware)
+    return only_its_tenant_accepts(lambda: request(b"")[1], lambda cookie: request(cookie)[0])

@@ -4,9 +4,10 @@ import inspect
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Collection, MutableMapping
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
+from . import _startup
 from ._context import RequestContext
 from ._failures import log_refusal, refusal
 from ._routing import Paths, Request
@@ -31,6 +32,9 @@ class TenantMiddleware:
     Paths in `exclude` have no tenant, and those in `host_only` need no token. `resolver` gets the ASGI scope, and
     returns a tenant's slug, id or domain. `audit_user` gets the scope before each statement, and returns the id of the
     user whom the database audit names.
+
+    It checks the package's protections when the server starts. With `strict`, the start also fails for an unprotected
+    library, unless `shared` names that.
     """
 
     def __init__(
@@ -42,6 +46,8 @@ class TenantMiddleware:
         host_only: Collection[str] = (),
         resolver: Resolver | None = None,
         audit_user: Callable[[Message], UserId] | None = None,
+        strict: bool = False,
+        shared: Collection[str] = (),
     ) -> None:
         if inspect.iscoroutinefunction(audit_user):
             raise ConfigError("audit_user must not be async; let it read an id that your authentication has stored")
@@ -51,8 +57,19 @@ class TenantMiddleware:
         self._host_only = Paths(host_only)
         self._resolver = resolver
         self._audit_user = audit_user
+        # A failure is not cached, so a server without the lifespan protocol fails every request.
+        self._check = cache(partial(_startup.check, strict=strict, shared=_startup.names(shared)))
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        try:
+            self._check()
+        except ConfigError as error:
+            if scope["type"] != "lifespan":
+                raise
+            # After a mere exception, a server would conclude that the protocol is unsupported, and start.
+            await receive()
+            await send({"type": "lifespan.startup.failed", "message": str(error)})
+            raise
         if scope["type"] == "lifespan":
             return await run_lifespan(self._app, self._reeve, scope, receive, send)
         if scope["type"] not in ("http", "websocket"):

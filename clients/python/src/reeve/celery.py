@@ -1,18 +1,21 @@
 """Runs each Celery task as the tenant that sent it."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
-from celery import Celery, signals
+from celery import Celery, _state, signals
 from celery.exceptions import Retry
 from celery.worker.request import Request
 
-from ._celery_results import guard_results, refuse_shared_ids
+from . import _startup
+from ._celery_results import find_results, guard_results, refuse_shared_ids
 from ._context import RequestContext, tenant_id_or_none
+from ._probe import FIRST, Finding, acting_as, probe
 from .client import Reeve, close_all
-from .errors import Unavailable
+from .errors import ConfigError, Unavailable
 
 __all__ = ["HEADER", "install"]
 
@@ -24,9 +27,17 @@ RETRY_PAUSE = 10
 RETRIES_MAX = 360
 RETRIES_HEADER = "reeve_retries"
 
+# Each installed application, and its receiver of `task_prerun`.
+_installed: dict[Celery, Callable[..., None]] = {}
 
-def install(app: Celery, reeve: Reeve | None = None) -> None:
-    """Call it where the Celery application is created. In a Django project, `reeve` is the project's client."""
+
+def install(app: Celery, reeve: Reeve | None = None, *, strict: bool = False, shared: Collection[str] = ()) -> None:
+    """Call it where the Celery application is created. In a Django project, `reeve` is the project's client.
+
+    A worker checks the package's protections when it starts. With `strict`, the start also fails for an unprotected
+    library, unless `shared` names that.
+    """
+    shared = _startup.names(shared)
 
     def enter(task: Any, **_: Any) -> None:
         request = task.request
@@ -44,7 +55,14 @@ def install(app: Celery, reeve: Reeve | None = None) -> None:
             _fail_before_start(task)
         for method in ("on_timeout", "on_failure", "_announce_revoked", "_announce_cancelled"):
             _report_as_tenant(method, app, reeve)
+        _enclose_receivers(enter)
+        try:
+            _startup.check(strict=strict, shared=shared)
+        except ConfigError as error:
+            # Celery would only log an Exception, and start.
+            raise SystemExit(f"error: {error}") from None
 
+    _installed[app] = enter
     guard_results()
     refuse_shared_ids(app)
     signals.before_task_publish.connect(_add_header)
@@ -54,6 +72,28 @@ def install(app: Celery, reeve: Reeve | None = None) -> None:
     signals.task_postrun.connect(_leave)
     # A pool's process exits without running `atexit`.
     signals.worker_process_shutdown.connect(_close)
+
+
+def _find() -> Iterator[Finding]:
+    for app in list(_state._get_active_apps()):
+        if app in _installed:
+            remedy = "a receiver of Celery's signals that reeve.celery.install connected was disconnected; keep it"
+            yield probe("Celery's tasks", partial(_tasks_keep_tenant, app), remedy)
+            yield from find_results(app)
+        # Celery creates the application `default` by itself.
+        elif app.main != "default":
+            yield Finding("celery", "not protected", "its tasks lose their tenant; call reeve.celery.install(app)")
+
+
+def _tasks_keep_tenant(app: Celery) -> bool:
+    """It sends no signal, because the application's own receivers would take that for a real task."""
+    headers: dict[str, Any] = {}
+    with acting_as(FIRST):
+        _add_header(headers)
+    sent = (signals.before_task_publish, signals.task_prerun, signals.task_postrun)
+    own: list[object] = [_add_header, _installed[app], _leave]
+    is_connected = all(receiver in signal._live_receivers(None) for signal, receiver in zip(sent, own, strict=True))
+    return is_connected and headers == {HEADER: FIRST.id}
 
 
 def _django_client() -> Reeve:
@@ -70,6 +110,14 @@ def _add_header(headers: dict[str, Any], **_: Any) -> None:
 def _leave(task: Any, **_: Any) -> None:
     if context := vars(task.request).pop("reeve_context", None):
         context.close()
+
+
+def _enclose_receivers(enter: Callable[..., None]) -> None:
+    """Celery calls receivers in the order of their connection. The application's own must run as the tenant."""
+    signals.task_prerun.receivers.sort(key=lambda entry: entry[1] is not enter)
+    signals.task_prerun.sender_receivers_cache.clear()
+    signals.task_postrun.disconnect(_leave)
+    signals.task_postrun.connect(_leave)
 
 
 def _close(**_: Any) -> None:

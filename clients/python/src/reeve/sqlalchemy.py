@@ -12,6 +12,7 @@ from sqlalchemy.ext import asyncio as orm_asyncio
 from . import _connection
 from ._context import check_tenant, current_tenant
 from ._pool import Driver, Lease
+from ._probe import Finding, only_its_tenant_accepts, probe
 from ._waiting import run_blocking
 from .client import Reeve
 from .errors import NoTenant
@@ -139,3 +140,10 @@ def async_sessionmaker(
 ) -> "orm_asyncio.async_sessionmaker[orm_asyncio.AsyncSession]":
     engine = create_async_engine(reeve, read=read)
     return orm_asyncio.async_sessionmaker(engine, sync_session_class=TenantSession, **options)
+
+
+def _find() -> Finding:
+    def holds() -> bool:
+        return only_its_tenant_accepts(sessionmaker(Reeve()), lambda session: session.get_bind(), NoTenant)
+
+    return probe("SQLAlchemy's sessions", holds, "something has replaced TenantSession.get_bind; remove that patch")

@@ -1,17 +1,21 @@
 """Celery's results and django-cacheops. test_kit.py starts the servers."""
 
+import os
 import subprocess
 import sys
 import unittest
+from unittest import mock
 
 import tasks
 from cacheops import cached
+from celery import Celery
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 from celery.result import AsyncResult
 from django.apps import apps
+from django.core.cache import cache
 from django.core.management import call_command
 
-from reeve import ConfigError, WrongTenant, current_tenant
+from reeve import ConfigError, WrongTenant, _startup, current_tenant
 from reeve.django import get_reeve
 
 run_as = get_reeve().run_as
@@ -51,6 +55,36 @@ class Results(unittest.TestCase):
             self.assertRaises(TaskRevokedError, tasks.hang.apply_async(countdown=0.2, expires=0.1).get, 60)
             self.assertRaises(WorkerLostError, tasks.crash.delay().get, 60)
             self.assertRaises(TimeLimitExceeded, tasks.hang.apply_async(time_limit=1).get, 60)
+
+
+class Worker(unittest.TestCase):
+    def test_the_applications_receivers_run_as_the_tenant(self) -> None:
+        with run_as("a"):
+            sent = tasks.slug.delay()
+            # The worker has one process, so the first task has ended when the second has a result.
+            tasks.slug.delay().get(60)
+            self.assertEqual([cache.get(f"{when} {sent.id}") for when in ("before", "after")], [True, True])
+
+    def test_a_strict_worker_does_not_start_with_an_unprotected_database(self) -> None:
+        command = [sys.executable, "-m", "celery", "-A", "tasks", "worker"]
+        environment = {**os.environ, "FORGET_SHARED": "1"}
+        ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
+        self.assertEqual(ran.returncode, 1)
+        self.assertRegex(ran.stderr, "strict mode refuses.*\n  database shared: ")
+
+    def test_the_check_at_start_covers_celery_and_cacheops(self) -> None:
+        _startup._logged.clear()
+        with self.assertLogs("reeve") as logs:
+            _startup.check()
+        self.assertRegex(logs.output[0], "cache default, cacheops, .*Celery's tasks, Celery's results\n")
+        for target, value, name in (
+            ("cacheops.conf.settings.CACHEOPS_PREFIX", lambda _: "", "cacheops"),
+            ("celery.signals.before_task_publish.receivers", [], "Celery's tasks"),
+            ("celery.result.AsyncResult._get_task_meta", lambda _: {"result": "value"}, "Celery's results"),
+            ("celery._state._get_active_apps", lambda: [Celery("other", set_as_current=False)], "celery"),
+        ):
+            with mock.patch(target, value), self.assertLogs("reeve"):
+                self.assertRaisesRegex(ConfigError, f"\n  {name}: ", _startup.check)
 
 
 class Cacheops(unittest.TestCase):

@@ -4,8 +4,10 @@ import os
 import time
 
 import django
-from celery import Celery
+from celery import Celery, signals
 from django.conf import settings
+from django.core.cache import cache
+from django.utils.module_loading import import_string
 
 import reeve.celery
 
@@ -13,8 +15,10 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
 django.setup()
 URL = f"redis+socket://{settings.FOLDER}/redis"
 app = Celery("tasks", broker=URL, backend=URL)
+signals.task_prerun.connect(lambda task_id, **_: cache.set(f"before {task_id}", True), weak=False)
 reeve.celery.install(app)
-in_database = Celery(backend="django-db", set_as_current=False).backend
+signals.task_postrun.connect(lambda task_id, **_: cache.set(f"after {task_id}", True), weak=False)
+in_database = import_string("django_celery_results.backends.DatabaseBackend")(app=app)
 
 
 @app.task

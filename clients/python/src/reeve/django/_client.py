@@ -8,7 +8,7 @@ from django.db import connections
 from ..client import Reeve
 from ..errors import ConfigError
 
-SHARED_KINDS = ("caches", "channel_layers", "signatures", "storages", "uploads")
+SHARED_KINDS = ("caches", "channel_layers", "databases", "libraries", "signatures", "storages", "uploads")
 
 _default = Reeve()
 
@@ -23,6 +23,13 @@ def get_reeve() -> Reeve:
 
 def is_per_tenant(alias: str) -> bool:
     return bool(connections.settings[alias]["ENGINE"] == "reeve.django")
+
+
+def is_strict() -> bool:
+    strict = getattr(settings, "REEVE_STRICT", False)
+    if not isinstance(strict, bool):
+        raise ConfigError(f"REEVE_STRICT must be True or False, not {strict!r}")
+    return strict
 
 
 def shared(kind: str) -> Collection[str]:

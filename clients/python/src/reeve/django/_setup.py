@@ -1,9 +1,12 @@
 """Adapts Django to tenants, once. `reeve.django` need not be an installed app, so several places call it."""
 
 from collections.abc import Callable
-from functools import wraps
+from functools import cache, wraps
 from threading import RLock
 
+from django.apps import apps
+
+from .. import _startup
 from . import _cacheops, _excluded, _files, _guards, _handlers, _logins, _namespaces, _types, _wagtail
 from ._client import shared
 
@@ -46,3 +49,20 @@ def install() -> None:
     _logins.bind_users()
     _types.install()
     _wagtail.install()
+
+
+def install_if_ready() -> bool:
+    if apps.ready:
+        install()
+    return apps.ready
+
+
+def check_once(*, is_server: bool = False) -> None:
+    """Waits until every application is ready, because one of them may undo a protection."""
+    if apps.ready:
+        _check(is_server)
+
+
+@cache
+def _check(is_server: bool) -> None:
+    _startup.check(is_server=is_server)

@@ -15,6 +15,7 @@ from psycopg.pq import TransactionStatus
 from .._connection import Connection
 from .._context import bind_tenant, call_on_exit, current_tenant, tenant_id_or_none
 from .._pool import Driver, Lease
+from .._probe import PROBE_TENANTS
 from .._waiting import blocking, run_blocking
 from ..errors import NoTenant
 from . import _setup
@@ -36,6 +37,8 @@ def _tenant_id() -> str:
         tenant = current_tenant()
     except NoTenant as error:
         raise NoTenantError(str(error)) from None
+    if tenant in PROBE_TENANTS:
+        raise NoTenantError("the tenants of the check at start have no database")
     return tenant.id
 
 
@@ -80,6 +83,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.isolation_level = psycopg.IsolationLevel(level or psycopg.IsolationLevel.READ_COMMITTED)
         _tenant_id()
         _setup.install()
+        _setup.check_once()
         driver = Driver.sync(("django", self.alias), Connection, **options)
         self._lease = run_blocking(get_reeve()._borrow(self._read, driver))
         connection: psycopg.Connection[Any] = self._lease.connection

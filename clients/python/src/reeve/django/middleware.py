@@ -48,6 +48,7 @@ class TenantMiddleware:
         # A resolver may read the tenant from the session.
         if refused := sorted(outer & NEED_TENANT - ({SESSIONS} if resolver else set())):
             raise ImproperlyConfigured(f"tenants would share a middleware's data; {_list_before(refused[0])}")
+        _setup.check_once(is_server=True)
         self._get_response = get_response
         self._read_user = user_reader()
         self._is_async = iscoroutinefunction(get_response)

@@ -22,6 +22,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from unittest import mock
 
+import guide_cases
 import psycopg
 from sqlalchemy import select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
@@ -301,6 +302,10 @@ class Django(unittest.TestCase):
         self.assertEqual(ran.returncode, 0, ran.stderr)
         command = [sys.executable, "manage.py", "as_tenant", "c", "dumpdata", "visits", "--format", "jsonl"]
         self.assertIn('"job-0"', subprocess.check_output(command, cwd=EXAMPLE, text=True))
+
+
+class Guide(guide_cases.Cases):
+    fleet_log = work / "dev.log"
 
 
 def free_port() -> int:

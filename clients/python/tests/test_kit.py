@@ -1,14 +1,13 @@
 """Runs sample projects' own tests with the pytest plugin and with Django's runner, on an ordinary PostgreSQL."""
 
 import os
-import shutil
 import subprocess
 import sys
-import tempfile
 import unittest
 from pathlib import Path
 from unittest import mock
 
+import postgres
 import psycopg
 
 HERE = Path(__file__).parent
@@ -18,22 +17,8 @@ PYTEST = ["pytest", "-q", "-p", "no:cacheprovider", "--tb=short", "-W", "error::
 class Kit(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        folder = tempfile.mkdtemp()
-        cls.addClassCleanup(shutil.rmtree, folder)
-        user = "postgres" if os.geteuid() == 0 else None
-        if user:
-            shutil.chown(folder, user)
-        pg_ctl = max(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), default="pg_ctl")
-
-        def control(*words: str) -> None:
-            command = [pg_ctl, "-D", f"{folder}/data", "-l", f"{folder}/log", "--silent", *words]
-            subprocess.run(command, user=user, cwd=folder, check=True, stdout=subprocess.DEVNULL)
-
-        control("init", "-o", "--username postgres --auth trust --no-sync --encoding UTF8 --locale C")
-        control("start", "-o", f"-c listen_addresses= -c fsync=off -k {folder} -p 5432")
-        cls.addClassCleanup(control, "stop", "-m", "immediate")
-        cls.folder = folder
-        cls.server = f"host={folder} port=5432 user=postgres"
+        cls.folder = postgres.start(cls.addClassCleanup)
+        cls.server = f"host={cls.folder} port=5432 user=postgres"
 
     def run_in(self, project: str, *command: str, database: str | None = "postgres") -> tuple[int, str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("REEVE_", "PG"))}
@@ -58,7 +43,7 @@ class Kit(unittest.TestCase):
         self.assertEqual(left, [])
 
     def test_django_with_pytest(self) -> None:
-        files = ("test_files.py", "test_tenants.py", "test_users.py", "ward/tests.py")
+        files = ("test_files.py", "test_startup.py", "test_tenants.py", "test_users.py", "ward/tests.py")
         self.check("django_project", *PYTEST, "--ds=settings", "--no-migrations", *files)
 
     def test_wagtail_and_stock_middleware(self) -> None:

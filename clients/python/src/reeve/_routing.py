@@ -80,6 +80,12 @@ class Router:
             raise TenantNotFound(f"no tenant has {named[0]}")
         return tenant_id
 
+    def host(self, request: Request) -> str | None:
+        host = request.header("host")
+        if self._proxies and _claims.is_within(request.peer, self._proxies):
+            return request.header("x-forwarded-host") or host
+        return host
+
     def _named(self, request: Request) -> list[Claim]:
         claims = []
         if request.resolved is not None:
@@ -88,9 +94,7 @@ class Router:
             claims.append(_claims.name(request.resolved))
         has_other_selector = self._header or request.has_resolver or (self._verifier and not request.host_only)
         if not has_other_selector if self._domain is None else self._domain:
-            host = request.header("host")
-            if self._proxies and _claims.is_within(request.peer, self._proxies):
-                host = request.header("x-forwarded-host") or host
+            host = self.host(request)
             if host is not None and (claim := _claims.host(host)) not in self._shared_hosts:
                 claims.append(claim)
         if self._header and (value := request.header(self._header)) is not None:

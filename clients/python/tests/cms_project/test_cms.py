@@ -1,6 +1,7 @@
 """Wagtail, sites, flat pages and redirects, used by two tenants."""
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from itertools import count
 from typing import Any
 
@@ -13,10 +14,12 @@ from django.http import HttpResponse
 from django.test import Client
 from django.urls import path
 from wagtail.admin.rich_text import DraftailRichTextArea
+from wagtail.admin.rich_text.converters.contentstate import ContentstateConverter
 from wagtail.contrib.forms import utils, views
 from wagtail.contrib.forms.models import AbstractForm
 from wagtail.permission_policies import ModelPermissionPolicy
 
+from reeve import ConfigError, _startup
 from reeve.testing import LeakTest
 
 urlpatterns = [path("health", lambda _: HttpResponse())]
@@ -63,3 +66,22 @@ def test_wagtail_uses_each_tenants_content_types(leak_test: LeakTest) -> None:
         assert utils.get_form_types() == views.get_form_types() == [survey]
 
     leak_test.plant(check)
+
+
+def test_stock_middleware_skips_a_public_host(settings: Any) -> None:
+    settings.REEVE_EXCLUDE, settings.REEVE_PUBLIC_HOSTS = [], {"WWW.example": __name__}
+    client = Client(headers={"host": "www.example.:8000"})
+    assert [client.get(url).status_code for url in ("/health", "/old")] == [200, 404]
+
+
+def test_the_check_at_start_covers_wagtail(settings: Any, monkeypatch: Any) -> None:
+    settings.REEVE_STRICT = True
+    _startup.check()
+    kept = cached_property(lambda _: ContentType.objects.get_for_model(ContentType))
+    kept.__set_name__(ModelPermissionPolicy, "_content_type")
+    monkeypatch.setattr(ModelPermissionPolicy, "_content_type", kept, raising=False)
+    monkeypatch.setattr(
+        ContentstateConverter, "from_database_format", lambda self, html: self.html_to_contentstate_handler.feed(html)
+    )
+    with pytest.raises(ConfigError, match="(?s)Wagtail's permissions: .*Wagtail's editor: "):
+        _startup.check()

@@ -1,4 +1,4 @@
-"""Lets paths in REEVE_EXCLUDE pass the stock middleware that looks up a site, a flat page or a redirect."""
+"""Lets excluded paths and public hosts pass the stock middleware that looks up a site, a flat page or a redirect."""
 
 from typing import Any
 
@@ -31,7 +31,8 @@ def _skip_without_tenant(middleware: type, name: str) -> None:
         try:
             return hook(self, request) if response is None else hook(self, request, response)
         except NoTenant:
-            if request.path_info not in Paths(getattr(settings, "REEVE_EXCLUDE", ())):
+            is_excluded = request.path_info in Paths(getattr(settings, "REEVE_EXCLUDE", ()))
+            if not is_excluded and not getattr(request, "_reeve_is_public", False):
                 raise
             return response
 

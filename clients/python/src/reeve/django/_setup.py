@@ -7,7 +7,7 @@ from threading import RLock
 from django.apps import apps
 
 from .. import _startup
-from . import _cacheops, _excluded, _files, _guards, _handlers, _logins, _namespaces, _types, _wagtail
+from . import _cacheops, _commands, _excluded, _files, _guards, _handlers, _logins, _namespaces, _types, _wagtail
 from ._client import shared
 
 _lock = RLock()
@@ -38,6 +38,7 @@ def install_before_models() -> None:
     _files.split_storages()
     _namespaces.split_channel_groups()
     _logins.bind_signatures()
+    _commands.install()
 
 
 @_once

@@ -1,4 +1,4 @@
-"""`reeve.django` in INSTALLED_APPS adds the command `as_tenant`, and adapts Django as soon as it has started."""
+"""`reeve.django` in INSTALLED_APPS adds the commands `as_tenant` and `for_each_tenant`, and adapts Django early."""
 
 from django.apps import AppConfig
 

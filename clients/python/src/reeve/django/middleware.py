@@ -1,6 +1,7 @@
 """Runs each Django request as its tenant."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -17,9 +18,10 @@ from .._routing import Paths, Request
 from .._tenant import Tenant
 from .._user import RequestUser
 from .._waiting import blocking, run_blocking, suspending
-from ..errors import ReeveError, WrongTenant
+from ..errors import BadRequest, ReeveError, WrongTenant
 from . import _setup
 from ._client import get_reeve
+from ._public import PublicHosts
 from ._user import request_user, user_reader
 
 SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
@@ -33,7 +35,7 @@ NEED_TENANT = {
 
 
 class TenantMiddleware:
-    """List it before any middleware that queries. It sets `request.tenant`, except for paths in REEVE_EXCLUDE."""
+    """List it before any middleware that queries. It sets `request.tenant`, unless the request has none."""
 
     sync_capable = True
     async_capable = True
@@ -48,6 +50,7 @@ class TenantMiddleware:
         # A resolver may read the tenant from the session.
         if refused := sorted(outer & NEED_TENANT - ({SESSIONS} if resolver else set())):
             raise ImproperlyConfigured(f"tenants would share a middleware's data; {_list_before(refused[0])}")
+        self._public_hosts = PublicHosts()
         _setup.check_once(is_server=True)
         self._get_response = get_response
         self._read_user = user_reader()
@@ -63,7 +66,7 @@ class TenantMiddleware:
         if self._is_async:
             return self._call_async(request)
         with RequestContext(None):
-            if _is_listed(request, "REEVE_EXCLUDE"):
+            if self._needs_no_tenant(request):
                 return self._get_response(request)
             try:
                 name = self._resolver(request) if self._resolver else None
@@ -77,7 +80,7 @@ class TenantMiddleware:
 
     async def _call_async(self, request: HttpRequest) -> Any:
         with RequestContext(None):
-            if _is_listed(request, "REEVE_EXCLUDE"):
+            if self._needs_no_tenant(request):
                 return await self._get_response(request)
             try:
                 name = await self._resolver(request) if self._resolver else None
@@ -92,6 +95,18 @@ class TenantMiddleware:
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         refused = refusal(error)
         return _refuse(refused) if refused else None
+
+    def _needs_no_tenant(self, request: HttpRequest) -> bool:
+        """Also selects the URLconf of a public host. An excluded path is the same on every host."""
+        if _is_listed(request, "REEVE_EXCLUDE"):
+            return True
+        # The search for the tenant refuses a repeated Host header.
+        with suppress(BadRequest):
+            hosts = self._public_hosts
+            if hosts and (urlconf := hosts.urlconf(get_reeve()._router.host(self._request(request, None)))):
+                vars(request).update(urlconf=urlconf, _reeve_is_public=True)
+                return True
+        return False
 
     def _request(self, request: HttpRequest, resolved: str | None) -> Request:
         def headers(name: str) -> list[str]:

@@ -1,0 +1,137 @@
+"""The check at start, with each protection undone in turn. test_kit.py runs it with pytest."""
+
+import logging
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from channels.layers import ChannelLayerManager, InMemoryChannelLayer
+from django.contrib.auth.tokens import PasswordResetTokenGenerator
+from django.contrib.contenttypes.models import ContentType, ContentTypeManager
+from django.contrib.sessions.backends import db
+from django.contrib.sites import models as sites
+from django.core.cache import caches
+from django.core.cache.backends.locmem import LocMemCache
+from django.core.files.storage import InMemoryStorage
+from django.core.files.storage.handler import StorageHandler
+from django.core.signing import Signer
+from django.db import router
+from django.test import Client
+from rest_framework_simplejwt.backends import TokenBackend
+from ward.models import Note
+
+from reeve import ConfigError, _startup
+
+Check = Callable[[], list[str]]
+SCAN = Note.scan.field
+
+
+class IgnoresKeyFunction(LocMemCache):
+    def make_key(self, key: str, version: Any = None) -> str:
+        return key
+
+
+class Delegates(LocMemCache):
+    def __getattribute__(self, name: str) -> Any:
+        return getattr(caches["default"], name) if name in ("get", "set", "delete") else super().__getattribute__(name)
+
+
+class SessionStore(db.SessionStore):
+    """Signs nothing."""
+
+    def encode(self, session_dict: Any) -> Any:
+        return session_dict
+
+    decode = encode
+
+
+@pytest.fixture
+def check(caplog: pytest.LogCaptureFixture) -> Check:
+    def run() -> list[str]:
+        caplog.clear()
+        _startup._logged.clear()
+        with caplog.at_level(logging.INFO):
+            _startup.check()
+        (entry,) = caplog.messages
+        return [line.strip() for line in entry.splitlines()[1:]]
+
+    return run
+
+
+def test_stock_django_is_protected_in_strict_mode(check: Check, settings: Any) -> None:
+    settings.REEVE_STRICT = True
+    assert check() == [
+        (
+            "protected: database default, cache default, storage default, uploads, signatures, sessions, "
+            "password reset links, Simple JWT, model instances, content types, sites, channel layer default"
+        ),
+        "exempted: cache rates, signature oauth",
+        "not protected: none",
+    ]
+    for engine in ("cache", "cached_db", "file", "signed_cookies"):
+        settings.SESSION_ENGINE = f"django.contrib.sessions.backends.{engine}"
+        assert " sessions, " in check()[0]
+
+
+@pytest.mark.parametrize(
+    ("name", "patches"),
+    [
+        ("signatures", [(Signer, "signature", lambda *_: "same")]),
+        ("password reset links", [(PasswordResetTokenGenerator, "_make_token_with_timestamp", lambda *_: "zzzzzz-a")]),
+        ("Simple JWT", [(TokenBackend, "decode", lambda *_: {"user_id": 1})]),
+        ("storage default", [(StorageHandler, "__getitem__", lambda *_: InMemoryStorage())]),
+        ("upload ward.Note.scan", [(SCAN, "storage", InMemoryStorage()), (SCAN, "generate_filename", lambda *_: "x")]),
+        ("model instances", [(router, "routers", [])]),
+        ("content types", [(ContentTypeManager, "_cache", {}), (ContentType.objects, "_cache", {})]),
+        ("sites", [(sites, "SITE_CACHE", {})]),
+        ("channel layer default", [(ChannelLayerManager, "_make_backend", lambda *_: InMemoryChannelLayer())]),
+    ],
+)
+def test_a_protection_that_was_undone_stops_the_start(check: Check, name: str, patches: list[Any]) -> None:
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(ConfigError, match=f"does not hold:\n  {name}: "):
+        for target in patches:
+            patch.setattr(*target)
+        check()
+
+
+def test_the_projects_own_backends_are_judged_by_what_they_do(check: Check, settings: Any) -> None:
+    settings.CACHES = {**settings.CACHES, "own": {"BACKEND": f"{__name__}.Delegates"}}
+    assert "cache own" in check()[0]
+    settings.CACHES = {**settings.CACHES, "own": {"BACKEND": f"{__name__}.IgnoresKeyFunction"}}
+    with pytest.raises(ConfigError, match=r'cache own: .*make_key.*REEVE_SHARED = \{"caches": \["own"\]\}'):
+        check()
+    settings.REEVE_SHARED, settings.SESSION_ENGINE = {"caches": ["own"]}, __name__
+    with pytest.raises(ConfigError, match="does not hold:\n  sessions: SESSION_ENGINE"):
+        check()
+
+
+def test_a_test_that_cannot_run_is_reported_as_not_checked(check: Check, settings: Any) -> None:
+    settings.CACHES = {"default": {**settings.CACHES["default"], "KEY_FUNCTION": lambda *_: Note.objects.count()}}
+    assert check()[2].startswith("not protected: cache default (not checked, because the test raised")
+
+
+def test_an_unprotected_library_is_a_warning_or_in_strict_mode_an_error(
+    check: Check, settings: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "huey.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    settings.TASKS = {"default": {"BACKEND": "django_tasks_rq.RQBackend"}}
+    assert "not protected: django-tasks (its jobs lose" in check()[2] and ", huey (" in check()[2]
+    assert "huey" not in sys.modules
+    settings.REEVE_STRICT = True
+    with pytest.raises(ConfigError, match=r'(?s)strict mode.*huey: .*"libraries"'):
+        check()
+    settings.REEVE_SHARED = {"libraries": ["huey", "django-tasks"]}
+    assert check()[1:] == ["exempted: django-tasks, huey", "not protected: none"]
+    settings.REEVE_STRICT = "false"
+    with pytest.raises(ConfigError, match="True or False"):
+        check()
+
+
+@pytest.mark.parametrize("hosts", [["www.example"], {"*.example": "urls"}, {".example": "urls"}, {"www.example": None}])
+def test_wrong_public_hosts_stop_the_start(settings: Any, hosts: Any) -> None:
+    settings.REEVE_PUBLIC_HOSTS = hosts
+    with pytest.raises(ConfigError, match="REEVE_PUBLIC_HOSTS must look like"):
+        Client().handler.load_middleware()

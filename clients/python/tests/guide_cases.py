@@ -1,0 +1,129 @@
+"""Runs the commands and recipes of docs/clients/python.md. test_fleet.py provides the fleet and the tenants a, b and c.
+
+The project is the Django example, the files in guide_project, and each code block that starts with a file's name.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from typing import ClassVar
+
+import postgres
+
+from reeve import Reeve, tenant_secret
+
+HERE = Path(__file__).parent
+GUIDE = HERE.parents[2] / "docs/clients/python.md"
+SETTINGS = """
+INSTALLED_APPS += ["django.contrib.auth"]
+CACHES = {"default": {"BACKEND": "django.core.cache.backends.filebased.FileBasedCache", "LOCATION": "cache"}}
+STORAGES = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"allow_overwrite": True}}}
+MEDIA_ROOT = "media"
+"""
+SIGN_UP = """
+from django.contrib.auth import authenticate
+from django.test import Client
+from reeve.django import get_reeve
+
+def request(host, path, **form):
+    client = Client(headers={"host": host})
+    return (client.post(path, form) if form else client.get(path)).status_code
+
+login = {"email": "admin@example.com", "password": "long enough for it"}
+statuses = [request("www.example.com", "/signup", slug=slug, **login) for slug in ("Not a slug", "new", "new", "a")]
+assert statuses == [400, 302, 409, 409], statuses
+for host, expected in (("new.app.example.com", [200, 404, 200]), ("www.example.com", [404, 400, 200])):
+    statuses = [request(host, path) for path in ("/visits", "/signup", "/health")]
+    assert statuses == expected, (host, statuses)
+for slug in ("new", "a"):
+    with get_reeve().run_as(slug):
+        assert bool(authenticate(username=login["email"], password=login["password"])) == (slug == "new")
+"""
+
+
+class Cases(unittest.TestCase):
+    fleet_log: ClassVar[Path]
+    project: ClassVar[Path]
+    environment: ClassVar[dict[str, str]]
+    outputs: ClassVar[dict[str, str]]
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.project = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        for source in (HERE.parent / "examples/hospital", HERE / "guide_project"):
+            shutil.copytree(source, cls.project, dirs_exist_ok=True)
+        blocks = re.findall(r"```python\n# (\S+\.py)\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+        for name, code in [("settings.py", SETTINGS), *blocks]:
+            with open(cls.project / name, "a") as file:
+                file.write(f"\n{code}")
+        shared = {"HOST": postgres.start(cls.addClassCleanup), "PORT": "5432", "NAME": "postgres", "USER": "postgres"}
+        cls.environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith("PG")},
+            **{f"SHARED_{name}": value for name, value in {**shared, "PASSWORD": "unused"}.items()},
+            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        }
+        cls.outputs = {
+            "makemigrations": cls.shell("python manage.py makemigrations"),
+            "as_tenant migrate": cls.shell("python manage.py as_tenant a migrate", status=1),
+        }
+        cls.shell("python manage.py migrate --database shared")
+        # The rollout that `migrate` has named. Without REEVE_NODES, as in a CI job that has only an admin's context.
+        rollout, _, migrate = cls.outputs["as_tenant migrate"].splitlines()[-1].partition(" -- ")
+        tools = f"export LATER_NODES=$REEVE_NODES; unset REEVE_NODES; {migrate} && alembic upgrade head"
+        cls.outputs["rollout"] = cls.shell(f"{rollout} --canary 0 --waves 100% -- sh -c {shlex.quote(tools)}")
+
+    @classmethod
+    def shell(cls, line: str, status: int = 0, **variables: str) -> str:
+        ran = subprocess.run(
+            shlex.split(line),
+            cwd=cls.project,
+            env={**cls.environment, **variables},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        assert ran.returncode == status, f"{line} exited with {ran.returncode}: {ran.stdout}"
+        return ran.stdout
+
+    def test_a_data_migration_and_a_command_run_as_each_tenant(self) -> None:
+        lines = self.shell("python manage.py for_each_tenant --jobs 1 --channel hospital letter", status=1).splitlines()
+        expected = [f"{slug} | {slug} {slug} ['aspirin']" for slug in "abc"]
+        expected += ["b | CommandError: no letter for b", "CommandError: letter failed for 1 of 3 tenants: b"]
+        self.assertCountEqual(lines, expected)
+        self.assertFalse((self.project / "media/letter.txt").exists())
+
+    def test_alembic_runs_as_each_tenant(self) -> None:
+        self.assertIn("alembic ran as template in no region", self.outputs["rollout"])
+        with Reeve(timeout=120) as reeve:
+            for slug in "abc":
+                with reeve.run_as(slug):
+                    self.assertIn(f"as {slug} in vn with the key {tenant_secret('key')}", self.outputs["rollout"])
+
+    def test_migration_commands_work_or_name_the_command_that_does(self) -> None:
+        self.assertIn("as_tenant TENANT makemigrations", self.outputs["makemigrations"])
+        self.assertNotIn("Warning", self.outputs["makemigrations"])
+        self.assertRegex(
+            self.shell("python manage.py migrate", status=1),
+            r"\ACommandError: .*\n  reeve rollout exec CHANNEL --name \S+ -- python manage.py migrate\n\Z",
+        )
+        for command, expected in (("showmigrations", "[X] 0002_letter"), ("sqlmigrate visits 0001", "CREATE TABLE")):
+            named = self.shell(f"python manage.py {command}", status=1).splitlines()[-1]
+            self.assertIn(expected, self.shell(named.replace("TENANT", "a")))
+
+    def test_a_changed_database_url_is_refused_under_rollout_exec(self) -> None:
+        variables = {"REEVE_EXEC_TENANT": "a", "DATABASE_URL": "dbname=other"}
+        self.assertIn("do not let a .env file", self.shell("python manage.py migrate", status=1, **variables))
+
+    def test_the_public_site_creates_a_tenant_at_sign_up(self) -> None:
+        (url,) = re.findall(r"web +(http\S+)", self.fleet_log.read_text())
+        (token,) = re.findall(r"(?m)^\S{30,}$", self.shell("reeve token create --role operator --name signup"))
+        self.addCleanup(self.shell, "reeve tenant delete new --confirm new")
+        output = self.shell(f"python manage.py shell -c {shlex.quote(SIGN_UP)}", REEVE_URL=url, SIGNUP_TOKEN=token)
+        self.assertIn("  exempted: database shared\n  not protected: none\n", output)

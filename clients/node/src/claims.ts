@@ -21,6 +21,10 @@ export type Key = `${Kind}:${string}`;
 const ID = /^t_[\da-f]{12}$/;
 const LABEL = /^[a-z\d](?:[a-z\d-]{0,61}[a-z\d])?$/;
 
+export function isTenantId(text: string): boolean {
+  return ID.test(text);
+}
+
 export function keyOf(selector: Selector): Key {
   if (typeof selector === "string") {
     if (ID.test(selector)) return `id:${selector}`;

@@ -1,6 +1,7 @@
 // The tenant that the running code works for.
 import { AsyncLocalStorage } from "node:async_hooks";
 import { ReeveError } from "./errors";
+import { currentExec, isUnderExec } from "./exec-tenant";
 import type { Tenant } from "./tenant";
 
 /** A request whose tenant was refused keeps the error, for code that runs before the response is sent. */
@@ -48,8 +49,13 @@ export function contextFor(tenant: Tenant): Context {
   return { tenant, origin: currentOrigin() };
 }
 
+/** What holds outside requests and `runAs`: a test's default tenant, or the tenant of `reeve rollout exec`. */
+export function processContext(): Context {
+  return { tenant: testing.tenant ?? currentExec()?.tenant };
+}
+
 export function tenantIfAny(): Tenant | undefined {
-  return (storage.getStore() ?? testing).tenant;
+  return (storage.getStore() ?? processContext()).tenant;
 }
 
 /** The tenant of the current request or `runAs`. Throws outside of those. */
@@ -67,7 +73,7 @@ export function tenantKey(name: string): string {
 
 /** Sockets and timers inherit the context that creates them. Those that outlive a request must have none. */
 export function withoutTenant<T>(run: () => T): T {
-  return storage.run(undefined, run);
+  return storage.run(isUnderExec ? {} : undefined, run);
 }
 
 /** Makes a listener or callback run as the tenant that is current now, whoever calls it. Throws if there is none. */
@@ -89,7 +95,7 @@ export function bindContext<This, Args extends unknown[], Result>(
 
 /** The error for using something of one tenant while another is current. Code without a tenant may use it. */
 export function wrongTenant(what: string, ownerId: string): ReeveError | undefined {
-  const current = storage.getStore()?.tenant;
+  const current = (storage.getStore() ?? currentExec())?.tenant;
   if (!current || current.id === ownerId) return undefined;
   const message = `this ${what} belongs to another tenant than the current one; make a new one inside runAs`;
   return new ReeveError("WRONG_TENANT", message);

@@ -2,8 +2,10 @@
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 import { type Context, storage } from "./context";
 import { ReeveError } from "./errors";
+import { expressFindings } from "./isolation/express";
+import { type IsolationOptions, reportIsolation } from "./isolation/report";
 import { outageOf } from "./outage";
-import type { Reeve } from "./reeve";
+import { internals, type Reeve } from "./reeve";
 import { beginRequest } from "./request";
 import { type SelectOptions, tenantSelector } from "./select";
 import { bindUpgrades } from "./upgrades";
@@ -23,6 +25,16 @@ export function tenantMiddleware(reeve: Reeve, options?: SelectOptions & UserOpt
       (error: unknown) => tenantErrors(error, request, response, next),
     );
   };
+}
+
+/** Tests the protections of this application and of its Prisma clients, and logs their list. Await it before `listen`. */
+export async function checkIsolation(
+  reeve: Reeve,
+  app: object,
+  options: IsolationOptions & Pick<SelectOptions, "bindLogins"> = {},
+): Promise<void> {
+  const findings = [...expressFindings(app, options.bindLogins ?? true), ...internals(reeve).findings];
+  await reportIsolation(findings, options, console);
 }
 
 /** Runs each `ws` client of this server as the tenant of its upgrade, which no middleware sees, or refuses it. */

@@ -13,7 +13,6 @@ import {
   HttpException,
   Inject,
   Injectable,
-  type InjectionToken,
   Logger,
   Module,
   type ModuleMetadata,
@@ -39,20 +38,26 @@ import {
 import type { Observable } from "rxjs";
 import type { ReeveOptions } from "./config";
 import { type Context, currentTenant, originOf, storage } from "./context";
-import { ConfigError, hasReason, ReeveError } from "./errors";
+import { hasReason, ReeveError } from "./errors";
+import { expressFindings } from "./isolation/express";
+import { type Finding, type IsolationOptions, reportIsolation } from "./isolation/report";
 import { assertTenant } from "./logins";
 import { Management } from "./management";
 import { wrapMethod } from "./methods";
+import { splitApolloCaches, splitCaches, splitRateLimits } from "./nest/caches";
 import { bindFastifySessions, bindFastifyUser, type Fastify } from "./nest/fastify";
 import { bindGraphqlFields } from "./nest/graphql";
 import { restoreInInterceptors } from "./nest/interceptors";
-import { carryTenantInJobs, providersOf, splitApolloCaches, splitSharedState } from "./nest/shared-state";
-import { bindGateways, type Choose, socketAdmission } from "./nest/sockets";
+import { type PrismaClass, type PrismaProvider, prismaProvider, refuseRequestScope } from "./nest/prisma";
+import { providersOf } from "./nest/providers";
+import { carryTenantInJobs, type QueueOptions } from "./nest/queues";
+import { splitSagas } from "./nest/sagas";
+import { bindGateways, type Choose, gatewayFindings, socketAdmission } from "./nest/sockets";
 import { bindTokens } from "./nest/tokens";
+import { findUnprotected } from "./nest/unprotected";
 import { refuseOtherTenants } from "./observables";
 import { outageOf } from "./outage";
-import type * as prismaModule from "./prisma";
-import { Reeve, type ReeveHealth } from "./reeve";
+import { internals, Reeve, type ReeveHealth } from "./reeve";
 import { beginRequest, contextOf } from "./request";
 import { type Request, type SelectOptions, tenantSelector } from "./select";
 import { bindSession } from "./sessions";
@@ -60,44 +65,29 @@ import type { Tenant } from "./tenant";
 import { type Admit, bindUpgrades } from "./upgrades";
 import { requestUser, type UserOptions } from "./user";
 
+export type { PrismaClass, PrismaProvider } from "./nest/prisma";
 export { asSubscriber, sameTenant } from "./observables";
 export type { Tenant } from "./tenant";
 
-export interface ReeveModuleOptions extends ReeveOptions, SelectOptions, UserOptions {
+export interface ReeveModuleOptions extends ReeveOptions, SelectOptions, UserOptions, IsolationOptions, QueueOptions {
   /** The id or slug of the tenants that `request.user` belongs to. At any other tenant the request gets 403. */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the user's type is the application's
   userTenant?: (user: any) => string | readonly string[] | null | undefined;
-  /** Runs the jobs of `@nestjs/bullmq` as the tenant that added them. */
-  bullmq?: boolean;
   /** Refuses a WebSocket whose first request selects no tenant. Otherwise its handlers run without one. */
   requireSocketTenant?: boolean;
 }
 
-/** `PrismaClient`, or a subclass that passes its constructor's argument on. */
-export type PrismaClass = new (options: never) => { $disconnect(): Promise<void> };
-
-export interface PrismaProvider {
-  provide: InjectionToken;
-  /** Makes one tenant's client from a `PrismaPg` adapter. This is the place for `$extends`, `$on` and logging. */
-  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- naming the type would make Prisma a required dependency
-  create: (adapter: any) => { $disconnect(): Promise<void> };
-  /** Use a standby if there is one. */
-  read?: boolean;
-  /** How many tenants keep their client while it is unused. Default 100. */
-  maxClients?: number;
-  /** The PostgreSQL schema of the models. Default `public`. */
-  schema?: string;
-}
-
 /** What the module provides besides `Reeve`. */
 export interface ReeveProviders {
+  /** The modules that export what the Prisma clients, or `useFactory`, inject. */
+  imports?: ModuleMetadata["imports"];
   /** Injectable Prisma clients that belong to the current tenant. */
   prisma?: PrismaClass | PrismaProvider | (PrismaClass | PrismaProvider)[];
   /** Provides `Management`, with the identity in `REEVE_OPERATOR_IDENTITY`. */
   management?: boolean;
 }
 
-export interface ReeveModuleAsyncOptions extends ReeveProviders, Pick<ModuleMetadata, "imports"> {
+export interface ReeveModuleAsyncOptions extends ReeveProviders {
   inject?: FactoryProvider["inject"];
   useFactory: FactoryProvider<ReeveModuleOptions>["useFactory"];
 }
@@ -320,6 +310,8 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
 
   private readonly choose: Choose;
   private readonly admit: Admit;
+  /** What the check at start tests and lists. */
+  private readonly findings: Finding[] = [];
 
   constructor(
     @Inject(Reeve) private readonly reeve: Reeve,
@@ -341,7 +333,7 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     this.admit = socketAdmission(this.choose, options.requireSocketTenant, logger);
     // The module must start before any other uses a cache or starts a worker, and stop after they have finished.
     for (const module of modules.values()) if (module.metatype === ReeveModule) module.distance = Infinity;
-    restoreInInterceptors(contextCreator);
+    this.findings.push(restoreInInterceptors(contextCreator));
     wrapMethod(config, "setIoAdapter", (set, adapter: object) => {
       bindGateways(adapter, this.admit);
       return set(adapter);
@@ -391,12 +383,6 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     filters.splice(own < 0 ? filters.length : own, 0, new OutageFilter(http));
   }
 
-  onApplicationBootstrap(): void {
-    const providers = providersOf(this.modules);
-    bindGraphqlFields(providers);
-    splitApolloCaches(providers);
-  }
-
   /** A wrong setup stops the application. An unreachable registry does not. */
   async onModuleInit(): Promise<void> {
     const tolerateOutage = (error: unknown) => {
@@ -404,10 +390,15 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
       logger.warn(error.message);
     };
     try {
+      refuseRequestScope(this.modules);
       const providers = providersOf(this.modules);
-      splitSharedState(providers, logger);
-      bindTokens(providers, this.options, logger);
-      if (this.options.bullmq) carryTenantInJobs(providers, this.reeve);
+      this.findings.push(
+        ...bindTokens(providers, this.options, logger),
+        ...splitCaches(providers),
+        ...splitRateLimits(providers),
+        ...splitSagas(providers),
+        ...carryTenantInJobs(providers, this.reeve, this.options),
+      );
       await this.reeve.ready().catch(tolerateOutage);
       // A test's replacement may have only the methods that it needs.
       if (this.management instanceof Management) await this.management.ready().catch(tolerateOutage);
@@ -417,40 +408,31 @@ export class ReeveModule implements NestModule, OnModuleInit, OnApplicationBoots
     }
   }
 
+  /** Checks after every module's `onModuleInit`, which may have replaced something, and before the server listens. */
+  async onApplicationBootstrap(): Promise<void> {
+    const { modules, options } = this;
+    try {
+      const providers = providersOf(modules);
+      const { httpAdapter } = this.http as Partial<HttpAdapterHost>;
+      const isExpress = httpAdapter?.getType() === "express";
+      const sockets = this.config.getIoAdapter() as Parameters<typeof gatewayFindings>[0] | null;
+      const findings = [
+        ...internals(this.reeve).findings,
+        ...(isExpress ? expressFindings(httpAdapter.getInstance<object>(), options.bindLogins ?? true) : []),
+        ...this.findings,
+        ...bindGraphqlFields(providers),
+        ...splitApolloCaches(providers),
+        ...(sockets ? gatewayFindings(sockets, options.requireSocketTenant) : []),
+        ...findUnprotected(providers),
+      ];
+      await reportIsolation(findings, options, logger);
+    } catch (error) {
+      await this.onApplicationShutdown();
+      throw error;
+    }
+  }
+
   async onApplicationShutdown(): Promise<void> {
     await Promise.all([this.reeve.close(), this.management instanceof Management && this.management.close()]);
   }
-}
-
-function prismaProvider(prisma: PrismaClass | PrismaProvider): FactoryProvider {
-  const provider =
-    typeof prisma === "function"
-      ? { provide: prisma, create: (adapter: unknown) => construct(prisma, adapter) }
-      : prisma;
-  const { provide, create, ...options } = provider;
-  // eslint-disable-next-line @typescript-eslint/no-require-imports -- an application without Prisma lacks its adapter
-  const { tenantPrisma } = require("./prisma") as typeof prismaModule;
-  return { provide, inject: [Reeve], useFactory: (reeve: Reeve) => tenantPrisma(reeve, create, options) };
-}
-
-/** A subclass that makes its own adapter would send every tenant to one database. */
-function construct(Client: PrismaClass, adapter: unknown): ReturnType<PrismaProvider["create"]> {
-  const options = { reads: 0 };
-  const argument = {
-    get adapter() {
-      options.reads++;
-      return adapter;
-    },
-  };
-  const client = new Client(argument as never);
-  const { onModuleInit } = Client.prototype as { onModuleInit?: () => unknown };
-  if (onModuleInit?.toString().includes("$extends")) {
-    throw new ConfigError(
-      `${Client.name} calls $extends in onModuleInit, which does not run for tenants' clients; call it in a property's initializer`,
-    );
-  }
-  if (options.reads > 0) return client;
-  throw new ConfigError(
-    `${Client.name} ignores the adapter that Reeve gives it; remove its constructor, or pass the argument to super`,
-  );
 }

@@ -1,6 +1,6 @@
 // RxJS runs a subscriber's operators as the tenant that emits, which need not be the one that subscribed.
 import { type MonoTypeOperatorFunction, Observable } from "rxjs";
-import { bindContext, currentTenant, storage } from "./context";
+import { bindContext, currentTenant, storage, tenantIfAny } from "./context";
 
 const tenantId = () => storage.getStore()?.tenant?.id;
 
@@ -12,7 +12,7 @@ export function sameTenant<T>(): MonoTypeOperatorFunction<T> {
       const context = storage.getStore();
       return source.subscribe({
         next: (value) => {
-          if (tenantId() === id) subscriber.next(value);
+          if (tenantIfAny()?.id === id) subscriber.next(value);
         },
         error: (error: unknown) => subscriber.error(error),
         // Operators such as `toArray` emit at the end.

@@ -4,6 +4,9 @@ import { ReeveError } from "./errors";
 
 export type Members = Record<string | symbol, unknown>;
 
+/** What `tenantPrisma` returned, and the extended clients in its properties. */
+export const tenantClients = new WeakSet<object>();
+
 const promiseOwners = new WeakMap<object, string>();
 
 export function isModel(value: unknown): value is object {

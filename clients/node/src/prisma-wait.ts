@@ -1,6 +1,6 @@
 // Prisma fails a transaction that has no connection after `maxWait`, even while its tenant is held or has no primary.
 import { LIMIT_MAX, type Limits } from "./config";
-import { forkContext, storage, testing } from "./context";
+import { forkContext, processContext, storage } from "./context";
 import { hasMethods, wrapMethod } from "./methods";
 
 const DEFAULT_MAX_WAIT_MS = 2_000;
@@ -16,6 +16,12 @@ export function waitInPool(client: object, { timeoutMs, switchTimeoutMs }: Limit
     const current = storage.getStore();
     const queueMs = maxWait === DEFAULT_MAX_WAIT_MS ? undefined : maxWait;
     const longer = { ...options, maxWait: Math.min(maxWait + timeoutMs + switchTimeoutMs, LIMIT_MAX) };
-    return storage.run({ ...(current ? forkContext(current) : testing), queueMs }, call, action, headers, longer);
+    return storage.run(
+      { ...(current ? forkContext(current) : processContext()), queueMs },
+      call,
+      action,
+      headers,
+      longer,
+    );
   });
 }

@@ -3,8 +3,9 @@ import { PrismaPg } from "@prisma/adapter-pg";
 import { positive } from "./config";
 import { currentTenant, withoutTenant } from "./context";
 import { ConfigError, ReeveError } from "./errors";
+import { hasMethods, type Method, wrapMethod } from "./methods";
 import { TenantPool } from "./pools/tenant-pool";
-import { callOwned, isClient, isModel, type Members } from "./prisma-owner";
+import { callOwned, isClient, isModel, type Members, tenantClients } from "./prisma-owner";
 import { batchByUser } from "./prisma-user";
 import { waitInPool } from "./prisma-wait";
 import { internals, type Reeve } from "./reeve";
@@ -38,7 +39,7 @@ export function tenantPrisma<Client extends PrismaLike>(
   create: (adapter: PrismaPg) => Client,
   options: PrismaOptions = {},
 ): Client {
-  const { connections, onClose } = internals(reeve);
+  const { connections, findings, onClose } = internals(reeve);
   const maxClients = positive("maxClients", options.maxClients ?? 100);
   const clients = new Map<string, { client: Client; pool: TenantPool }>();
 
@@ -50,7 +51,7 @@ export function tenantPrisma<Client extends PrismaLike>(
     const client = withoutTenant(() => create(adapter));
     pool.knowsUser = batchByUser(client);
     waitInPool(client, connections.limits);
-    return { client, pool };
+    return { client, pool, adapter };
   }
 
   function current(): Client {
@@ -81,9 +82,22 @@ export function tenantPrisma<Client extends PrismaLike>(
   }
 
   // It supplies the models and methods. Whatever reaches it directly fails.
-  const template = open(() => {
+  const { client: template, adapter } = open(() => {
     throw new ReeveError("NO_TENANT", "this Prisma client belongs to no tenant");
-  }).client;
+  });
+  let isAdapterUsed = false;
+  wrapMethod(adapter, "connect", (connect) => ((isAdapterUsed = true), connect()));
+  findings.push({
+    name: "prisma",
+    // The adapter opens no connection before the first query.
+    async holds() {
+      if (!hasMethods(template, "$connect")) throw new Error("the client has no $connect");
+      await (template as Client & { $connect: Method }).$connect();
+      await template.$disconnect();
+      return isAdapterUsed;
+    },
+    remedy: "a client ignores the adapter that Reeve gives it, so all tenants share one database; pass it on to Prisma",
+  });
   const sweeper = withoutTenant(() => setInterval(() => void sweep(maxClients), SWEEP_EVERY_MS)).unref();
   onClose.push(async () => {
     clearInterval(sweeper);
@@ -127,7 +141,7 @@ function forward<T extends object>(template: T, target: () => T, clientMembers: 
     if (Object.hasOwn(members, name)) return members;
     return Object.defineProperty(members, name, { value: member(name), writable: true, configurable: true });
   }
-  return new Proxy<Members>(
+  const proxy = new Proxy<Members>(
     {},
     {
       get: (members, name) => define(members, name)[name],
@@ -136,6 +150,8 @@ function forward<T extends object>(template: T, target: () => T, clientMembers: 
       has: (members, name) => name in template || name in members,
     },
   ) as T;
+  tenantClients.add(proxy);
+  return proxy;
 }
 
 /** A model, an extended client that a subclass keeps, or an object that groups some of those. */

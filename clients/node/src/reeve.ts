@@ -5,6 +5,9 @@ import { type Key, keyOf, type Selector } from "./claims";
 import { limitsOf, positive, type ReeveOptions } from "./config";
 import { contextFor, currentTenant, storage } from "./context";
 import { messageOf, ReeveError } from "./errors";
+import { ExecBackend, execLimits } from "./exec-backend";
+import { currentExec } from "./exec-tenant";
+import type { Finding } from "./isolation/report";
 import { Connections } from "./pools/connections";
 import { TenantPool } from "./pools/tenant-pool";
 import { RegistryBackend } from "./registry/backend";
@@ -40,6 +43,8 @@ interface Internals {
   connections: Connections;
   find: (key: Key) => Promise<Serving>;
   onClose: (() => Promise<void>)[];
+  /** For the check at start: the protections that were made for this client. */
+  findings: Finding[];
 }
 
 /**
@@ -67,11 +72,15 @@ export class Reeve {
   // eslint-disable-next-line @typescript-eslint/unified-signatures -- only the first is published
   constructor(options: ReeveOptions, backend: Backend);
   constructor(options: ReeveOptions = {}, given?: Backend) {
-    const limits = limitsOf(options);
-    const backend = given ?? replacement.backend?.() ?? new RegistryBackend(options, limits.timeoutMs);
+    const fake = given ?? replacement.backend?.();
+    const exec = fake ? undefined : currentExec();
+    const limits = exec ? execLimits(limitsOf(options)) : limitsOf(options);
+    const backend =
+      fake ??
+      (exec ? new ExecBackend(exec, options, limits.timeoutMs) : new RegistryBackend(options, limits.timeoutMs));
     const connections = new Connections(backend, limits);
     const find = (key: Key) => connections.find(key);
-    INTERNALS.set(this, { backend, connections, find, onClose: [] });
+    INTERNALS.set(this, { backend, connections, find, onClose: [], findings: [] });
     const pool = (read: boolean) =>
       new TenantPool(connections, () => currentTenant().id, read, { followsContext: true });
     this.pools = { write: pool(false), read: pool(true) };

@@ -15,6 +15,12 @@ interface Wrapper {
 type Handle = (this: unknown, ...args: unknown[]) => unknown;
 type Router = { stack?: object[] } | undefined;
 
+/** @internal */
+export interface ExpressApp {
+  _router?: Router;
+  router?: Router;
+}
+
 const contexts = new WeakMap<object, Context>();
 const changedApps = new WeakSet<object>();
 const changedLayers = new WeakSet<object>();
@@ -46,11 +52,19 @@ export function beginRequest(request: IncomingMessage, response: ServerResponse,
   if (app && !changedApps.has(app)) restoreInLayers(app);
 }
 
-/** Express calls every middleware, route and error handler through a `Layer`, and has no hook for that. */
-function restoreInLayers(app: { _router?: Router; router?: Router }): void {
-  changedApps.add(app);
+/** @internal */
+export function firstLayer(app: ExpressApp): object | undefined {
   // Express 4 has the first name, and throws at the second.
-  const first = (app._router ?? app.router)?.stack?.[0];
+  return (app._router ?? app.router)?.stack?.[0];
+}
+
+/**
+ * Express calls every middleware, route and error handler through a `Layer`, and has no hook for that.
+ * @internal
+ */
+export function restoreInLayers(app: ExpressApp): void {
+  const first = firstLayer(app);
+  if (first) changedApps.add(app);
   const layer = first && (Object.getPrototypeOf(first) as Record<string, Handle | undefined>);
   if (!layer || changedLayers.has(layer)) return;
   changedLayers.add(layer);

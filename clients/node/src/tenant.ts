@@ -48,6 +48,29 @@ export function serves(resolution: Resolution | undefined): resolution is Servin
   return resolution?.state === "active" && resolution.write !== undefined;
 }
 
+/** For a tenant whose database is given by a URL, and not by the registry. */
+export function unlistedResolution(tenant: Tenant, keys: readonly Key[]): Serving {
+  return {
+    tenant,
+    state: "active",
+    channel: "",
+    labels: {},
+    isCopy: false,
+    keys,
+    revision: 1,
+    database: tenant.id,
+    placement: 0,
+    epoch: 1,
+    credentialVersion: 1,
+    write: { host: "unlisted", port: 0 },
+    read: [],
+    changingPrimary: false,
+    switching: false,
+    serverCa: "",
+    external: false,
+  };
+}
+
 /** Selects among the active tenants. */
 export interface TenantFilter {
   /** Only the tenants on this schema channel. */

@@ -6,7 +6,15 @@ import type { Limits } from "./config";
 import { testing } from "./context";
 import { ConfigError } from "./errors";
 import { Reeve, replacement } from "./reeve";
-import { notFound, type Resolution, serves, type Serving, type Settings, type Tenant } from "./tenant";
+import {
+  notFound,
+  type Resolution,
+  serves,
+  type Serving,
+  type Settings,
+  type Tenant,
+  unlistedResolution,
+} from "./tenant";
 import { type Deadline, verdict, waitForPrimary } from "./waiting";
 
 export { assertNoLeaks, type LeakCheck, LeakError, type Reply, type TenantClient } from "./leaks";
@@ -87,24 +95,23 @@ class FakeBackend implements Backend {
     const keys = names.map(keyOf);
     const taken = keys.find((key) => (this.lookUp(key)?.tenant.id ?? id) !== id);
     if (taken) throw new ConfigError(`another tenant has the ${taken}`);
+    const tenant = Object.freeze({
+      id,
+      slug,
+      region: "test",
+      schemaVersion: 1,
+      settings: Object.freeze({ ...settings }),
+    });
     const resolution: Resolution = {
-      tenant: Object.freeze({ id, slug, region: "test", schemaVersion: 1, settings: Object.freeze({ ...settings }) }),
+      ...unlistedResolution(tenant, keys),
       state: state === "suspended" ? state : "active",
       channel: given.channel ?? "test",
       labels: given.labels ?? {},
       isCopy: given.isCopy ?? false,
-      keys,
-      revision: 1,
-      database: id,
       placement: (old?.resolution.placement ?? 0) + Number(given.databaseUrl !== old?.given.databaseUrl),
-      epoch: 1,
-      credentialVersion: 1,
       write: state === "unavailable" || state === "switching" ? undefined : { host: "fake", port: 0 },
-      read: [],
       changingPrimary: state === "switching",
       switching: state === "switching",
-      serverCa: "",
-      external: false,
     };
     this.tenants.set(slug, { given, resolution });
     this.onChange(id, resolution);

@@ -1,7 +1,7 @@
 // The application's user, whom the database audit reads from a session's `application_name`.
 import { createHash } from "node:crypto";
 import type { ServerResponse } from "node:http";
-import { type Context, forkContext, storage, testing } from "./context";
+import { type Context, forkContext, processContext, storage } from "./context";
 
 /** `null`, `undefined` and the empty string stand for no user. */
 export type UserId = string | number | bigint | null | undefined;
@@ -28,7 +28,7 @@ export async function runAsUser<T>(id: UserId, run: () => T): Promise<Awaited<T>
 /** @internal */
 export function contextWithUser(id: UserId): Context {
   const current = storage.getStore();
-  return { ...(current ? forkContext(current) : testing), user: () => id };
+  return { ...(current ? forkContext(current) : processContext()), user: () => id };
 }
 
 /**

@@ -66,6 +66,15 @@ export class Child {
   }
 }
 
+/** A Redis of the test's own, on a Unix socket. */
+export async function startRedis(): Promise<{ path: string; stop: () => Promise<void> }> {
+  const folder = await mkdtemp(join(tmpdir(), "reeve-redis-"));
+  const path = join(folder, "socket");
+  const command = ["redis-server", "--port", "0", "--unixsocket", path, "--save", "", "--dir", folder];
+  const child = await Child.start(command, {}, "eady to accept connections");
+  return { path, stop: () => child.stop().then(() => rm(folder, { recursive: true })) };
+}
+
 /** Starts a service that prints its URL. */
 export async function serve(script: string, env: NodeJS.ProcessEnv): Promise<{ child: Child; url: string }> {
   const child = await Child.start([process.execPath, script], { ...env, PORT: "0" }, "listening on");

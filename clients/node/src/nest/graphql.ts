@@ -1,6 +1,8 @@
 // Runs each GraphQL field as the tenant of its operation, even if its parent's value came from a shared callback.
 import { type Context, forkContext, storage } from "../context";
-import type { Provided } from "./shared-state";
+import { callsOf, intercept, PROBES } from "../isolation/probe";
+import { type Finding, unsupported } from "../isolation/report";
+import { inProperty, offers, type Provided, withMethods } from "./providers";
 
 interface Path {
   prev?: Path | undefined;
@@ -8,27 +10,52 @@ interface Path {
 
 type Resolver = (source: unknown, args: unknown, context: unknown, info?: { path?: Path }) => unknown;
 
+interface Field {
+  resolve?: Resolver;
+  subscribe?: Resolver;
+}
+
 interface Schema {
-  getTypeMap(): Record<string, { getFields?(): Record<string, { resolve?: Resolver; subscribe?: Resolver }> }>;
+  getTypeMap(): Record<string, { getFields?(): Record<string, Field> }>;
 }
 
 /** By root field. GraphQL's context object would not do as the key: an application may share one among requests. */
 const contexts = new WeakMap<Path, Context>();
 
-export function bindGraphqlFields(providers: Provided[]): void {
-  for (const { names, instance } of providers) {
-    if (!names.includes("GraphQLSchemaHost")) continue;
-    // The getter `schema` throws in a gateway, which has no resolvers.
-    const { _schema: schema } = instance as { _schema?: Schema };
-    for (const [name, type] of Object.entries(schema?.getTypeMap() ?? {})) {
-      // All schemas of the process share the introspection types.
-      if (name.startsWith("__")) continue;
-      for (const field of Object.values(type.getFields?.() ?? {})) {
-        if (field.resolve) field.resolve = bindResolver(field.resolve);
-        if (field.subscribe) field.subscribe = bindResolver(field.subscribe);
-      }
-    }
+export function bindGraphqlFields(providers: Provided[]): Finding[] {
+  const name = "@nestjs/graphql";
+  // The getter `schema` of the schema's host throws in a gateway, which has no resolvers.
+  const schemas = inProperty(providers, "_schema").filter((schema) => offers(schema, "getTypeMap")) as Schema[];
+  if (schemas.length === 0 && withMethods(providers, "mergeDefaultOptions", "generateSchema").length > 0) {
+    return [{ name, state: "not protected", remedy: "not checked: the driver has no schema with resolvers" }];
   }
+  return schemas.flatMap((schema) => {
+    const fields = Object.entries(schema.getTypeMap())
+      // All schemas of the process share the introspection types.
+      .filter(([typeName]) => !typeName.startsWith("__"))
+      .flatMap(([, type]) => Object.values(type.getFields?.() ?? {}));
+    const sample = fields.find((field) => field.resolve);
+    if (sample) intercept(sample, "resolve");
+    for (const field of fields) {
+      if (field.resolve) field.resolve = bindResolver(field.resolve);
+      if (field.subscribe) field.subscribe = bindResolver(field.subscribe);
+    }
+    const remedy = unsupported("a field's resolver can run as another tenant");
+    return sample ? [{ name, holds: () => keepsTenant(sample), remedy }] : [];
+  });
+}
+
+/** Resolves a field as a root field, and then as that field's child from another tenant's callback. */
+async function keepsTenant(field: Field): Promise<boolean> {
+  const [own, other] = PROBES;
+  const resolve = (path: Path) => field.resolve?.({}, {}, {}, { path });
+  const root = {};
+  let strays: unknown[] = [];
+  const calls = await callsOf(own, async () => {
+    await resolve(root);
+    strays = await callsOf(other, () => resolve({ prev: root }));
+  });
+  return calls.length === 2 && strays.length === 0;
 }
 
 function bindResolver(resolve: Resolver): Resolver {

@@ -1,7 +1,9 @@
 // Restores the tenant after an interceptor that continues from a shared queue or connection.
 import type { CallHandler, ExecutionContext, NestInterceptor } from "@nestjs/common";
-import { Observable } from "rxjs";
-import { currentOr, storage } from "../context";
+import { lastValueFrom, Observable } from "rxjs";
+import { currentOr, storage, tenantIfAny } from "../context";
+import { asTenant, PROBES } from "../isolation/probe";
+import { type Finding, unsupported } from "../isolation/report";
 
 type Intercept = (this: unknown, interceptors: NestInterceptor[] | undefined, ...rest: unknown[]) => unknown;
 
@@ -11,9 +13,19 @@ const HANDLER_AT = 3;
 const changed = new WeakSet<object>();
 
 /** No interceptor can be placed after those of a method, so this changes the class that runs them all. */
-export function restoreInInterceptors(contextCreator: object): void {
-  const { interceptorsConsumer: consumer } = contextCreator as { interceptorsConsumer: object };
-  const prototype = Object.getPrototypeOf(consumer) as { intercept: Intercept };
+export function restoreInInterceptors(contextCreator: object): Finding {
+  const { interceptorsConsumer: consumer } = contextCreator as { interceptorsConsumer: { intercept: Intercept } };
+  changeClass(Object.getPrototypeOf(consumer) as typeof consumer);
+  const [own, other] = PROBES;
+  const losing: NestInterceptor = { intercept: (_, next) => asTenant(other, () => next.handle()) };
+  const handler = () => Promise.resolve(tenantIfAny());
+  const run = async () =>
+    lastValueFrom((await consumer.intercept([losing, losing], [], {}, handler, handler)) as Observable<unknown>);
+  const remedy = unsupported("a handler can run as another tenant after an interceptor");
+  return { name: "interceptors", holds: async () => (await asTenant(own, run)) === own, remedy };
+}
+
+function changeClass(prototype: { intercept: Intercept }): void {
   if (changed.has(prototype)) return;
   changed.add(prototype);
   const { intercept } = prototype;

@@ -5,6 +5,8 @@ import { Observable } from "rxjs";
 import type { Logger } from "../config";
 import { bindContext, type Context, currentOr, storage, tenantIfAny } from "../context";
 import { ReeveError } from "../errors";
+import { asTenant, callsOf, intercept, PROBES } from "../isolation/probe";
+import { type Finding, unsupported } from "../isolation/report";
 import { hasMethods, type Method, wrapMethod } from "../methods";
 import { contextOf, setContext, tenantOf } from "../request";
 import { bindSocketSession } from "../sessions";
@@ -64,6 +66,7 @@ export function socketAdmission(choose: Choose, isRequired: boolean | undefined,
 
 /** For gateways, which may have their own port, and with socket.io may never upgrade. */
 export function bindGateways(adapter: object, admit: Admit): void {
+  intercept(adapter, "bindMessageHandlers");
   wrapMethod(adapter, "create", (create, ...args) => {
     const server = create(...args);
     // Added before `afterInit` runs, so that the application's socket.io middleware has the tenant.
@@ -110,6 +113,21 @@ export function bindGateways(adapter: object, admit: Admit): void {
       new Observable((subscriber) => storage.run(context, () => transform(result).subscribe(subscriber)));
     return bind(client, bound, subscribing);
   });
+}
+
+/** `adapter` is the application's WebSocket adapter. */
+export function gatewayFindings(adapter: { bindMessageHandlers: Method }, isRequired: boolean | undefined): Finding[] {
+  const [own, other] = PROBES;
+  const holds = async () => {
+    const client = {};
+    setContext(client, { tenant: own });
+    const [call] = await callsOf(own, () => adapter.bindMessageHandlers(client, [{ callback: tenantIfAny }]));
+    return asTenant(other, () => (call?.args[1] as Handler[] | undefined)?.[0]?.callback()) === own;
+  };
+  const gateways = { name: "gateways", holds, remedy: unsupported("a gateway's handler can run as another tenant") };
+  if (isRequired) return [gateways];
+  const [name, remedy] = ["sockets without a tenant", "they are served; set the option requireSocketTenant"];
+  return [gateways, isRequired === false ? { name, state: "exempted" } : { name, state: "not protected", remedy }];
 }
 
 /** For the client, which must not see the message of an error in the application's `resolve`. */

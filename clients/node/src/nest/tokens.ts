@@ -1,14 +1,20 @@
 // Binds the tokens of `@nestjs/jwt` and `passport-jwt` to the tenant at which the user signed in.
+import { randomBytes } from "node:crypto";
 import type { Logger } from "../config";
 import { tenantIfAny } from "../context";
 import { ReeveError } from "../errors";
+import { asTenant, PROBES } from "../isolation/probe";
+import type { Finding } from "../isolation/report";
 import { TENANT_CLAIM } from "../logins";
-import { hasMethods, type Method, wrapMethod } from "../methods";
-import type { Provided } from "./shared-state";
+import { type Method, wrapMethod } from "../methods";
+import type { Tenant } from "../tenant";
+import { hasClass, heldBy, offers, type Provided, withMethods } from "./providers";
 
 interface JwtService {
   options?: { publicKey?: unknown; privateKey?: unknown; issuer?: string; signOptions?: { issuer?: string } };
 }
+
+type Signer = Record<"sign" | "signAsync" | "verify" | "verifyAsync", Method>;
 
 /** Why the current tenant does not accept this token. */
 type Check = (token: unknown) => ReeveError | undefined;
@@ -22,30 +28,95 @@ interface Options {
 /** By service; `null` where binding is off. The entry of a prototype is for `new JwtService()`. */
 const checks = new WeakMap<object, Check | null>();
 
-export function bindTokens(providers: Provided[], options: Options, logger: Logger): void {
-  const named = (name: string) => providers.filter(({ names }) => names.includes(name)).map((one) => one.instance);
-  const services = named("JwtService");
+export function bindTokens(providers: Provided[], options: Options, logger: Logger): Finding[] {
+  // A test's replacement is a plain object.
+  const instances = providers.map(({ instance }) => instance).filter(hasClass);
+  const services = [...new Set([...instances, ...instances.flatMap(heldBy)])].filter(isJwtService);
+  const strategies = withMethods(providers, "_jwtFromRequest", "authenticate");
   const isCheckedElsewhere = Boolean(options.token ?? options.userTenant);
   const check = options.bindLogins === false ? null : checker(services, isCheckedElsewhere ? undefined : logger);
-  for (const service of services) {
+  // A wrapper of `JwtService` is bound through that service.
+  const ownSigners = instances.filter(
+    (one) => offers(one, "sign", "verify") && !isJwtService(one) && !heldBy(one).some(isJwtService),
+  );
+  // Release 0.3 bound any class of this name, and applications may rely on that. It is still listed as not protected.
+  for (const service of [...services, ...ownSigners.filter((one) => one.constructor.name === "JwtService")]) {
     checks.set(service, check);
     if (check) bindClass(service, check);
   }
-  for (const strategy of named("JwtStrategy")) {
-    // passport-jwt verifies without `JwtService`. Its extractor sees the token, whether in a header, cookie or URL.
-    wrapMethod(strategy, "_jwtFromRequest", (extract, request: unknown) => {
-      const token = extract(request);
-      return check?.(token) ? null : token;
-    });
+  if (!check) return services.length + strategies.length > 0 ? [{ name: "tokens", state: "exempted" }] : [];
+
+  const findings = [...services.map(serviceFinding), ...strategies.map((one) => bindStrategy(one, check))];
+  if (!isCheckedElsewhere && (ownSigners.length > 0 || (strategies.length > 0 && services.length === 0))) {
+    const remedy =
+      "every tenant accepts a token that @nestjs/jwt did not sign; sign logins with it, or set the option userTenant";
+    findings.push({ name: "other tokens", state: "not protected", remedy });
   }
+  return findings;
+}
+
+function isJwtService(instance: object): boolean {
+  return hasClass(instance) && offers(instance, "sign", "signAsync", "verify", "verifyAsync", "decode");
+}
+
+function serviceFinding(service: object): Finding {
+  const [own, other] = PROBES;
+  // The application's key may be in a vault, or be only a public one.
+  const copy = Object.create(service, { options: { value: { secret: randomBytes(32).toString("hex") } } }) as Signer;
+  const holds = async () => {
+    for (const [sign, verify] of [
+      ["sign", "verify"],
+      ["signAsync", "verifyAsync"],
+    ] as const) {
+      const token = await asTenant(own, () => copy[sign]({ sub: "reeve-check" }));
+      if (!claimsOf(token)) throw new Error(`${sign} returned no JWT`);
+      const verifyAs = async (tenant: Tenant) => await asTenant(tenant, () => copy[verify](token));
+      if (await verifyAs(other).catch(() => undefined)) return false;
+      await verifyAs(own);
+    }
+    return true;
+  };
+  const remedy =
+    "one tenant's token works at another; let a subclass of JwtService call super in sign and verify, " +
+    "and do not replace those methods";
+  return { name: "@nestjs/jwt", holds, remedy };
+}
+
+/** passport-jwt verifies without `JwtService`. Its extractor sees the token, whether in a header, cookie or URL. */
+function bindStrategy(strategy: object, check: Check): Finding {
+  const [own, other] = PROBES;
+  const encode = (part: object) => Buffer.from(JSON.stringify(part)).toString("base64url");
+  const probeToken = `${encode({ alg: "HS256" })}.${encode({ [TENANT_CLAIM]: own.id })}.unsigned`;
+  const probeRequest = { headers: {} };
+  wrapMethod(strategy, "_jwtFromRequest", (extract, request: unknown) => {
+    const token = request === probeRequest ? probeToken : extract(request);
+    return check(token) ? null : token;
+  });
+  /** A strategy asks for the key only if it has a token to verify. Passport also gives each request such a copy. */
+  const reachesKey = (tenant: Tenant) =>
+    new Promise<boolean>((resolve, reject) => {
+      const actions = {
+        _secretOrKeyProvider: () => resolve(true),
+        success: () => resolve(true),
+        fail: () => resolve(false),
+        error: reject,
+      };
+      const copy = Object.assign(Object.create(strategy) as { authenticate: Method }, actions);
+      Promise.resolve(asTenant(tenant, () => copy.authenticate(probeRequest, {}))).catch(reject);
+    });
+  const holds = async () => {
+    if (await reachesKey(other)) return false;
+    if (await reachesKey(own)) return true;
+    throw new Error("the strategy does not read its token with jwtFromRequest");
+  };
+  const remedy = "one tenant's token works at another; let the strategy read its token only with jwtFromRequest";
+  return { name: "passport-jwt", holds, remedy };
 }
 
 /** The signature is left to the application: the claims can only cause a refusal, and changing them breaks it. */
 function checker(services: JwtService[], logger: Logger | undefined): Check {
-  // An application's own class of the same name may leave our claim out.
-  const stock = services.filter((service) => hasMethods(service, "signAsync", "verifyAsync"));
   // An identity provider's tokens never have our claim, and always name their issuer.
-  const ownIssuers = stock.flatMap(({ options = {} }): unknown[] =>
+  const ownIssuers = services.flatMap(({ options = {} }): unknown[] =>
     options.publicKey && !options.privateKey ? [] : [undefined, options.signOptions?.issuer ?? options.issuer],
   );
   let hasWarned = false;
@@ -84,7 +155,7 @@ function isClaims(payload: unknown): payload is Record<string, unknown> {
 /** Changes the class, because an application may make a second service by hand, such as for refresh tokens. */
 function bindClass(service: object, check: Check): void {
   let prototype = Object.getPrototypeOf(service) as Record<string, Method | undefined>;
-  // A test's replacement is a plain object, and a subclass calls its base.
+  // A subclass calls its base.
   if (!prototype.sign) return;
   while ("sign" in (Object.getPrototypeOf(prototype) as object)) {
     prototype = Object.getPrototypeOf(prototype) as typeof prototype;

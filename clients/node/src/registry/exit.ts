@@ -18,7 +18,8 @@ export function releaseAtExit({ nodes, folder }: SessionConfig, unreleased: () =
   // An exiting process can no longer wait for the network, but it can wait for a child.
   const release = () => {
     const input: Release = { nodes, folder, acknowledgements: unreleased() };
-    if (input.acknowledgements.length === 0) return;
+    // A bundle that is an ES module has no `__dirname`.
+    if (input.acknowledgements.length === 0 || typeof __dirname === "undefined") return;
     spawnSync(process.execPath, [join(__dirname, "release.js")], {
       input: JSON.stringify(input),
       stdio: ["pipe", "ignore", "ignore"],

@@ -8,7 +8,6 @@ import { setImmediate as tick } from "node:timers/promises";
 import { Controller, Get, Module, Post } from "@nestjs/common";
 import { APP_GUARD } from "@nestjs/core";
 import { Test } from "@nestjs/testing";
-import { PrismaPg } from "@prisma/adapter-pg";
 import express from "express";
 import { tenantErrors, tenantMiddleware } from "../../dist/express.js";
 import { ConfigError, currentTenant, Reeve, type Selector, TenantsFailedError } from "../../dist/index.js";
@@ -162,33 +161,6 @@ test("NestJS takes its options from a factory, and the application's guards know
   assert.deepEqual(await call("public", "10.0.0.1"), [200, undefined]);
   assert.deepEqual(await call("mistake", "a.example"), [500, "NO_TENANT"]);
   assert.deepEqual(guarded, ["b"]);
-});
-
-test("NestJS refuses a Prisma subclass that connects by itself, and accepts one that does not", async () => {
-  class Fixed extends PrismaClient {
-    constructor() {
-      super({ adapter: new PrismaPg({}) });
-    }
-  }
-  class Service extends PrismaClient {
-    onModuleInit() {
-      throw new Error("a hook has no tenant");
-    }
-  }
-  class Late extends PrismaClient {
-    audited: unknown;
-    onModuleInit() {
-      this.audited = this.$extends({});
-    }
-  }
-  const compile = (prisma: typeof Fixed | typeof Service) =>
-    Test.createTestingModule({ imports: [ReeveModule.forRoot({ prisma })] })
-      .overrideProvider(Reeve)
-      .useValue(fake())
-      .compile();
-  await assert.rejects(compile(Fixed), /Fixed ignores the adapter/);
-  await assert.rejects(compile(Late), /Late calls \$extends in onModuleInit/);
-  await (await (await compile(Service)).init()).close();
 });
 
 test("a wrong setup names what to change", async () => {

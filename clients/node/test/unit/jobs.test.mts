@@ -1,25 +1,24 @@
-// BullMQ jobs, through a real Redis.
+// Jobs of BullMQ and Bull, through a real Redis.
 import assert from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { after, test } from "node:test";
+import * as nestBull from "@nestjs/bull";
 import { BullModule, getFlowProducerToken, getQueueToken, Processor, WorkerHost } from "@nestjs/bullmq";
 import { Test } from "@nestjs/testing";
+import Bull from "bull";
 import { type FlowProducer, type Job, Queue } from "bullmq";
 import { Queue as Queue5 } from "bullmq5";
+import { tenantBull } from "../../dist/bull.js";
 import { jobTenant, tenantQueue } from "../../dist/bullmq.js";
 import { Reeve } from "../../dist/index.js";
 import { ReeveModule } from "../../dist/nestjs.js";
 import { FakeReeve } from "../../dist/testing.js";
-import { Child, until, who } from "../support.mjs";
+import { startRedis, until, who } from "../support.mjs";
 
-const folder = await mkdtemp(join(tmpdir(), "reeve-redis-"));
-const connection = { path: join(folder, "socket") };
-const command = ["redis-server", "--port", "0", "--unixsocket", connection.path, "--save", "", "--dir", folder];
-const redis = await Child.start(command, {}, "eady to accept connections");
+const redis = await startRedis();
+const connection = { path: redis.path };
 const reeve = new FakeReeve({ tenants: [{ slug: "a" }, { slug: "b" }, { slug: "c" }] });
 const ran: string[] = [];
+const repeats: string[] = [];
 
 @Processor("reminders", { concurrency: 4 })
 class Reminders extends WorkerHost {
@@ -28,14 +27,33 @@ class Reminders extends WorkerHost {
   }
 }
 
+@nestBull.Processor("letters")
+class Letters {
+  @nestBull.Process()
+  write(job: Bull.Job<{ text: string }>) {
+    return `${job.data.text} as ${who()}`;
+  }
+
+  @nestBull.Process("callback")
+  withCallback(_job: Bull.Job, done: Bull.DoneCallback) {
+    setImmediate(() => done(null, who()));
+  }
+
+  @nestBull.Process("repeated")
+  repeated() {
+    repeats.push(who());
+  }
+}
+
 // BullMQ comes first, so that NestJS would otherwise start its workers first.
 const imports = [
   BullModule.forRoot({ connection }),
   BullModule.registerQueue({ name: "reminders" }),
   BullModule.registerFlowProducer({ name: "flows" }),
-  ReeveModule.forRoot({ bullmq: true }),
+  nestBull.BullModule.registerQueue({ name: "letters", redis: connection }),
+  ReeveModule.forRoot({ bullmq: true, bull: true, strict: true }),
 ];
-const module = await Test.createTestingModule({ imports, providers: [Reminders] })
+const module = await Test.createTestingModule({ imports, providers: [Reminders, Letters] })
   .overrideProvider(Reeve)
   .useValue(reeve)
   .compile();
@@ -44,7 +62,6 @@ const queue = module.get<Queue>(getQueueToken("reminders"));
 after(async () => {
   await module.close();
   await redis.stop();
-  await rm(folder, { recursive: true });
 });
 
 test("each job runs as the tenant that added it, and equal ids of two tenants do not collide", async () => {
@@ -106,6 +123,64 @@ test("a tenant finds only its own flows, also by the id that it gave", async (t)
     assert.deepEqual(await reeve.runAs("a", find), [true, 1, true]);
     assert.deepEqual(await reeve.runAs("b", find), [false, 0, false]);
   }
+});
+
+test("each job of Bull runs as its tenant, and two tenants with one id get their own results", async () => {
+  const letters = module.get<Bull.Queue>(nestBull.getQueueToken("letters"));
+  const results = async () => {
+    const jobs = [
+      await letters.add({ text: `named by ${who()}` }, { jobId: "patient-1" }),
+      await letters.add({ text: "numbered" }, { jobId: 1000 }),
+      await letters.add("callback", {}),
+      ...(await letters.addBulk([{ data: { text: "bulk" }, opts: { jobId: "bulk" } }])),
+    ];
+    // `finished` waits five seconds for a job that ends while it subscribes.
+    for (const job of jobs) await until(async () => assert.ok(await job.isCompleted()));
+    return Promise.all(jobs.map((job) => job.finished()));
+  };
+  const expected = (slug: string) => [`named by ${slug} as ${slug}`, `numbered as ${slug}`, slug, `bulk as ${slug}`];
+  for (const slug of ["a", "b"]) {
+    assert.deepEqual(await reeve.runAs(slug, results), expected(slug));
+    await reeve.runAs(slug, () => letters.add("repeated", {}, { repeat: { every: 100, limit: 2 } }));
+  }
+  const listener = new Promise((done) => letters.once("global:completed", () => done(who())));
+  assert.deepEqual(await results(), expected("none"));
+  assert.equal(await listener, "none");
+  await until(() => assert.deepEqual(repeats.toSorted(), ["a", "a", "b", "b"]));
+});
+
+test("a tenant finds and removes only its own jobs and schedules of Bull", async (t) => {
+  const scans = tenantBull(reeve, new Bull("scans", { redis: connection }));
+  t.after(() => scans.close());
+  const repeat = { cron: "0 0 29 2 *" };
+  const numbered = await reeve.runAs("a", () => scans.add({}));
+  await numbered.log("a's line");
+  for (const slug of ["a", "b", "a"]) {
+    await reeve.runAs(slug, async () => {
+      await scans.add({ slug }, { jobId: "report" });
+      await scans.add("plain", {}, { repeat });
+      await scans.add("named", {}, { repeat, jobId: "named" });
+      await scans.add("debounced", {}, { debounce: { id: "one" } });
+    });
+  }
+  const visible = async () => [
+    (await scans.getJob("report"))?.data as unknown,
+    (await scans.getJob(numbered.id))?.id ?? null,
+    (await scans.getJobLogs(numbered.id)).count,
+    (await scans.getWaiting()).length,
+    (await scans.getRepeatableJobs()).length,
+  ];
+  assert.deepEqual(await reeve.runAs("b", visible), [{ slug: "b" }, null, 0, 2, 2]);
+  const everyKey = (await scans.getRepeatableJobs()).map(({ key }) => key);
+  await reeve.runAs("b", async () => {
+    await scans.removeRepeatable("plain", repeat);
+    await scans.removeRepeatable("named", { ...repeat, jobId: "named" });
+    assert.deepEqual(await scans.getRepeatableJobs(), []);
+    for (const key of everyKey) await scans.removeRepeatableByKey(key);
+    for (const pattern of ["*", String(numbered.id)]) await scans.removeJobs(pattern);
+    assert.equal(await scans.getJob("report"), null);
+  });
+  assert.deepEqual(await reeve.runAs("a", visible), [{ slug: "a" }, numbered.id, 1, 3, 2]);
 });
 
 /* eslint-disable @typescript-eslint/no-deprecated -- applications on BullMQ 5 still use these */

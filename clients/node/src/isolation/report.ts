@@ -1,0 +1,84 @@
+// Runs the checks at start, logs their list, and refuses to start if tenants would share data.
+import { testing } from "../context";
+import { ConfigError, messageOf } from "../errors";
+import { within } from "../time";
+
+export interface IsolationOptions {
+  /** Refuses to start while anything is listed as not protected. Otherwise that is a warning. */
+  strict?: boolean;
+  /** Names from the list "not protected" that hold no tenant's data, or that your code keeps apart. */
+  shared?: readonly string[];
+}
+
+/** A protection and how to test it, a library that has none, or one whose protection an option turned off. */
+export type Finding =
+  | { name: string; holds: () => boolean | Promise<boolean>; remedy: string }
+  | { name: string; state: "not protected"; remedy: string }
+  | { name: string; state: "exempted" };
+
+interface Result {
+  name: string;
+  state: "protected" | "exempted" | "not protected" | "broken";
+  remedy?: string;
+}
+
+interface Log {
+  log(message: string): void;
+  warn(message: string): void;
+}
+
+/** The checks reach no store, so only an application's own code can take this long. */
+const CHECK_MS = 30_000;
+
+export async function reportIsolation(findings: Finding[], options: IsolationOptions, log: Log): Promise<void> {
+  const { strict = false, shared = [] } = options;
+  if (typeof strict !== "boolean") throw new ConfigError(`strict must be true or false, not ${JSON.stringify(strict)}`);
+  if (!Array.isArray(shared)) throw new ConfigError('shared must be a list of names, such as ["redis"]');
+  // A default tenant is the only tenant, and such tests replace libraries with mocks.
+  if (testing.tenant) return;
+  const results: Result[] = [];
+  for (const finding of findings) {
+    const result = await resultOf(finding);
+    const isShared = result.state === "not protected" && shared.includes(result.name);
+    results.push(isShared ? { name: result.name, state: "exempted" } : result);
+  }
+  const having = (...states: Result["state"][]) => results.filter(({ state }) => states.includes(state));
+  const [broken, unprotected] = [having("broken"), having("broken", "not protected")];
+  const list = (items: string[]) => [...new Set(items)].join(", ") || "none";
+  log[unprotected.length > 0 ? "warn" : "log"](
+    "Reeve's tenant isolation" +
+      `\n  protected: ${list(having("protected").map(({ name }) => name))}` +
+      `\n  exempted: ${list(having("exempted").map(({ name }) => name))}` +
+      `\n  not protected: ${list(unprotected.map(({ name, remedy = "" }) => `${name} (${remedy})`))}`,
+  );
+  if (broken.length > 0) {
+    throw new ConfigError(`tenants would share data, because a protection does not hold:${remedies(broken)}`);
+  }
+  if (strict && unprotected.length > 0) {
+    throw new ConfigError(
+      `strict mode refuses to start with what is not protected:${remedies(unprotected)}\n` +
+        'Once a library keeps your tenants apart, exempt it with the option shared: ["NAME"]',
+    );
+  }
+}
+
+async function resultOf(finding: Finding): Promise<Result> {
+  if ("state" in finding) return finding;
+  const { name, holds, remedy } = finding;
+  const notChecked = (why: string): Result => ({ name, state: "not protected", remedy: `not checked: ${why}` });
+  let result = notChecked(`the check did not end within ${CHECK_MS / 1000} s`);
+  const check = async () => {
+    result = (await holds()) ? { name, state: "protected" } : { name, state: "broken", remedy };
+  };
+  await within(CHECK_MS, check()).catch((error: unknown) => (result = notChecked(messageOf(error))));
+  return result;
+}
+
+function remedies(results: Result[]): string {
+  return [...new Set(results.map(({ name, remedy = "" }) => `\n  ${name}: ${remedy}`))].join("");
+}
+
+/** The remedy for a protection that a library's release, or another patch, has defeated. */
+export function unsupported(what: string): string {
+  return `${what}; remove code that replaces the library's methods, or use a version that this package supports`;
+}

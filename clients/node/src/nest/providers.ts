@@ -1,0 +1,72 @@
+// Finds libraries among an application's providers by their tokens and methods. A minifier changes neither.
+import type { ModulesContainer } from "@nestjs/core";
+
+export interface Provided {
+  /** The tokens that are strings or symbols. */
+  tokens: string[];
+  instance: object;
+}
+
+export function providersOf(modules: ModulesContainer): Provided[] {
+  const found = new Map<object, string[]>();
+  for (const module of modules.values()) {
+    for (const [token, { instance }] of module.providers) {
+      if (typeof instance !== "object" || instance === null) continue;
+      const name = typeof token === "symbol" ? token.description : typeof token === "string" ? token : undefined;
+      found.set(instance, [...(found.get(instance) ?? []), ...(name ? [name] : [])]);
+    }
+  }
+  return [...found].map(([instance, tokens]) => ({ instance, tokens }));
+}
+
+export function withToken(providers: Provided[], token: string): object[] {
+  return providers.filter(({ tokens }) => tokens.includes(token)).map(({ instance }) => instance);
+}
+
+export function withMethods(providers: Provided[], ...names: string[]): object[] {
+  return providers.map(({ instance }) => instance).filter((instance) => offers(instance, ...names));
+}
+
+/** The objects that providers keep in a property of this name. */
+export function inProperty(providers: Provided[], name: string): object[] {
+  return providers.map(({ instance }) => peek(instance, name)).filter(isObject);
+}
+
+/** The objects that an instance keeps in its own properties. */
+export function heldBy(instance: object): object[] {
+  return attempt(() => Object.keys(instance).map((name) => peek(instance, name)))?.filter(isObject) ?? [];
+}
+
+export function offers(instance: object, ...methods: string[]): boolean {
+  return methods.every((name) => typeof peek(instance, name) === "function");
+}
+
+/** False for an object literal, such as a module's options or a test's mock. */
+export function hasClass(instance: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(instance);
+  return prototype !== null && Object.getPrototypeOf(prototype) !== null;
+}
+
+/** Runs no getter, and does not trust a proxy that answers every name. */
+function peek(instance: object, name: string): unknown {
+  return attempt((): unknown => {
+    for (let holder: unknown = instance; holder; holder = Object.getPrototypeOf(holder)) {
+      const property = Object.getOwnPropertyDescriptor(holder, name);
+      if (property) return property.value;
+    }
+    return undefined;
+  });
+}
+
+/** A proxy for something that exists only in a request may throw at any access. */
+function attempt<T>(read: () => T): T | undefined {
+  try {
+    return read();
+  } catch {
+    return undefined;
+  }
+}
+
+function isObject(value: unknown): value is object {
+  return typeof value === "object" && value !== null;
+}

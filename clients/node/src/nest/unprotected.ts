@@ -1,0 +1,70 @@
+// Finds the libraries that all tenants share, and that the package cannot split.
+import type { Finding } from "../isolation/report";
+import { tenantQueues } from "../jobs";
+import { TenantPool } from "../pools/tenant-pool";
+import { tenantClients } from "../prisma-owner";
+import { isTenantDataSource } from "../typeorm";
+import { isSplit } from "./caches";
+import { hasClass, heldBy, offers, type Provided } from "./providers";
+import { BULL_METHODS, BULLMQ_METHODS } from "./queues";
+
+const ONE_DATABASE = "all tenants share its database";
+const KEYS = "all tenants share its keys; put tenantKey() around each key";
+
+/** Each library's name, the methods that identify it, and the remedy. */
+const LIBRARIES: [name: string, methods: string[], remedy: string][] = [
+  ["typeorm", ["createQueryRunner", "initialize"], `${ONE_DATABASE}; pass its options to tenantTypeOrm`],
+  ["pg", ["connect", "query", "_pulseQueue"], `${ONE_DATABASE}; use reeve.pool()`],
+  ["sequelize", ["define", "authenticate", "getQueryInterface"], ONE_DATABASE],
+  ["mongoose", ["useDb", "startSession"], ONE_DATABASE],
+  ["redis", ["sendCommand", "hgetall"], KEYS],
+  ["redis", ["sendCommand", "hGetAll"], KEYS],
+  ["cache-manager", ["wrap", "mget", "mset"], KEYS],
+  ["keyv", ["getMany", "setMany", "disconnect"], KEYS],
+  ["graphql-subscriptions", ["publish", "asyncIterableIterator"], "put tenantKey() around each topic"],
+  ["graphql-subscriptions", ["publish", "asyncIterator"], "put tenantKey() around each topic"],
+];
+
+export function findUnprotected(providers: Provided[]): Finding[] {
+  const instances = providers.map(({ instance }) => instance);
+  // What a known library holds, such as a queue's connection, is that library's concern.
+  const holders = providers.filter(({ instance, tokens }) => tokens.length === 0 && isOwnCode(instance));
+  const held = holders.flatMap(({ instance }) => heldBy(instance)).filter((one) => !instances.includes(one));
+  const unprotected = (name: string, remedy: string): Finding => ({ name, state: "not protected", remedy });
+  const findings = [...instances, ...held].flatMap((instance) => {
+    if (isProtected(instance)) return [];
+    if (isPrisma(instance)) {
+      return [unprotected("prisma", `${ONE_DATABASE}; provide it only through the option prisma of ReeveModule`)];
+    }
+    const library = libraryOf(instance);
+    return library ? [unprotected(library[0], library[2])] : [];
+  });
+  for (const queue of held.filter((one) => !tenantQueues.has(one))) {
+    const remedy = "tenants share the job ids of a queue that is not a provider; pass the queue to";
+    if (offers(queue, ...BULL_METHODS)) findings.push(unprotected("bull", `${remedy} tenantBull`));
+    if (offers(queue, ...BULLMQ_METHODS)) findings.push(unprotected("bullmq", `${remedy} tenantQueue or tenantFlows`));
+  }
+  return findings;
+}
+
+function libraryOf(instance: object) {
+  return LIBRARIES.find(([, methods]) => offers(instance, ...methods));
+}
+
+/** Prisma's client is a proxy, which reports no values for its properties. */
+function isPrisma(instance: object): boolean {
+  try {
+    return "$transaction" in instance && "$connect" in instance && "_engine" in instance;
+  } catch {
+    return false;
+  }
+}
+
+function isOwnCode(instance: object): boolean {
+  return hasClass(instance) && !isProtected(instance) && !isPrisma(instance) && !libraryOf(instance);
+}
+
+function isProtected(instance: object): boolean {
+  if (tenantClients.has(instance) || isSplit(instance) || instance instanceof TenantPool) return true;
+  return offers(instance, "createQueryRunner") && isTenantDataSource(instance);
+}

@@ -1,0 +1,323 @@
+// The check at start, and the Prisma subclasses that it accepts.
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import * as nestBull from "@nestjs/bull";
+import { BullModule } from "@nestjs/bullmq";
+import { type Cache, CACHE_MANAGER, CacheModule } from "@nestjs/cache-manager";
+import {
+  type INestApplication,
+  Inject,
+  Injectable,
+  Module,
+  type ModuleMetadata,
+  Optional,
+  Scope,
+} from "@nestjs/common";
+import { CqrsModule, EventBus } from "@nestjs/cqrs";
+import { JwtModule, JwtService } from "@nestjs/jwt";
+import { PassportStrategy } from "@nestjs/passport";
+import { Test } from "@nestjs/testing";
+import { ThrottlerModule, ThrottlerStorage } from "@nestjs/throttler";
+import { PrismaPg } from "@prisma/adapter-pg";
+import { createCache } from "cache-manager";
+import express from "express";
+import { PubSub } from "graphql-subscriptions";
+import { Redis } from "ioredis";
+import { Keyv } from "keyv";
+import { ExtractJwt, Strategy } from "passport-jwt";
+import { Pool } from "pg";
+import { DataSource } from "typeorm";
+import { checkIsolation, tenantMiddleware } from "../../dist/express.js";
+import { Reeve } from "../../dist/index.js";
+import { ReeveModule } from "../../dist/nestjs.js";
+import { tenantPrisma } from "../../dist/prisma.js";
+import { FakeReeve } from "../../dist/testing.js";
+import { PrismaClient } from "../../example/dist/generated/client.js";
+import { PACKAGE, run, startRedis } from "../support.mjs";
+
+type Options = Parameters<typeof ReeveModule.forRoot>[0];
+
+const secret = "0123456789abcdef0123456789abcdef";
+const redis = await startRedis();
+after(redis.stop);
+const fake = () => new FakeReeve({ tenants: [{ slug: "a" }, { slug: "b" }] });
+
+/** Starts and stops an application, and returns the list that it logged, after its level. */
+async function start(options: Options, metadata: ModuleMetadata = {}, use?: (app: INestApplication) => unknown) {
+  const imports = [ReeveModule.forRoot(options), ...(metadata.imports ?? [])];
+  const module = await Test.createTestingModule({ ...metadata, imports })
+    .overrideProvider(Reeve)
+    .useValue(fake())
+    .compile();
+  const entries: string[] = [];
+  const record = (level: string) => (text: string, context: string) =>
+    context === "Reeve" && entries.push(`${level} ${text}`);
+  module.useLogger({ log: record("log"), warn: record("warn"), error: record("error") });
+  const app = module.createNestApplication();
+  try {
+    await app.init();
+    await use?.(app);
+  } finally {
+    await app.close();
+  }
+  assert.equal(entries.length, 1);
+  return entries[0];
+}
+
+@Injectable()
+class Bearer extends PassportStrategy(Strategy) {
+  constructor() {
+    super({ jwtFromRequest: ExtractJwt.fromAuthHeaderAsBearerToken(), secretOrKey: secret });
+  }
+
+  validate(claims: object) {
+    return claims;
+  }
+}
+
+const value = (useValue: object): ModuleMetadata => ({ providers: [{ provide: "VALUE", useValue }] });
+const bull = () => nestBull.BullModule.registerQueue({ name: "letters", redis: { path: redis.path } });
+const bullMq = () => BullModule.registerQueue({ name: "scans", connection: { path: redis.path } });
+
+test("the list names what is protected, exempted and not protected, and the check stores nothing", async () => {
+  const store = new Map();
+  const imports = [JwtModule.register({ secret }), CacheModule.register({ stores: [new Keyv({ store })] }), bull()];
+  const providers = [Bearer, { provide: "TOPICS", useValue: new PubSub() }, { provide: Pool, useValue: new Pool() }];
+  const list = await start(
+    { prisma: PrismaClient, bull: true, shared: ["pg"] },
+    { imports, providers },
+    async (app) => {
+      assert.deepEqual(await app.get<{ client: Redis }>(nestBull.getQueueToken("letters")).client.keys("*"), []);
+    },
+  );
+  assert.deepEqual(list.split("\n"), [
+    "warn Reeve's tenant isolation",
+    "  protected: prisma, express, sessions, interceptors, @nestjs/jwt, passport-jwt, @nestjs/cache-manager, bull",
+    "  exempted: pg",
+    "  not protected: graphql-subscriptions (put tenantKey() around each topic)",
+  ]);
+  assert.equal(store.size, 0);
+  const off = await start({ strict: true, bindLogins: false, bullmq: false }, { imports: [JwtModule, bullMq()] });
+  assert.match(off, /^log .*exempted: sessions, tokens, bullmq\n {2}not protected: none$/s);
+});
+
+test("strict refuses each library that is not protected, until it is exempted", async () => {
+  class Store {
+    readonly client = new Redis({ path: redis.path, lazyConnect: true });
+  }
+  class Signer {
+    sign = JSON.stringify;
+    verify = JSON.parse;
+  }
+  const cases: [name: string, metadata: () => ModuleMetadata][] = [
+    ["typeorm", () => value(new DataSource({ type: "postgres" }))],
+    ["prisma", () => value(new PrismaClient({ adapter: new PrismaPg({}) }))],
+    ["redis", () => ({ providers: [Store] })],
+    ["cache-manager", () => value(createCache())],
+    ["keyv", () => value(new Keyv())],
+    ["other tokens", () => ({ providers: [Signer] })],
+    ["other tokens", () => ({ providers: [Bearer] })],
+    ["bull", () => ({ imports: [bull()] })],
+    ["bullmq", () => ({ imports: [bullMq()] })],
+  ];
+  for (const [name, metadata] of cases) {
+    await assert.rejects(start({ strict: true }, metadata()), new RegExp(`strict mode.*\\n {2}${name}: .*\\nOnce`));
+    assert.match(await start({ strict: true, shared: [name] }, metadata()), new RegExp(`exempted: ${name}\\n`));
+  }
+  await assert.rejects(start({ shared: "redis" as never }), /shared must be a list/);
+  await assert.rejects(start({ bull: true }), /the option bull needs a queue/);
+});
+
+test("a protection that does not hold stops the start, even without strict", async () => {
+  @Injectable()
+  class Decoding extends JwtService {
+    override verify(token: string) {
+      return this.decode<never>(token);
+    }
+  }
+  @Injectable()
+  class OwnExtractor extends Bearer {
+    onModuleInit() {
+      Object.assign(this, { _jwtFromRequest: () => "token" });
+    }
+  }
+  /** A module that puts a library's own method back, as a tracing library might. */
+  const undoing = (token: unknown, undo: (instance: object) => unknown) => [
+    { provide: "UNDO", inject: [token as string], useFactory: (it: object) => ({ onModuleInit: () => undo(it) }) },
+  ];
+  const unsplit = (cache: object) =>
+    Object.assign(cache, { get: (key: string) => (cache as Cache).stores[0].get(key) });
+  const cases: [name: string, options: Options, metadata: ModuleMetadata][] = [
+    ["@nestjs/jwt", {}, { providers: [Decoding] }],
+    ["passport-jwt", {}, { imports: [JwtModule], providers: [OwnExtractor] }],
+    ["@nestjs/cache-manager", {}, { imports: [CacheModule.register()], providers: undoing(CACHE_MANAGER, unsplit) }],
+    [
+      "@nestjs/throttler",
+      {},
+      {
+        imports: [ThrottlerModule.forRoot()],
+        providers: undoing(ThrottlerStorage, (it) => Reflect.deleteProperty(it, "increment")),
+      },
+    ],
+    [
+      "@nestjs/cqrs",
+      {},
+      {
+        imports: [CqrsModule.forRoot()],
+        providers: undoing(EventBus, (it) => Reflect.deleteProperty(it, "registerSaga")),
+      },
+    ],
+    [
+      "bull",
+      { bull: true },
+      {
+        imports: [bull()],
+        providers: undoing(nestBull.getQueueToken("letters"), (it) => Reflect.deleteProperty(it, "setHandler")),
+      },
+    ],
+    ["prisma", { prisma: { provide: "DB", create: () => new PrismaClient({ adapter: new PrismaPg({}) }) } }, {}],
+  ];
+  for (const [name, options, metadata] of cases) {
+    await assert.rejects(start({ ...options, shared: [name] }, metadata), new RegExp(`does not hold:\\n {2}${name}: `));
+  }
+});
+
+test("a check that cannot run is listed as not checked", async () => {
+  @Injectable()
+  class Remote extends JwtService {
+    override sign(): string {
+      throw new Error("the vault is sealed");
+    }
+  }
+  assert.match(
+    await start({}, { providers: [Remote] }),
+    /not protected: @nestjs\/jwt \(not checked: the vault is sealed\)/,
+  );
+});
+
+test("an Express application checks its middleware and Prisma clients", async (t) => {
+  const log = t.mock.method(console, "log", () => undefined);
+  const reeve = fake();
+  const app = express().use(tenantMiddleware(reeve));
+  tenantPrisma(reeve, (adapter) => new PrismaClient({ adapter }));
+  await checkIsolation(reeve, app, { strict: true });
+  assert.match(String(log.mock.calls[0]?.arguments[0]), /protected: express, sessions, prisma\n/);
+  await reeve.close();
+});
+
+@Injectable()
+class Settings {
+  readonly level = "warn";
+}
+
+@Module({ providers: [Settings, { provide: "WARD", useValue: "east" }], exports: [Settings, "WARD"] })
+class SettingsModule {}
+
+test("a PrismaService gets its dependencies, and each tenant's adapter", async () => {
+  @Injectable()
+  class ByAdapter extends PrismaClient {
+    @Inject("WARD") private readonly ward!: string;
+
+    constructor(
+      private readonly settings: Settings,
+      adapter: PrismaPg,
+      @Optional() @Inject("MISSING") private readonly missing?: string,
+    ) {
+      super({ adapter, log: [settings.level] });
+    }
+
+    async onModuleInit() {
+      await this.$connect();
+      hookCalls.push(this.settings.level);
+      await this.patient.count();
+    }
+
+    describe() {
+      return [this.settings.level, this.ward, this.missing];
+    }
+  }
+  @Injectable()
+  class ByOptions extends PrismaClient {
+    constructor(
+      options: { adapter: PrismaPg },
+      @Inject("WARD") readonly ward: string,
+    ) {
+      super(options);
+    }
+  }
+  const hookCalls: unknown[] = [];
+  const create = (adapter: PrismaPg, ward: string) =>
+    new PrismaClient({ adapter }).$extends({ client: { ward: () => ward } });
+  const prisma = [ByAdapter, ByOptions, { provide: "EXTENDED", inject: ["WARD"], create }];
+  await start({ prisma, imports: [SettingsModule], strict: true }, {}, async (app) => {
+    const clients = [app.get(ByAdapter), app.get(ByOptions), app.get<ReturnType<typeof create>>("EXTENDED")] as const;
+    for (const slug of ["a", "b"]) {
+      await app.get(Reeve).runAs(slug, async () => {
+        assert.deepEqual(
+          [clients[0].describe(), clients[1].ward, clients[2].ward()],
+          [["warn", "east", undefined], "east", "east"],
+        );
+        for (const client of clients) {
+          await assert.rejects(
+            async () => client.$executeRaw`SELECT 1`,
+            new RegExp(`tenant ${slug} has no databaseUrl`),
+          );
+        }
+      });
+    }
+  });
+  assert.ok(!hookCalls.includes("warn"));
+});
+
+test("a PrismaService that cannot work is refused with its remedy", async () => {
+  class Fixed extends PrismaClient {
+    constructor() {
+      super({ adapter: new PrismaPg({}) });
+    }
+  }
+  @Injectable()
+  class Configured extends PrismaClient {
+    constructor(settings: Settings) {
+      super({ adapter: new PrismaPg({}), log: [settings.level] });
+    }
+  }
+  class Late extends PrismaClient {
+    async onModuleInit() {
+      await this.$connect();
+      this.addAudit();
+    }
+
+    addAudit() {
+      Object.assign(this, this.$extends({}));
+    }
+  }
+  @Injectable()
+  class WithSettings extends PrismaClient {
+    constructor(
+      adapter: PrismaPg,
+      readonly settings: Settings,
+    ) {
+      super({ adapter });
+    }
+  }
+  @Module({ providers: [{ provide: Settings, useClass: Settings, scope: Scope.REQUEST }], exports: [Settings] })
+  class PerRequest {}
+  const cases: [Options, RegExp][] = [
+    [{ prisma: Fixed }, /Fixed ignores the adapter/],
+    [{ prisma: Configured, imports: [SettingsModule] }, /Configured ignores the adapter.*adapter: PrismaPg/],
+    [{ prisma: Late }, /Late calls \$extends in onModuleInit/],
+    [{ prisma: WithSettings }, /can't resolve dependencies of the WithSettings.*Settings/s],
+    [{ prisma: WithSettings, imports: [PerRequest] }, /WithSettings depends on a request-scoped provider/],
+  ];
+  for (const [options, message] of cases) await assert.rejects(start(options), message);
+});
+
+test("under `reeve rollout exec`, what the environment lacks is named", async () => {
+  const print = (expression: string, DATABASE_URL = "postgresql://u:p@127.0.0.1:1/t_0123456789ab") => {
+    const env = { REEVE_EXEC_TENANT: "hue", DATABASE_URL };
+    return run(process.execPath, ["-p", `require(${JSON.stringify(PACKAGE)}).${expression}`], { env });
+  };
+  assert.equal((await print(`tenantKey("k")`)).stdout, "t_0123456789ab:k\n");
+  await assert.rejects(print("currentTenant().settings"), /settings comes from the registry; set REEVE_NODES/);
+  await assert.rejects(print("currentTenant()", "postgresql://localhost/dev"), /do not let a \.env file replace them/);
+});

@@ -22,9 +22,23 @@ HERE = Path(__file__).parent
 GUIDE = HERE.parents[2] / "docs/clients/python.md"
 SETTINGS = """
 INSTALLED_APPS += ["django.contrib.auth"]
-CACHES = {"default": {"BACKEND": "django.core.cache.backends.filebased.FileBasedCache", "LOCATION": "cache"}}
+FILE_CACHE = "django.core.cache.backends.filebased.FileBasedCache"
+CACHES = {"default": {"BACKEND": FILE_CACHE, "LOCATION": os.path.abspath("cache")}}
 STORAGES = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"allow_overwrite": True}}}
 MEDIA_ROOT = "media"
+"""
+# Starting Django takes most of a command's time.
+IN_ONE_PROCESS = """
+import sys
+from django.core.management import execute_from_command_line
+
+for line in sys.argv[1:]:
+    status = 0
+    try:
+        execute_from_command_line(["manage.py", *line.split()])
+    except SystemExit as error:
+        status = error.code
+    print(f"<exit {status}>", flush=True)
 """
 SIGN_UP = """
 from django.contrib.auth import authenticate
@@ -68,15 +82,29 @@ class Cases(unittest.TestCase):
             **{f"SHARED_{name}": value for name, value in {**shared, "PASSWORD": "unused"}.items()},
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         }
-        cls.outputs = {
-            "makemigrations": cls.shell("python manage.py makemigrations"),
-            "as_tenant migrate": cls.shell("python manage.py as_tenant a migrate", status=1),
-        }
-        cls.shell("python manage.py migrate --database shared")
+        cls.outputs = cls.manage({"makemigrations": 0})
+        # A command with a tenant comes last, because the process keeps that tenant.
+        cls.outputs |= cls.manage({
+            "migrate --database shared": 0,
+            "migrate": 1,
+            "showmigrations": 1,
+            "sqlmigrate visits 0001": 1,
+            "as_tenant a showmigrations": 0,
+            "as_tenant a sqlmigrate visits 0001": 0,
+            "as_tenant a migrate": 1,
+        })
         # The rollout that `migrate` has named. Without REEVE_NODES, as in a CI job that has only an admin's context.
-        rollout, _, migrate = cls.outputs["as_tenant migrate"].splitlines()[-1].partition(" -- ")
+        rollout, _, migrate = cls.outputs["as_tenant a migrate"].splitlines()[-1].partition(" -- ")
         tools = f"export LATER_NODES=$REEVE_NODES; unset REEVE_NODES; {migrate} && alembic upgrade head"
         cls.outputs["rollout"] = cls.shell(f"{rollout} --canary 0 --waves 100% -- sh -c {shlex.quote(tools)}")
+
+    @classmethod
+    def manage(cls, statuses: dict[str, int]) -> dict[str, str]:
+        """Runs management commands, checks their exit statuses, and returns the output of each."""
+        output = cls.shell(shlex.join(["python", "-uc", IN_ONE_PROCESS, *statuses]), DJANGO_SETTINGS_MODULE="settings")
+        parts = re.split(r"<exit (\d+)>\n", output)
+        assert list(map(int, parts[1::2])) == list(statuses.values()), output
+        return dict(zip(statuses, parts[:-1:2], strict=True))
 
     @classmethod
     def shell(cls, line: str, status: int = 0, **variables: str) -> str:
@@ -93,10 +121,10 @@ class Cases(unittest.TestCase):
         return ran.stdout
 
     def test_a_data_migration_and_a_command_run_as_each_tenant(self) -> None:
-        lines = self.shell("python manage.py for_each_tenant --jobs 1 --channel hospital letter", status=1).splitlines()
+        lines = self.shell("python manage.py for_each_tenant --jobs 3 --channel hospital letter", status=1).splitlines()
         expected = [f"{slug} | {slug} {slug} ['aspirin']" for slug in "abc"]
         expected += ["b | CommandError: no letter for b", "CommandError: letter failed for 1 of 3 tenants: b"]
-        self.assertCountEqual(lines, expected)
+        self.assertCountEqual(lines, expected, lines)
         self.assertFalse((self.project / "media/letter.txt").exists())
 
     def test_alembic_runs_as_each_tenant(self) -> None:
@@ -110,12 +138,12 @@ class Cases(unittest.TestCase):
         self.assertIn("as_tenant TENANT makemigrations", self.outputs["makemigrations"])
         self.assertNotIn("Warning", self.outputs["makemigrations"])
         self.assertRegex(
-            self.shell("python manage.py migrate", status=1),
+            self.outputs["migrate"],
             r"\ACommandError: .*\n  reeve rollout exec CHANNEL --name \S+ -- python manage.py migrate\n\Z",
         )
-        for command, expected in (("showmigrations", "[X] 0002_letter"), ("sqlmigrate visits 0001", "CREATE TABLE")):
-            named = self.shell(f"python manage.py {command}", status=1).splitlines()[-1]
-            self.assertIn(expected, self.shell(named.replace("TENANT", "a")))
+        for command, expected in (("showmigrations", "[ ] 0002_letter"), ("sqlmigrate visits 0001", "CREATE TABLE")):
+            self.assertTrue(self.outputs[command].endswith(f"  python manage.py as_tenant TENANT {command}\n"))
+            self.assertIn(expected, self.outputs[f"as_tenant a {command}"])
 
     def test_a_changed_database_url_is_refused_under_rollout_exec(self) -> None:
         variables = {"REEVE_EXEC_TENANT": "a", "DATABASE_URL": "dbname=other"}

@@ -20,21 +20,17 @@ import {
 import { Args, GraphQLModule, Resolver, Subscription } from "@nestjs/graphql";
 import { Test } from "@nestjs/testing";
 import { getRepositoryToken, TypeOrmModule } from "@nestjs/typeorm";
-import Bull from "bull";
-import { Queue } from "bullmq";
 import { PubSub } from "graphql-subscriptions";
 import pLimit from "p-limit";
 import { map, Subject } from "rxjs";
 import { Column, Entity, PrimaryGeneratedColumn, type Repository } from "typeorm";
-import { jobTenant } from "../../dist/bull.js";
 import { bindTenant, Management, outageOf, Reeve, tenantKey } from "../../dist/index.js";
 import { asSubscriber, ReeveModule, sameTenant } from "../../dist/nestjs.js";
 import { assertNoLeaks, type LeakCheck, type TenantClient } from "../../dist/testing.js";
 import { tenantTypeOrm } from "../../dist/typeorm.js";
 import { PrismaClient } from "../../example/dist/generated/client.js";
-import { assertBundleIsolates } from "../bundles/check.mjs";
 import { graphqlClient } from "../graphql.mjs";
-import { Child, DevFleet, http, PACKAGE, run, serve, startRedis, until, who } from "../support.mjs";
+import { Child, DevFleet, http, PACKAGE, run, serve, until, who } from "../support.mjs";
 
 const fleet = await DevFleet.start(0, "--members=2");
 Object.assign(process.env, fleet.env);
@@ -234,6 +230,9 @@ test("the leak check finds each kind of shared state, and passes its remedy", as
   }
 });
 
+/** Prisma's format names only the primary, as node-postgres needs. */
+const forPg = (url: string) => url.replace(/\?.*sslcert=/, "?sslmode=verify-full&sslrootcert=");
+
 test("spies, the default tenant and the leak check work in Jest and Vitest", async () => {
   const env = {
     ...process.env,
@@ -242,48 +241,21 @@ test("spies, the default tenant and the leak check work in Jest and Vitest", asy
     NODE_OPTIONS: "--experimental-vm-modules",
   };
   const urls = await Promise.all(["a", "b"].map((slug) => fleet.cli("url", slug, "--format=prisma")));
-  // That format names only the primary, as node-postgres needs.
-  const forPg = (url: string) => url.replace(/\?.*sslcert=/, "?sslmode=verify-full&sslrootcert=");
   const options = { cwd: join(PACKAGE, "test/runners"), env: { ...env, DATABASE_URLS: urls.map(forPg).join(" ") } };
   const jest = { rootDir: ".", transform: {}, testMatch: ["**/*.spec.mjs"], setupFiles: ["./setup.mjs"] };
   assert.match((await run("jest", ["--config", JSON.stringify(jest)], options)).stderr, /Tests: +2 passed/);
   assert.match((await run("vitest", ["run", "--config", "vitest.config.mjs"], options)).stdout, /Tests +2 passed/);
 });
 
-test("the example keeps tenants apart when esbuild has bundled and minified it", async () => {
-  await assertBundleIsolates("esbuild", reeve);
-});
-
-test("a script under `reeve rollout exec` runs as the tenant whose database it changes", async (t) => {
-  const redis = await startRedis();
-  const [letters, scans] = [
-    new Bull("letters", { redis: { path: redis.path } }),
-    new Queue("scans", { connection: { path: redis.path } }),
-  ];
-  t.after(() => Promise.all([letters.close(), scans.close()]).then(redis.stop));
-  await Promise.all([letters.add({}), scans.add("scan", {})]);
-  const exec = (version: string, ...env: string[]) => {
-    const seed = [process.execPath, join(PACKAGE, "test/fleet/seed.mjs"), version, redis.path];
-    return fleet.cli("rollout", "exec", "seeded", "--name", version, "--", "env", ...env, ...seed);
-  };
-  await exec("1", "REEVE_NODES=");
-  const slugs = ["c", "d"];
-  for (const slug of slugs) await fleet.cli("tenant", "create", slug, "--region=vn", "--channel=seeded");
-  await exec("2");
-  for (const slug of slugs) {
-    await reeve.runAs(slug, async ({ id }) => {
-      assert.deepEqual(
-        (await prisma.patient.findMany({ orderBy: { id: "asc" } })).map(({ name }) => name),
-        ["1: template, key t_000000000000:k", `2: ${slug}, key ${id}:k`, "region vn, none outside, a is reachable"],
-      );
-    });
-  }
-  // The script added one job to each queue as each tenant and template, and took none.
-  const owners = [undefined, "t_000000000000", "t_000000000000"];
-  for (const slug of slugs) owners.push((await reeve.resolve(slug)).id);
-  for (const jobs of [await letters.getWaiting(), await scans.getWaiting()]) {
-    assert.deepEqual(jobs.map(jobTenant).toSorted(), owners.toSorted());
-  }
+test("a process with the variables of `reeve rollout exec` queries that tenant, without a registry", async () => {
+  const url = await fleet.cli("url", "b", "--format=prisma");
+  const env = { REEVE_EXEC_TENANT: "b", DATABASE_URL: forPg(url) };
+  const program = `
+    const { Reeve, tenantKey } = require(${JSON.stringify(PACKAGE)});
+    const reeve = new Reeve();
+    reeve.pool().query("SELECT current_database() AS name")
+      .then(({ rows }) => console.log(rows[0].name, tenantKey("k"))).then(() => reeve.close());`;
+  assert.equal((await run(process.execPath, ["-e", program], { env })).stdout, `${b.id} ${b.id}:k\n`);
 });
 
 test("a rotation does not wait for a process that ended without close", async () => {

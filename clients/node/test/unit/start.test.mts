@@ -40,6 +40,8 @@ type Options = Parameters<typeof ReeveModule.forRoot>[0];
 const secret = "0123456789abcdef0123456789abcdef";
 const redis = await startRedis();
 after(redis.stop);
+// As a minifier does. The suite `install` has real bundles.
+for (const Class of [JwtService, Strategy, EventBus, DataSource]) Object.defineProperty(Class, "name", { value: "a" });
 const fake = () => new FakeReeve({ tenants: [{ slug: "a" }, { slug: "b" }] });
 
 /** Starts and stops an application, and returns the list that it logged, after its level. */

@@ -54,6 +54,8 @@ const bundlers = {
       mode: "production",
       target: "node20",
       entry: ENTRY,
+      // Names are still shortened. The compressor of webpack 5.114 miscompiles a variable in @grpc/grpc-js.
+      optimization: { minimizeOptions: { javascript: { compress: false } } },
       output: { path: join(outfile, ".."), filename: "main.mjs", module: true, asyncChunks: false },
       plugins: [new webpack.IgnorePlugin({ checkResource: isUnused })],
     });

@@ -38,7 +38,7 @@ export async function checkIsolation(
 }
 
 /** Runs each `ws` client of this server as the tenant of its upgrade, which no middleware sees, or refuses it. */
-export function tenantUpgrades(reeve: Reeve, server: Server, options?: Omit<SelectOptions, "bindLogins">): void {
+export function tenantUpgrades(reeve: Reeve, server: Server, options?: SelectOptions): void {
   const select = tenantSelector(reeve, options);
   bindUpgrades(server, async (request) => ({ tenant: await select(request), isSocket: true }));
 }

@@ -59,6 +59,7 @@ import { refuseOtherTenants } from "./observables";
 import { outageOf } from "./outage";
 import { internals, Reeve, type ReeveHealth } from "./reeve";
 import { beginRequest, contextOf } from "./request";
+import { removeOtherTokens } from "./request-tokens";
 import { type Request, type SelectOptions, tenantSelector } from "./select";
 import { bindSession } from "./sessions";
 import type { Tenant } from "./tenant";
@@ -100,7 +101,7 @@ const logger = new Logger("Reeve");
 /** Lets a route or controller run without a tenant, as health checks and sign-up do. It then has none. */
 export const NoTenant = () => SetMetadata(NO_TENANT, true);
 
-/** Lets a route or controller run without the token that the option `token` requires, as signing in does. */
+/** Lets a route or controller run without the token that `token` requires, or despite another tenant's, as signing in does. */
 export const HostOnly = () => SetMetadata(HOST_ONLY, true);
 
 /** Injects the request's `Tenant` into a handler. */
@@ -126,7 +127,8 @@ export class TenantGuard implements CanActivate {
   ) {
     const hasOtherSource = options.header !== undefined || options.resolve !== undefined;
     this.selectWithoutToken =
-      reeve && token && tenantSelector(reeve, hasOtherSource ? options : { ...options, domain: true });
+      reeve &&
+      tenantSelector(reeve, { ...options, ...(token && !hasOtherSource && { domain: true }), bindLogins: false });
   }
 
   canActivate(execution: ExecutionContext): boolean | Promise<boolean> {
@@ -152,6 +154,7 @@ export class TenantGuard implements CanActivate {
       const { raw = request } = request as { raw?: unknown };
       return this.selectWithoutToken(raw as Request).then(
         (tenant) => {
+          if (context.bindsSession) removeOtherTokens(request as object, tenant, "cookies and headers");
           bindSession(request as object, Object.assign(context, { tenant, refusal: undefined }));
           return true;
         },

@@ -5,6 +5,7 @@ import { hostKey, type Key, keyOf, type Selector } from "./claims";
 import { testing } from "./context";
 import { ConfigError, hasReason, ReeveError } from "./errors";
 import { internals, type Reeve } from "./reeve";
+import { refuseOtherTokens, removeOtherTokens } from "./request-tokens";
 import type { Tenant } from "./tenant";
 import { type SecretTokenOptions, type TokenOptions, tokenVerifier } from "./token";
 
@@ -60,6 +61,10 @@ export function tenantSelector(reeve: Reeve, options: SelectOptions = {}): (requ
     });
     const isOwn = (key: Key) => resolution.keys.includes(key);
     if (!keys.every(isOwn) || (verify && !inToken.some(isOwn))) throw new ReeveError("TENANT_MISMATCH");
+    if (options.bindLogins ?? true) {
+      refuseOtherTokens(request, resolution.tenant, verify ? "authorization" : undefined);
+      removeOtherTokens(request, resolution.tenant, "cookies");
+    }
     return resolution.tenant;
   };
   if (!testing.tenant) return select;

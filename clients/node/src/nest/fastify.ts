@@ -1,6 +1,7 @@
 // Binds Fastify's sessions, which its plugins load and save in hooks, where middleware cannot see them.
 import type { ServerResponse } from "node:http";
 import { contextOf } from "../request";
+import { removeOtherTokens } from "../request-tokens";
 import { bindSession, markSession } from "../sessions";
 import { requestUser, type UserOptions } from "../user";
 
@@ -12,6 +13,7 @@ export interface Fastify {
 export function bindFastifySessions(fastify: Fastify): void {
   fastify.addHook("preParsing", (request, _reply, _payload, done) => {
     const context = contextOf(request);
+    if (context?.tenant && context.bindsSession) removeOtherTokens(request, context.tenant, "cookies");
     if (context) bindSession(request, context);
     done();
   });

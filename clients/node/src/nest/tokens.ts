@@ -5,7 +5,7 @@ import { tenantIfAny } from "../context";
 import { ReeveError } from "../errors";
 import { asTenant, PROBES } from "../isolation/probe";
 import type { Finding } from "../isolation/report";
-import { TENANT_CLAIM } from "../logins";
+import { claimsIn, isForOtherTenant, TENANT_CLAIM } from "../logins";
 import { type Method, wrapMethod } from "../methods";
 import type { Tenant } from "../tenant";
 import { hasClass, heldBy, offers, type Provided, withMethods } from "./providers";
@@ -129,8 +129,9 @@ function checker(services: JwtService[], logger: Logger | undefined): Check {
       return new ReeveError("TOKEN_INVALID", `the token has no claim ${TENANT_CLAIM}; sign in again`);
     }
     if (owner !== undefined && owner !== null) {
-      const isOwn = [owner].flat().some((name) => name === tenant.id || name === tenant.slug);
-      return isOwn ? undefined : new ReeveError("TENANT_MISMATCH", "the token is from another tenant");
+      return isForOtherTenant(claims, tenant)
+        ? new ReeveError("TENANT_MISMATCH", "the token is from another tenant")
+        : undefined;
     }
     if (!hasWarned) logger?.warn("a token names no tenant, so every tenant accepts it; set the option userTenant");
     hasWarned = true;
@@ -139,13 +140,7 @@ function checker(services: JwtService[], logger: Logger | undefined): Check {
 }
 
 function claimsOf(token: unknown): Record<string, unknown> | undefined {
-  if (typeof token !== "string") return undefined;
-  try {
-    const payload: unknown = JSON.parse(Buffer.from(token.split(".")[1] ?? "", "base64url").toString());
-    return isClaims(payload) ? payload : undefined;
-  } catch {
-    return undefined;
-  }
+  return typeof token === "string" ? claimsIn(token.split(".")[1] ?? "") : undefined;
 }
 
 function isClaims(payload: unknown): payload is Record<string, unknown> {

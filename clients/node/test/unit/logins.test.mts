@@ -12,7 +12,7 @@ import { SubscribeMessage, WebSocketGateway } from "@nestjs/websockets";
 import fastifySession from "@fastify/session";
 import cookieSession from "cookie-session";
 import session from "express-session";
-import { SignJWT } from "jose";
+import { jwtVerify, SignJWT } from "jose";
 import passport from "passport";
 import { ExtractJwt, Strategy } from "passport-jwt";
 import type { Server } from "socket.io";
@@ -26,6 +26,7 @@ interface Request {
   headers: Record<string, string | undefined>;
   session: { passport?: { user: number } };
   user?: number;
+  cookies?: Record<string, string | undefined>;
 }
 
 const secret = "0123456789abcdef0123456789abcdef";
@@ -43,11 +44,11 @@ class Bearer extends PassportStrategy(Strategy) {
   }
 }
 
-@HostOnly()
 @Controller()
 class Routes {
   constructor(private readonly jwt: JwtService) {}
 
+  @HostOnly()
   @Get("sign-in")
   signIn(@Req() request: Request) {
     request.session.passport = { user: 1 };
@@ -60,6 +61,7 @@ class Routes {
     return this.signIn(request);
   }
 
+  @HostOnly()
   @Get("user")
   user(@Req() request: Request) {
     return { user: userOf(request) };
@@ -75,6 +77,28 @@ class Routes {
   @UseGuards(AuthGuard("jwt"))
   passport() {
     return {};
+  }
+
+  /** Verifies with a library that the package does not know. */
+  @Get("jose")
+  async jose(@Req() { headers, cookies }: Request) {
+    const inCookie = cookies?.login ?? /login=([^;]*)/.exec(headers.cookie ?? "")?.[1];
+    const token =
+      headers.authorization?.replace("Bearer ", "") ?? headers["x-access-token"] ?? decodeURIComponent(inCookie ?? "");
+    const verified = await jwtVerify(token, Buffer.from(secret)).catch(() => undefined);
+    return { user: verified?.payload.sub ?? "nobody", hasTheme: headers.cookie?.includes("theme=dark") };
+  }
+
+  @HostOnly()
+  @Get("jose-host-only")
+  joseHostOnly(@Req() request: Request) {
+    return this.jose(request);
+  }
+
+  @NoTenant()
+  @Get("jose-central")
+  joseCentral(@Req() request: Request) {
+    return this.jose(request);
   }
 
   @Get("verified")
@@ -126,7 +150,7 @@ async function start(t: TestContext, options: ReeveModuleOptions = {}, library =
     const reply = await http(`${url}/${path}`, `${slug}.example`, { headers });
     return { ...reply, cookie: (reply.headers["set-cookie"] ?? []).map((one) => one.split(";")[0]).join("; ") };
   };
-  return { url, get, warnings };
+  return { url, get, warnings, jwt: app.get(JwtService), reeve: app.get(Reeve) };
 }
 
 const selections: Record<string, ReeveModuleOptions> = {
@@ -167,14 +191,14 @@ test("a session works only on its tenant's sockets", async (t) => {
 test("the application's own tokens must name the tenant, and others cause a warning", async (t) => {
   const unbound = await start(t, { bindLogins: false });
   const old = (await unbound.get("a", "sign-in")).body.token;
-  const { get, warnings } = await start(t);
+  const { get, warnings, jwt, reeve } = await start(t);
   const bearer = (token: unknown) => ({ authorization: `Bearer ${String(token)}` });
   const sign = (claims = {}) => new SignJWT(claims).setProtectedHeader({ alg: "HS256" }).sign(Buffer.from(secret));
   const cases: [name: string, token: unknown, statuses: number[]][] = [
     ["old", old, [401, 401, 401, 401]],
     ["old, without an issuer", await sign(), [401, 401, 401, 401]],
-    ["of a service made by hand", (await get("a", "sign-in")).body.byHand, [200, 200, 401, 403]],
-    ["with a slug", await sign({ reeve_tenant: "a" }), [200, 200, 401, 403]],
+    ["of a service made by hand", (await get("a", "sign-in")).body.byHand, [200, 200, 401, 401]],
+    ["with a slug", await sign({ reeve_tenant: "a" }), [200, 200, 401, 401]],
     ["of a provider", await sign({ iss: "https://id.example" }), [200, 200, 200, 200]],
     ["of a central sign-in", (await get("www", "central")).body.token, [200, 200, 200, 200]],
   ];
@@ -184,6 +208,38 @@ test("the application's own tokens must name the tenant, and others cause a warn
       for (const path of ["passport", "verified"]) statuses.push((await get(slug, path, bearer(token))).status);
     assert.deepEqual(statuses, expected, name);
   }
+  const inOther = () => jwt.verify<object>(jwt.sign({ reeve_tenant: "a" }));
+  await assert.rejects(reeve.runAs("b", inOther), { reason: "TENANT_MISMATCH" });
   assert.equal(warnings.filter((text) => text.includes("userTenant")).length, 1);
   assert.equal((await unbound.get("b", "verified", bearer(old))).status, 200);
 });
+
+for (const library of ["express-session", "@fastify/session"]) {
+  test(`another tenant's token does not reach code that verifies it by itself, with ${library}`, async (t) => {
+    const [{ get }, unbound] = [await start(t, {}, library), await start(t, { bindLogins: false }, library)];
+    const token = String((await get("a", "sign-in")).body.token);
+    const cookie = `login=${token}; theme=dark`;
+    const cases: [path: string, headers: object, atOther: string][] = [
+      ["jose", { authorization: `Bearer ${token}` }, "TOKEN_INVALID"],
+      ["jose", { authorization: token.replace(".e", ".eBearer ") }, "TOKEN_INVALID"],
+      ["jose", { "x-access-token": token }, "TOKEN_INVALID"],
+      ["jose", { cookie }, "nobody"],
+      ["jose", { cookie: cookie.replaceAll(".", "%2E") }, "nobody"],
+      ["jose-host-only", { authorization: `Bearer ${token}` }, "nobody"],
+      ["jose-central", { authorization: `Bearer ${token}` }, "1"],
+    ];
+    for (const [path, headers, atOther] of cases) {
+      const replies = [
+        await get("a", path, headers),
+        await get("b", path, headers),
+        await unbound.get("b", path, headers),
+      ];
+      assert.deepEqual(
+        replies.map(({ body }) => body.user ?? body.reason),
+        ["1", atOther, "1"],
+        JSON.stringify([path, headers]),
+      );
+    }
+    assert.equal((await get("b", "jose", { cookie })).body.hasTheme, true);
+  });
+}

@@ -1,16 +1,20 @@
 // Carries the tenant from the code that adds a Bull job to the handler that runs it.
-import { tenantIfAny, withoutTenant } from "./context";
+import type { EventEmitter } from "node:events";
+import { bindTenant, tenantIfAny, withoutTenant } from "./context";
 import { intercept } from "./isolation/probe";
 import {
+  givenId,
   hideOtherJobs,
   type JobLike,
   type JobOptions,
   ownId,
   ownJob,
   ownOptions,
+  refuseWholeQueue,
   type Repeat,
   tenantProcessor,
   tenantQueues,
+  warnOfMissedSchedule,
 } from "./jobs";
 import { wrapMethod } from "./methods";
 import type { Reeve } from "./reeve";
@@ -21,6 +25,12 @@ interface Internals {
   /** By job name. Each returns a promise, also for a processor that takes `done`. */
   handlers: Record<string, ((job: { opts: object }) => unknown) | undefined>;
   defaultJobOptions?: JobOptions;
+}
+
+interface Repeatable {
+  key: string;
+  name: string;
+  id: string | null;
 }
 
 /** The key of a repeatable job is `NAME:JOB_ID:…`. */
@@ -41,30 +51,68 @@ export function tenantBull<Queue extends { process: unknown }>(reeve: Pick<Reeve
   wrapMethod(queue, "addBulk", (add, jobs: JobLike[]) => add(jobs.map(ownJob)));
   wrapMethod(queue, "removeDebounceKey", (remove, id: string) => remove(ownId(id)));
   hideOtherJobs(queue, ["getJobLogs", "removeJobs"]);
+  refuseWholeQueue(queue, ["obliterate", "empty", "clean"]);
   splitRepeatables(queue);
+  bindEvents(reeve, queue);
 
   const bindHandler = (name: string) => {
     const handler = handlers[name];
-    if (handler) handlers[name] = tenantProcessor(reeve, handler);
+    if (handler) handlers[name] = tenantProcessor(reeve, (job) => handler(withGivenRepeatId(job)));
   };
   Object.keys(handlers).forEach(bindHandler);
   wrapMethod(queue, "setHandler", (set, name: string, handler: unknown) => {
     set(name, handler);
     bindHandler(name);
   });
-  // These events come from a connection that Bull opens on first use, which may be in a tenant's request.
-  wrapMethod(queue, "emit", (emit, event: string | symbol, ...args: unknown[]) =>
-    String(event).startsWith("global:") ? withoutTenant(() => emit(event, ...args)) : emit(event, ...args),
-  );
   return queue;
+}
+
+/** Runs the listeners of a job's event as the job's tenant, and those of other events without one. */
+function bindEvents(reeve: Pick<Reeve, "runAs">, queue: object): void {
+  wrapMethod(queue, "emit", (emit, event: string | symbol, ...args: unknown[]) => {
+    const job = args[0] as JobLike | null | undefined;
+    const id = job?.opts?.reeveTenant;
+    // Bull opens its connections on first use, which may be in a tenant's request.
+    if (id === undefined) return withoutTenant(() => emit(event, ...args));
+    if ((queue as EventEmitter).listenerCount(event) === 0) return false;
+    const deliver = () => emit(event, withGivenRepeatId(job), ...args.slice(1));
+    if (id === tenantIfAny()?.id) return deliver();
+    reeve
+      .runAs({ id }, () => bindTenant(deliver))
+      // The job of a suspended or deleted tenant fails, and its listeners must still hear of that.
+      .then(
+        (asOwner) => asOwner(),
+        () => withoutTenant(deliver),
+      )
+      // Bull does the same with a listener's error.
+      .catch((error: unknown) => withoutTenant(() => emit("error", error)))
+      .catch(console.error);
+    return true;
+  });
 }
 
 function splitRepeatables(queue: object): void {
   wrapMethod(queue, "removeRepeatable", (remove, ...args: (string | Repeat)[]) =>
     remove(...args.map((given) => (typeof given === "object" ? ownRepeat(given) : given))),
   );
-  wrapMethod(queue, "getRepeatableJobs", async (get, ...args) =>
-    ((await get(...args)) as { key: string }[]).filter(({ key }) => isVisibleKey(key)),
+  wrapMethod(queue, "getRepeatableJobs", async (get, ...args) => {
+    const visible = ((await get(...args)) as Repeatable[]).filter(({ key }) => isVisibleKey(key));
+    return tenantIfAny() ? visible.map((one) => ({ ...one, id: givenId(one.id ?? "") || null })) : visible;
+  });
+  for (const name of ["add", "getJob", "getJobs"]) {
+    wrapMethod(queue, name, (call, ...args) =>
+      (call(...args) as Promise<unknown>).then((found) =>
+        Array.isArray(found) ? found.map(withGivenRepeatId) : withGivenRepeatId(found),
+      ),
+    );
+  }
+  const repeatables = queue as { getRepeatableJobs(): Promise<Repeatable[]> };
+  warnOfMissedSchedule(
+    queue,
+    "removeRepeatable",
+    (first: string | Repeat, repeat?: Repeat) =>
+      typeof first === "string" ? `${repeat?.jobId ?? ""}:${first}` : `${first.jobId ?? ""}:__default__`,
+    async () => (await repeatables.getRepeatableJobs()).map(({ id, name }) => `${id ?? ""}:${name}`),
   );
   wrapMethod(queue, "removeRepeatableByKey", async (remove, key: string) => {
     if (isVisibleKey(key)) await remove(key);
@@ -74,6 +122,16 @@ function splitRepeatables(queue: object): void {
 /** Without an id, two tenants with one schedule would share one job. */
 function ownRepeat(repeat: Repeat): Repeat {
   return tenantIfAny() ? { ...repeat, jobId: ownId(repeat.jobId ?? "") } : repeat;
+}
+
+/** Code without a tenant keeps the prefix, which it needs to remove the job. Bull has stored the next run by now. */
+function withGivenRepeatId<Job>(job: Job): Job {
+  const options = (job as JobLike | null | undefined)?.opts;
+  if (!options?.repeat || !options.reeveTenant || options.reeveTenant !== tenantIfAny()?.id) return job;
+  const { jobId = "", ...repeat } = options.repeat;
+  const given = givenId(String(jobId));
+  options.repeat = given ? { ...repeat, jobId: given } : repeat;
+  return job;
 }
 
 function isVisibleKey(key: string): boolean {

@@ -10,8 +10,10 @@ import {
   ownId,
   ownJob,
   ownOptions,
+  refuseWholeQueue,
   type Repeat,
   tenantQueues,
+  warnOfMissedSchedule,
 } from "./jobs";
 import { wrapMethod } from "./methods";
 
@@ -48,6 +50,12 @@ export function tenantQueue<Queue extends { upsertJobScheduler: unknown }>(queue
     wrapMethod(queue, name, (call, id: string) => call(ownId(id)));
   }
   hideOtherJobs(queue, ["remove", "getJobState", "getJobLogs", "addJobLog", "getDependencies", "updateJobProgress"]);
+  refuseWholeQueue(queue, ["obliterate", "drain", "clean"]);
+  const schedulers = queue as unknown as { getJobSchedulers(): Promise<({ key: string } | undefined)[]> };
+  const keys = async () => (await schedulers.getJobSchedulers()).map((one) => one?.key ?? "");
+  warnOfMissedSchedule(queue, "removeJobScheduler", String, keys);
+  warnOfMissedSchedule(queue, "removeRepeatableByKey", String, keys);
+  warnOfMissedSchedule(queue, "removeRepeatable", repeatKey, keys);
   return queue;
 }
 
@@ -67,9 +75,12 @@ export function tenantFlows<Producer extends { getFlow: unknown }>(producer: Pro
 }
 
 /** BullMQ's default key is a hash of these same values, so two tenants with one schedule would share one job. */
-function ownRepeat(name: string, repeat: Repeat, jobId = repeat.jobId): Repeat {
-  if (!tenantIfAny()) return repeat;
+function ownRepeat(name: string, repeat: Repeat, jobId?: string | number): Repeat {
+  return tenantIfAny() ? { ...repeat, key: ownId(repeatKey(name, repeat, jobId)) } : repeat;
+}
+
+function repeatKey(name: string, repeat: Repeat, jobId = repeat.jobId): string {
   const { key, pattern, cron, every, tz, endDate } = repeat;
   const identity = JSON.stringify([name, jobId, pattern ?? cron ?? every, tz, endDate && new Date(endDate)]);
-  return { ...repeat, key: ownId(key ?? createHash("sha256").update(identity).digest("hex").slice(0, 32)) };
+  return key ?? createHash("sha256").update(identity).digest("hex").slice(0, 32);
 }

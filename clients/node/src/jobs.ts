@@ -1,5 +1,7 @@
 // What Bull and BullMQ have in common: a job records its tenant, and its id begins with the tenant's.
-import { tenantIfAny, withoutTenant } from "./context";
+import { tenantIfAny, testing, withoutTenant } from "./context";
+import { ReeveError } from "./errors";
+import { currentExec } from "./exec-tenant";
 import { wrapMethod } from "./methods";
 import type { Reeve } from "./reeve";
 
@@ -66,6 +68,41 @@ export function hideOtherJobs(queue: object, methodsWithId: string[]): void {
   }
 }
 
+/** Refuses, as a tenant, the methods that delete every tenant's jobs. A test's default tenant is the only tenant. */
+export function refuseWholeQueue(queue: object, methods: string[]): void {
+  for (const name of methods) {
+    wrapMethod(queue, name, (call, ...args) => {
+      const tenant = tenantIfAny();
+      if (!tenant || tenant.id === testing.tenant?.id) return call(...args);
+      const message =
+        `${name} would also delete other tenants' jobs; remove the jobs that getJobs returns, ` +
+        `or call withoutTenant(() => queue.${name}(…)) for the whole queue`;
+      return Promise.reject(new ReeveError("WRONG_TENANT", message));
+    });
+  }
+}
+
+/** Warns if a call without a tenant removed no schedule, but would have as a tenant. `idOf` reads its arguments. */
+export function warnOfMissedSchedule(
+  queue: object,
+  method: string,
+  idOf: (...args: never[]) => string,
+  storedIds: () => Promise<string[]>,
+): void {
+  wrapMethod(queue, method, async (remove, ...args) => {
+    const isRemoved = await remove(...args);
+    if (isRemoved || tenantIfAny()) return isRemoved;
+    const id = idOf(...args);
+    if ((await storedIds()).some((stored) => stored !== id && givenId(stored) === id)) {
+      process.emitWarning(
+        `${method} removed nothing, because it ran without a tenant and the schedule is a tenant's; ` +
+          "call it inside reeve.runAs(jobTenant(job), …)",
+      );
+    }
+    return isRemoved;
+  });
+}
+
 export function ownJob(job: JobLike): JobLike {
   return { ...job, opts: ownOptions(job.opts), ...(job.children && { children: job.children.map(ownJob) }) };
 }
@@ -73,6 +110,12 @@ export function ownJob(job: JobLike): JobLike {
 export function ownOptions(options: JobOptions | undefined): JobOptions | undefined {
   const tenant = tenantIfAny();
   if (!tenant) return options;
+  if (currentExec()?.isTemplate && tenant === currentExec()?.tenant) {
+    process.emitWarning(
+      "a job that is added in the template fails, because workers know no such tenant; " +
+        `add it only if currentTenant().id is not "${tenant.id}"`,
+    );
+  }
   const { jobId, deduplication, debounce } = options ?? {};
   return {
     ...options,
@@ -87,6 +130,11 @@ export function ownOptions(options: JobOptions | undefined): JobOptions | undefi
 export function ownId<Id extends string | number>(id: Id): Id | string {
   const tenant = tenantIfAny();
   return !tenant || String(id).startsWith(`${tenant.id}-`) ? id : `${tenant.id}-${id}`;
+}
+
+/** The id as the application gave it to `ownId`. */
+export function givenId(id: string): string {
+  return id.replace(/^t_[\da-f]{12}-/, "");
 }
 
 export function isVisible(job: JobLike | null | undefined): boolean {

@@ -9,10 +9,10 @@ import { type FlowProducer, type Job, Queue } from "bullmq";
 import { Queue as Queue5 } from "bullmq5";
 import { tenantBull } from "../../dist/bull.js";
 import { jobTenant, tenantQueue } from "../../dist/bullmq.js";
-import { Reeve } from "../../dist/index.js";
+import { Reeve, withoutTenant } from "../../dist/index.js";
 import { ReeveModule } from "../../dist/nestjs.js";
 import { FakeReeve } from "../../dist/testing.js";
-import { startRedis, until, who } from "../support.mjs";
+import { PACKAGE, run, startRedis, until, who } from "../support.mjs";
 
 const redis = await startRedis();
 const connection = { path: redis.path };
@@ -183,6 +183,76 @@ test("a tenant finds and removes only its own jobs and schedules of Bull", async
   assert.deepEqual(await reeve.runAs("a", visible), [{ slug: "a" }, numbered.id, 1, 3, 2]);
 });
 
+test("Bull's listeners run as the job's tenant, or without one if that is suspended", async (t) => {
+  const tenants = new FakeReeve({ tenants: [{ slug: "a" }, { slug: "b" }] });
+  const polls = tenantBull(tenants, new Bull("polls", { redis: connection }));
+  t.after(() => polls.close());
+  const [repeat, seen] = [{ every: 100, jobId: "user-7" }, new Set<string>()];
+  for (const slug of ["a", "b"]) await tenants.runAs(slug, () => polls.add("poll", {}, { repeat }));
+  tenants.setTenant({ slug: "b", state: "suspended" });
+  polls.on("failed", (job) => {
+    seen.add(who());
+    void polls.removeRepeatable("poll", who() === "a" ? repeat : (job.opts.repeat as typeof repeat));
+  });
+  void polls.process("poll", () => Promise.reject(new Error("failed")));
+  await until(() => assert.equal(seen.size, 2));
+  assert.deepEqual([...seen].toSorted(), ["a", "none"]);
+  await until(async () => assert.deepEqual(await polls.getRepeatableJobs(), []));
+});
+
+test("a tenant sees a repeatable job of Bull under the id that it gave", async (t) => {
+  const digests = tenantBull(reeve, new Bull("digests", { redis: connection }));
+  t.after(() => digests.close());
+  const idOf = (job: Bull.Job | null) => (job?.opts.repeat as { jobId?: string }).jobId;
+  const add = () => digests.add({}, { jobId: "user-7", repeat: { every: 100 } });
+  await reeve.runAs("a", async () => {
+    const job = await add();
+    const jobs = [job, await digests.getJob(job.id), ...(await digests.getDelayed())];
+    assert.deepEqual(jobs.map(idOf), ["user-7", "user-7", "user-7"]);
+  });
+  const seen: unknown[] = [];
+  void digests.process((job) => Promise.resolve(seen.push(idOf(job))));
+  await until(() => assert.ok(seen.length >= 2));
+  await digests.pause(true);
+  assert.deepEqual(seen.slice(0, 2), ["user-7", "user-7"]);
+  const ids = async () => (await digests.getRepeatableJobs()).map(({ id }) => id);
+  await reeve.runAs("b", () => digests.add({}, { repeat: { every: 100 } }));
+  assert.deepEqual([await reeve.runAs("a", ids), await reeve.runAs("b", ids)], [["user-7"], [null]]);
+  await reeve.runAs("a", () => digests.removeRepeatable({ every: 100, jobId: "user-7" }));
+  assert.deepEqual(await ids(), [`${(await reeve.resolve("b")).id}-`]);
+});
+
+test("a tenant may not delete the whole queue", async (t) => {
+  const [bull, mq] = [
+    tenantBull(reeve, new Bull("whole", { redis: connection })),
+    tenantQueue(new Queue("whole-mq", { connection })),
+  ];
+  t.after(() => Promise.all([bull.close(), mq.close()]));
+  const calls: (() => Promise<unknown>)[] = [
+    () => bull.obliterate({ force: true }),
+    () => bull.empty(),
+    () => bull.clean(0, "wait"),
+    () => mq.obliterate({ force: true }),
+    () => mq.drain(),
+    () => mq.clean(0, 0, "wait"),
+  ];
+  const counts = () => Promise.all([bull.count(), mq.count()]);
+  await reeve.runAs("b", () => Promise.all([bull.add({}), mq.add("kept", {})]));
+  for (const call of calls) await assert.rejects(reeve.runAs("a", call), /other tenants' jobs.*withoutTenant/);
+  assert.deepEqual(await counts(), [1, 1]);
+  for (const call of calls) await reeve.runAs("a", () => withoutTenant(call));
+  assert.deepEqual(await counts(), [0, 0]);
+});
+
+test("a job that is added in the template causes a warning", async () => {
+  const script = `
+    const queue = require("./dist/bullmq.js").tenantQueue(new (require("bullmq").Queue)("template", ${JSON.stringify({ connection })}));
+    queue.add("reindex", {}).then(() => queue.close());`;
+  const env = { REEVE_EXEC_TENANT: "", DATABASE_URL: "postgresql://u:p@127.0.0.1:1/t_0123456789ab" };
+  const { stderr } = await run(process.execPath, ["-e", script], { env, cwd: PACKAGE });
+  assert.match(stderr, /a job that is added in the template fails/);
+});
+
 /* eslint-disable @typescript-eslint/no-deprecated -- applications on BullMQ 5 still use these */
 test("each tenant has its own repeatable and debounced jobs of BullMQ 5", async (t) => {
   const daily = tenantQueue(new Queue5("daily", { connection }));
@@ -203,4 +273,26 @@ test("each tenant has its own repeatable and debounced jobs of BullMQ 5", async 
     assert.deepEqual(await names(), ["debounced"]);
   });
   assert.deepEqual(await reeve.runAs("b", names), ["debounced", "keyed", "plain"]);
+});
+
+test("removing a tenant's schedule without a tenant causes a warning", async (t) => {
+  const bull = tenantBull(reeve, new Bull("missed", { redis: connection }));
+  const [mq, mq5] = [
+    tenantQueue(new Queue("missed-6", { connection })),
+    tenantQueue(new Queue5("missed-5", { connection })),
+  ];
+  t.after(() => Promise.all([bull.close(), mq.close(), mq5.close()]));
+  const repeat = { every: 600_000 };
+  await reeve.runAs("a", async () => {
+    await bull.add("poll", {}, { repeat, jobId: "user-7" });
+    await mq.upsertJobScheduler("user-7", repeat);
+    await mq5.add("poll", {}, { repeat, jobId: "user-7" });
+  });
+  const warn = t.mock.method(process, "emitWarning", () => undefined);
+  for (const [jobId, warnings] of Object.entries({ unknown: 0, "user-7": 3 })) {
+    await bull.removeRepeatable("poll", { ...repeat, jobId });
+    await mq.removeJobScheduler(jobId);
+    await mq5.removeRepeatable("poll", repeat, jobId);
+    assert.equal(warn.mock.callCount(), warnings);
+  }
 });

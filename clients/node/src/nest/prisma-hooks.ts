@@ -1,4 +1,5 @@
-// Finds a Prisma subclass that extends itself in a lifecycle hook, which does not run for tenants' clients.
+// Finds a Prisma subclass that extends itself or adds a listener in a lifecycle hook, which does not run for tenants' clients.
+import { Logger } from "@nestjs/common";
 import type { Finding } from "../isolation/report";
 import type { Method } from "../methods";
 
@@ -18,7 +19,7 @@ export function hookFindings(Class: { name: string; prototype: unknown }): Findi
 
 /** Runs the hook on a stand-in that has the subclass's methods, and whose queries and dependencies do nothing. */
 async function callsExtends(prototype: Record<string, unknown>, hook: string, name: string): Promise<boolean> {
-  const seen = { calls: 0, isExtended: false, isDone: false };
+  const seen = { calls: 0, isExtended: false, isListening: false, isDone: false };
   const inert: unknown = new Proxy(() => undefined, {
     get: (_, key) => (key === "then" ? undefined : key === Symbol.toPrimitive ? () => "" : inert),
     set: () => true,
@@ -32,6 +33,7 @@ async function callsExtends(prototype: Record<string, unknown>, hook: string, na
     {
       get(_, key) {
         if (key === "$extends") seen.isExtended = true;
+        if (key === "$on") seen.isListening = true;
         const method = typeof key === "string" && !/^[$_]/.test(key) ? methodOf(prototype, key) : undefined;
         return method ?? (key === "then" ? undefined : inert);
       },
@@ -44,6 +46,11 @@ async function callsExtends(prototype: Record<string, unknown>, hook: string, na
     if (!seen.isExtended) throw new Error(`${name}.${hook} needs a real client; ${advice}`, { cause });
   } finally {
     seen.isDone = true;
+    if (seen.isListening) {
+      new Logger("Reeve").warn(
+        `${name} calls $on in ${hook}, which does not run for tenants' clients; call it in the constructor`,
+      );
+    }
   }
   return seen.isExtended;
 }

@@ -62,8 +62,8 @@ async function start(options: Options, metadata: ModuleMetadata = {}, use?: (app
   } finally {
     await app.close();
   }
-  assert.equal(entries.length, 1);
-  return entries[0];
+  assert.equal(entries.filter((entry) => entry.includes("tenant isolation")).length, 1);
+  return entries.join("\n");
 }
 
 @Injectable()
@@ -269,6 +269,15 @@ test("a PrismaService gets its dependencies, and each tenant's adapter", async (
     }
   });
   assert.ok(!hookCalls.includes("warn"));
+});
+
+test("a listener that a PrismaService adds in a lifecycle hook causes a warning", async () => {
+  class Logging extends PrismaClient {
+    onModuleInit() {
+      this.$on("query" as never, () => undefined);
+    }
+  }
+  assert.match(await start({ prisma: Logging, strict: true }), /^warn Logging calls \$on in onModuleInit.*constructor/);
 });
 
 test("a PrismaService that cannot work is refused with its remedy", async () => {

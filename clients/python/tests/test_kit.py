@@ -54,6 +54,15 @@ class Kit(unittest.TestCase):
         self.check("django_project", *command)
         self.assertIn("set REEVE_TEST_DATABASE_URL", self.run_in("django_project", *command, database=None)[1])
 
+    def test_a_django_server_without_the_middleware_warns_and_lists_its_protections(self) -> None:
+        start = "from django.conf import settings; from django.core.wsgi import get_wsgi_application as start; "
+        for change, warns in (("", False), ("settings.MIDDLEWARE = []; ", True)):
+            script = f"{start}{change}settings.REEVE_STRICT = True; start()"
+            code, output = self.run_in("django_project", "django", "shell", "--settings=settings", "-c", script)
+            self.assertEqual(code, 0, output)
+            self.assertIn("protected: database default", output)
+            self.assertEqual("MIDDLEWARE does not list reeve.django.TenantMiddleware" in output, warns, output)
+
     def test_fastapi_with_pytest(self) -> None:
         with psycopg.connect(self.server, autocommit=True) as connection:
             connection.execute("CREATE DATABASE api")

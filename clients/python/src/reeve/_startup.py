@@ -44,6 +44,10 @@ def check(*, strict: bool = False, shared: Collection[str] = (), is_server: bool
         )
 
 
+def warn(text: str) -> None:
+    _log(text, logging.WARNING)
+
+
 def names(shared: Collection[str]) -> Collection[str]:
     if isinstance(shared, str):
         raise ConfigError(f'shared must be a list of names, such as ["{shared}"]')

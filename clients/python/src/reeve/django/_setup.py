@@ -3,14 +3,22 @@
 from collections.abc import Callable
 from functools import cache, wraps
 from threading import RLock
+from typing import Any
 
 from django.apps import apps
+from django.core.handlers.base import BaseHandler
+from django.db import connections
 
 from .. import _startup
 from . import _cacheops, _commands, _excluded, _files, _guards, _handlers, _logins, _namespaces, _types, _wagtail
-from ._client import shared
+from ._client import is_per_tenant, shared
+
+NO_MIDDLEWARE = (
+    "MIDDLEWARE does not list reeve.django.TenantMiddleware, so requests have no tenant unless other code selects one"
+)
 
 _lock = RLock()
+_has_middleware = False
 
 
 def _once(function: Callable[[], None]) -> Callable[[], None]:
@@ -39,6 +47,7 @@ def install_before_models() -> None:
     _namespaces.split_channel_groups()
     _logins.bind_signatures()
     _commands.install()
+    _check_servers_without_middleware()
 
 
 @_once
@@ -56,6 +65,24 @@ def install_if_ready() -> bool:
     if apps.ready:
         install()
     return apps.ready
+
+
+def note_middleware() -> None:
+    global _has_middleware
+    _has_middleware = True
+
+
+def _check_servers_without_middleware() -> None:
+    """Only a warning, even in strict mode: a query without a tenant fails, and an ASGI middleware may select one."""
+    load = BaseHandler.load_middleware
+
+    def load_middleware(handler: BaseHandler, *args: Any, **options: Any) -> None:
+        load(handler, *args, **options)
+        if not _has_middleware and any(map(is_per_tenant, connections)):
+            _startup.warn(NO_MIDDLEWARE)
+            check_once(is_server=True)
+
+    BaseHandler.load_middleware = load_middleware  # type: ignore[method-assign, assignment]
 
 
 def check_once(*, is_server: bool = False) -> None:

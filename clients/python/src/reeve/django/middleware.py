@@ -43,6 +43,7 @@ class TenantMiddleware:
     def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
         _gevent.check_patch_order()
         _setup.install()
+        _setup.note_middleware()
         setting: Any = getattr(settings, "REEVE_RESOLVER", None)
         resolver = import_string(setting) if isinstance(setting, str) else setting
         outer = _outer_middleware()

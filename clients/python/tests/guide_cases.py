@@ -3,6 +3,7 @@
 The project is the Django example, the files in guide_project, and each code block that starts with a file's name.
 """
 
+import json
 import os
 import re
 import shlex
@@ -107,11 +108,12 @@ class Cases(unittest.TestCase):
         return dict(zip(statuses, parts[:-1:2], strict=True))
 
     @classmethod
-    def shell(cls, line: str, status: int = 0, **variables: str) -> str:
+    def shell(cls, line: str, status: int = 0, stdin: int = subprocess.DEVNULL, **variables: str) -> str:
         ran = subprocess.run(
             shlex.split(line),
             cwd=cls.project,
             env={**cls.environment, **variables},
+            stdin=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -121,11 +123,51 @@ class Cases(unittest.TestCase):
         return ran.stdout
 
     def test_a_data_migration_and_a_command_run_as_each_tenant(self) -> None:
-        lines = self.shell("python manage.py for_each_tenant --jobs 3 --channel hospital letter", status=1).splitlines()
+        # An input that stays open and silent, as under CI.
+        silent, writer = os.pipe()
+        self.addCleanup(os.close, silent)
+        self.addCleanup(os.close, writer)
+        lines = self.shell(
+            "python manage.py for_each_tenant --jobs 3 --channel hospital letter", 1, silent
+        ).splitlines()
         expected = [f"{slug} | {slug} {slug} ['aspirin']" for slug in "abc"]
         expected += ["b | CommandError: no letter for b", "CommandError: letter failed for 1 of 3 tenants: b"]
         self.assertCountEqual(lines, expected, lines)
         self.assertFalse((self.project / "media/letter.txt").exists())
+
+    def test_each_tenant_gets_the_whole_standard_input(self) -> None:
+        # More than a pipe holds. With two jobs, the third tenant starts after the input has ended.
+        rows = [{"model": "auth.group", "pk": 900, "fields": {"name": "nurses"}}]
+        (self.project / "input").write_text(" " * 200_000 + json.dumps(rows))
+        each = "python manage.py for_each_tenant --jobs 2 --channel hospital"
+        self.shell(f"sh -c 'cat input | {each} loaddata --format json -'")
+        (self.project / "input").write_text("from django.contrib.auth.models import Group; print(Group.objects.get())")
+        lines = self.shell(f"sh -c 'cat input | {each} shell -v0'").splitlines()
+        self.assertCountEqual(lines, [*(f"{slug} | nurses" for slug in "abc"), "shell succeeded for 3 of 3 tenants"])
+
+    def test_for_each_tenant_refuses_what_would_only_seem_to_succeed(self) -> None:
+        cases = {
+            "shell": "nothing to run",
+            "dumpdata --out=all.json": "overwrite all.json",
+            "createsuperuser": "--noinput",
+        }
+        outputs = self.manage({f"for_each_tenant {command}": 1 for command in cases})
+        for command, expected in cases.items():
+            self.assertIn(expected, outputs[f"for_each_tenant {command}"])
+
+    def test_a_receiver_that_needs_a_tenant_is_named_with_a_command_that_works(self) -> None:
+        output = self.shell("python manage.py migrate --database shared", status=1, RECEIVER="1")
+        self.assertRegex(output, r"code at \S+/catalog/apps.py:\d+ needs a tenant")
+        self.shell(output.splitlines()[-1].replace("TENANT", "a"), RECEIVER="1")
+
+    def test_rollout_exec_migrates_only_an_alias_that_leads_to_the_tenant(self) -> None:
+        migrate = "python manage.py migrate --database shared"
+        own = "SHARED_NAME=$PGDATABASE " + " ".join(
+            f"SHARED_{key}=$PG{key}" for key in ("HOST", "PORT", "USER", "PASSWORD")
+        )
+        script = shlex.quote(f"{own} SHARED_SSLMODE=prefer {migrate} && {migrate}")
+        output = self.shell(f"reeve rollout exec aliases --name 1 -- sh -c {script}", status=8, RECEIVER="1")
+        self.assertRegex(output, r"(?s)Applying catalog.0001.*database shared is not the tenant's")
 
     def test_alembic_runs_as_each_tenant(self) -> None:
         self.assertIn("alembic ran as template in no region", self.outputs["rollout"])

@@ -24,16 +24,16 @@ def exec_tenant() -> Tenant | None:
     slug = os.environ.get("REEVE_EXEC_TENANT")
     if not slug:
         return None if slug is None else TEMPLATE
-    return _ExecTenant(_database_name(), slug)
+    return _ExecTenant(database_name(), slug)
 
 
 def connection_string() -> str:
-    _database_name()
+    database_name()
     # The tunnel to a distant region may take longer than the pool allows a direct connection.
     return make_conninfo(os.environ["DATABASE_URL"], connect_timeout=60)
 
 
-def _database_name() -> str:
+def database_name() -> str:
     """`rollout exec` starts its command only for a database that is named after the tenant's id."""
     try:
         name = str(conninfo_to_dict(os.environ.get("DATABASE_URL", "")).get("dbname"))

@@ -2,6 +2,7 @@
 
 import shlex
 import time
+import traceback
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -9,12 +10,14 @@ from typing import Any
 
 from django.apps import apps
 from django.core.management import BaseCommand, CommandError
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.models.signals import pre_migrate
 from psycopg.errors import InsufficientPrivilege
 
 from .._context import has_entered_a_context, tenant_or_none
-from .._exec import exec_tenant
+from .._exec import database_name, exec_tenant
 from ..errors import ConfigError, NoTenant
-from ._client import get_reeve
+from ._client import get_reeve, is_per_tenant
 
 
 def install() -> None:
@@ -25,6 +28,7 @@ def install() -> None:
         run(command, argv)
 
     BaseCommand.run_from_argv = run_from_argv  # type: ignore[method-assign, assignment]
+    pre_migrate.connect(_refuse_other_database)
 
 
 def _execute(command: BaseCommand, execute: Callable[..., Any], words: list[str], /, *args: Any, **options: Any) -> Any:
@@ -40,14 +44,35 @@ def _execute(command: BaseCommand, execute: Callable[..., Any], words: list[str]
             _check_protections()
         return execute(*args, **options)
     except Exception as error:
+        alias = options.get("database", DEFAULT_DB_ALIAS)
+        migrates_tenant = words[0] == "migrate" and alias in filter(is_per_tenant, connections)
         # In a command that selects tenants itself, the error is a bug, and needs its traceback.
         if tenant is None and isinstance(error, NoTenant) and not has_entered_a_context():
+            if words[0] == "migrate" and not migrates_tenant:
+                raise CommandError(_other_code_needs_tenant(words, alias, error)) from error
             raise CommandError(_needs_tenant(words)) from error
-        if tenant and tenant != exec_tenant() and words[0] == "migrate" and _is_permission_error(error):
+        if tenant and tenant != exec_tenant() and migrates_tenant and _is_permission_error(error):
             resolution = get_reeve()._start().source.catalog.by_id(tenant.id)
             command_line = _rollout(words, resolution.channel if resolution else None)
             raise CommandError(f"the application's login cannot change a tenant's schema. {command_line}") from error
         raise
+
+
+def _refuse_other_database(using: str, **_: Any) -> None:
+    """`rollout exec` takes any connection to the tenant, such as a receiver's, as the sign that it was migrated."""
+    if exec_tenant() is None or is_per_tenant(using):
+        return
+    # An alias with Django's own backend may lead to the tenant too, through DATABASE_URL.
+    connection = connections[using]
+    if connection.vendor == "postgresql":
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT current_database()")
+            if cursor.fetchone() == (database_name(),):
+                return
+    raise CommandError(
+        f"database {using} is not the tenant's, so this would migrate no tenant. Run it outside `reeve rollout exec`:\n"
+        f"  python manage.py migrate --database {using}"
+    )
 
 
 def _check_protections() -> None:
@@ -63,6 +88,20 @@ def _needs_tenant(words: list[str]) -> str:
     if words[0] == "migrate" and not {"--plan", "--check"} & set(words):
         return f"each tenant has its own database. {_rollout(words, None)}"
     return f"{words[0]} needs a tenant. `reeve tenant ls` lists them. Run:\n  {_as_tenant(words)}"
+
+
+def _other_code_needs_tenant(words: list[str], alias: str, error: Exception) -> str:
+    places = [
+        f" at {frame.f_code.co_filename}:{line}"
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("django", "reeve", "asgiref", "contextlib")
+    ]
+    return (
+        f"database {alias} is not a tenant's, but code{places[-1] if places else ''} needs a tenant. "
+        "The migrations that were applied stay.\n"
+        f'If that code is a post_migrate receiver, let it return when its argument `using` is "{alias}". '
+        f"Or run the command as any one tenant:\n  {_as_tenant(words)}"
+    )
 
 
 def _as_tenant(words: list[str]) -> str:

@@ -9,7 +9,8 @@ export interface Release extends Pick<SessionConfig, "nodes" | "folder"> {
 }
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
-const RELEASE_MS = 5_000;
+/** The child limits its own call to 4 s. On a busy machine it may need much longer to start. */
+const RELEASE_MS = 20_000;
 
 const releases = new Set<() => void>();
 

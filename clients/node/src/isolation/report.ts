@@ -45,9 +45,11 @@ export async function reportIsolation(findings: Finding[], options: IsolationOpt
   const having = (...states: Result["state"][]) => results.filter(({ state }) => states.includes(state));
   const [broken, unprotected] = [having("broken"), having("broken", "not protected")];
   const list = (items: string[]) => [...new Set(items)].join(", ") || "none";
+  // A library with several checks is protected only if all of them hold.
+  const held = having("protected").flatMap(({ name }) => (unprotected.some((one) => one.name === name) ? [] : [name]));
   log[unprotected.length > 0 ? "warn" : "log"](
     "Reeve's tenant isolation" +
-      `\n  protected: ${list(having("protected").map(({ name }) => name))}` +
+      `\n  protected: ${list(held)}` +
       `\n  exempted: ${list(having("exempted").map(({ name }) => name))}` +
       `\n  not protected: ${list(unprotected.map(({ name, remedy = "" }) => `${name} (${remedy})`))}`,
   );

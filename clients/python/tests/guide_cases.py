@@ -187,6 +187,12 @@ class Cases(unittest.TestCase):
             self.assertTrue(self.outputs[command].endswith(f"  python manage.py as_tenant TENANT {command}\n"))
             self.assertIn(expected, self.outputs[f"as_tenant a {command}"])
 
+    def test_as_tenant_runs_no_migration(self) -> None:
+        # A faked migration changes only rows, which the application's login may do.
+        output = self.shell("python manage.py as_tenant a migrate visits zero --fake", status=1)
+        self.assertRegex(output, r"(?s)no migration was run.*rollout exec \S+ --name \S+ -- python manage.py migrate\n")
+        self.assertIn("[X] 0001_initial", self.shell("python manage.py as_tenant a showmigrations visits"))
+
     def test_a_changed_database_url_is_refused_under_rollout_exec(self) -> None:
         variables = {"REEVE_EXEC_TENANT": "a", "DATABASE_URL": "dbname=other"}
         self.assertIn("do not let a .env file", self.shell("python manage.py migrate", status=1, **variables))

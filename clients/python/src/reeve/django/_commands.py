@@ -12,7 +12,6 @@ from django.apps import apps
 from django.core.management import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models.signals import pre_migrate
-from psycopg.errors import InsufficientPrivilege
 
 from .._context import has_entered_a_context, tenant_or_none
 from .._exec import database_name, exec_tenant
@@ -28,6 +27,7 @@ def install() -> None:
         run(command, argv)
 
     BaseCommand.run_from_argv = run_from_argv  # type: ignore[method-assign, assignment]
+    pre_migrate.connect(_refuse_application_login)
     pre_migrate.connect(_refuse_other_database)
 
 
@@ -51,11 +51,24 @@ def _execute(command: BaseCommand, execute: Callable[..., Any], words: list[str]
             if words[0] == "migrate" and not migrates_tenant:
                 raise CommandError(_other_code_needs_tenant(words, alias, error)) from error
             raise CommandError(_needs_tenant(words)) from error
-        if tenant and tenant != exec_tenant() and migrates_tenant and _is_permission_error(error):
-            resolution = get_reeve()._start().source.catalog.by_id(tenant.id)
-            command_line = _rollout(words, resolution.channel if resolution else None)
-            raise CommandError(f"the application's login cannot change a tenant's schema. {command_line}") from error
         raise
+
+
+def _refuse_application_login(using: str, plan: list[Any] | None = None, **_: Any) -> None:
+    """That login may change rows, so it would commit data migrations until a schema change fails."""
+    tenant = tenant_or_none()
+    if not plan or tenant is None or tenant == exec_tenant() or not is_per_tenant(using):
+        return
+    # A test's database has a login that owns it.
+    with connections[using].cursor() as cursor:
+        cursor.execute("SELECT has_schema_privilege(current_schema(), 'CREATE')")
+        if cursor.fetchone() == (True,):
+            return
+    resolution = get_reeve()._start().source.catalog.by_id(tenant.id)
+    raise CommandError(
+        "the application's login cannot change a tenant's schema, so no migration was run. "
+        + _rollout(["migrate"], resolution.channel if resolution else None)
+    )
 
 
 def _refuse_other_database(using: str, **_: Any) -> None:
@@ -111,13 +124,7 @@ def _as_tenant(words: list[str]) -> str:
 
 def _rollout(words: list[str], channel: str | None) -> str:
     return (
-        "To migrate the tenants of a channel, run:\n"
+        "To migrate every tenant of a channel, run:\n"
         f"  reeve rollout exec {channel or 'CHANNEL'} --name {time.strftime('%Y%m%d-%H%M%S')} "
         f"-- python manage.py {shlex.join(words)}"
     )
-
-
-def _is_permission_error(error: BaseException | None) -> bool:
-    while error and not isinstance(error, InsufficientPrivilege):
-        error = error.__cause__ or error.__context__
-    return error is not None

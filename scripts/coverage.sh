@@ -63,6 +63,8 @@ awk -v root="$here/" -v gate="$gate" '
         path = substr(path, length(root) + 1)
         split(path, part, "/")
         crate = part[1] == "crates" ? part[2] : part[1]
+        # Both have the gate of the domain.
+        if (crate == "types") crate = "domain"
         if (!(crate in seen)) { seen[crate]; order[++crates] = crate }
         add(crate); add("workspace")
     }

@@ -30,6 +30,7 @@ class Target:
 
 TARGETS = {
     "domain": Target("crates/domain/", ("--package=reeve-domain",)),
+    "types": Target("crates/types/", ("--package=reeve-types", "--test-package=reeve-types,reeve-domain")),
     # The registry's other tests would multiply the time of each mutant.
     "policy": Target(
         "crates/registry/src/policy/",

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use reeve_domain::{Stamp, TenantId};
 use reeve_pki::{Credentials, agent_signature, credentials};
+use reeve_types::{Stamp, TenantId};
 use sha2::{Digest, Sha256};
 
-use crate::convert::time;
 use crate::v1::{
     AuditPart, AuditPartSummary, AuditSegment, AuditSegmentHeader, DatabaseAuditRecord, DatabaseAuditRecords,
 };
+use crate::values::time;
 
 /// Keeps these signatures apart from everything else that an agent's key signs.
 const PREFIX: &[u8] = b"reeve audit segment, format 1\0";

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use reeve_domain::{Refusal, stored_text};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -187,86 +186,6 @@ fn build_status(
     Status::with_error_details(code(reason), message, details)
 }
 
-/// A refusal of the state machine.
-pub fn refusal(refusal: &Refusal) -> Status {
-    let message = stored_text::message(&refusal.to_string());
-    match refusal {
-        Refusal::BadField { field: name, why } => field(name, stored_text::message(why)),
-        Refusal::OperationInProgress { tenant, operation } => status(
-            Reason::OperationInProgress,
-            message,
-            &[("tenant", tenant.as_str()), ("operation", operation.as_str())],
-        ),
-        Refusal::ClaimTaken(claim) => status(Reason::ClaimTaken, message, &[("claim", &claim.to_string())]),
-        Refusal::EtagMismatch(etag) => status(Reason::EtagMismatch, message, &[("etag", etag)]),
-        Refusal::OperationEnded(operation) => status(
-            Reason::OperationEnded,
-            message,
-            &[("operation", operation.as_str())],
-        ),
-        Refusal::NotIsolated { tenant, finding, .. } => status(
-            Reason::NotIsolated,
-            message,
-            &[("tenant", tenant.as_str()), ("finding", finding.as_str())],
-        ),
-        Refusal::Unauthenticated(_) => status(
-            Reason::Unauthenticated,
-            format!("{message}; enroll with a join token"),
-            &[],
-        ),
-        _ => status(reason(refusal), message, &[]),
-    }
-}
-
-/// The reason of a refusal.
-pub fn reason(refusal: &Refusal) -> Reason {
-    match refusal {
-        Refusal::RequestIdReused => Reason::RequestIdReused,
-        Refusal::TooManyRequestsRemembered => Reason::TooManyRequestsRemembered,
-        Refusal::BadField { .. } => Reason::BadField,
-        Refusal::TenantNotFound(_) => Reason::TenantNotFound,
-        Refusal::WrongState { .. } | Refusal::Keys(_) => Reason::WrongState,
-        Refusal::ClaimTaken(_) => Reason::ClaimTaken,
-        Refusal::RegionUnknown(_) => Reason::RegionUnknown,
-        Refusal::NoCapacity { .. } => Reason::NoCapacity,
-        Refusal::GroupNotFound(_) => Reason::GroupNotFound,
-        Refusal::OperationNotFound(_) => Reason::OperationNotFound,
-        Refusal::AlertNotFound(_) => Reason::AlertNotFound,
-        Refusal::OperationInProgress { .. } => Reason::OperationInProgress,
-        Refusal::OperationEnded(_) => Reason::OperationEnded,
-        Refusal::EtagMismatch(_) => Reason::EtagMismatch,
-        Refusal::ConfirmationMissing(_) => Reason::ConfirmationMissing,
-        Refusal::AlreadyExists(_) => Reason::AlreadyExists,
-        Refusal::TokenInvalid => Reason::TokenInvalid,
-        Refusal::TokenExpired => Reason::TokenExpired,
-        Refusal::TokenUsed => Reason::TokenUsed,
-        Refusal::Unauthenticated(_) => Reason::Unauthenticated,
-        Refusal::PrincipalRevoked(_) | Refusal::PolicyChanged => Reason::PrincipalRevoked,
-        Refusal::PrincipalNotFound(_) => Reason::PrincipalNotFound,
-        Refusal::LastAdmin(_) => Reason::LastAdmin,
-        Refusal::PolicyNotFound(_) => Reason::PolicyNotFound,
-        Refusal::ApprovalNotFound(_) => Reason::ApprovalNotFound,
-        Refusal::WebhookNotFound(_) => Reason::WebhookNotFound,
-        Refusal::ApprovalState(_) => Reason::WrongState,
-        Refusal::Forbidden(_) => Reason::PermissionDenied,
-        Refusal::Fenced(_) => Reason::Fenced,
-        Refusal::NodeNotFound(_) => Reason::NodeNotFound,
-        Refusal::DiskFull(_) => Reason::DiskFull,
-        Refusal::ClusterVersionTooLow { .. } => Reason::ClusterVersionTooLow,
-        Refusal::NotIsolated { .. } => Reason::NotIsolated,
-        Refusal::ProgramVersionUnfit { .. } => Reason::ProgramVersionUnfit,
-        Refusal::QueueFull { .. } => Reason::QueueFull,
-        Refusal::StoreNotFound(_) => Reason::StoreNotFound,
-        Refusal::BackupNotFound(_) => Reason::BackupNotFound,
-        Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
-        Refusal::MaintenanceNotFound(_) => Reason::MaintenanceNotFound,
-        Refusal::StreamNotFound(_) => Reason::StreamNotFound,
-        Refusal::CaState(_) => Reason::WrongState,
-        Refusal::RolloutState { .. } => Reason::WrongState,
-        Refusal::AgentTooOld { .. } => Reason::AgentTooOld,
-    }
-}
-
 /// What a status carries, as a client reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorDetail {
@@ -325,45 +244,6 @@ mod tests {
         );
         let later = retry(Reason::RateLimited, "slow down", Duration::from_secs(2));
         assert_eq!(info(&later).retry_after, Some(Duration::from_secs(2)));
-    }
-
-    #[test]
-    fn every_refusal_has_a_reason_of_its_own_code() {
-        let refusals = [
-            (Refusal::TokenUsed, Code::Unauthenticated),
-            (Refusal::DiskFull("1".into()), Code::ResourceExhausted),
-            (Refusal::LastAdmin("x".into()), Code::FailedPrecondition),
-            (Refusal::TooManyRequestsRemembered, Code::ResourceExhausted),
-            (
-                Refusal::QueueFull {
-                    of: "the fleet".into(),
-                    max: 9,
-                },
-                Code::ResourceExhausted,
-            ),
-            (Refusal::field("slug", "is empty"), Code::InvalidArgument),
-            (Refusal::PolicyChanged, Code::PermissionDenied),
-            (Refusal::EtagMismatch("t.1".into()), Code::Aborted),
-        ];
-        for (given, expected) in refusals {
-            let status = refusal(&given);
-            assert_eq!(status.code(), expected, "{given}");
-            assert_eq!(info(&status).reason, reason(&given));
-        }
-        assert_eq!(reason_from_name("NONSENSE"), None);
-    }
-
-    #[test]
-    fn what_to_do_next_is_said_at_the_door_and_not_in_state() {
-        let missing = Refusal::TenantNotFound("nobody".into());
-        assert_eq!(missing.to_string(), "no tenant nobody");
-        let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
-        assert_eq!(refusal(&missing).message(), message);
-        let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
-        assert_eq!(
-            stranger.message(),
-            "eve is not a principal of this cluster; enroll with a join token"
-        );
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! Generated gRPC code, and conversions between wire and domain types.
+//! Generated gRPC code, and its errors. Conversions to domain types are in `reeve-convert`.
 
 pub mod audit_reason;
 pub mod audit_segment;
 mod canonical;
 pub mod codec;
-pub mod convert;
 pub mod error;
-pub mod people;
 mod redacted;
 mod rpc;
 pub mod server_ca;
 mod step_label;
+mod unary;
+pub mod values;
 
 pub use canonical::CanonicalRequest;
 pub use rpc::Rpc;

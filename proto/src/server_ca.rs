@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use reeve_domain::digest::{self, Hash};
+use reeve_types::digest::{self, Hash};
 
 use crate::v1;
 use crate::v1::watch_response::Event;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use reeve_client::grpc::{Api, reason};
+use reeve_convert::signed_record::RecordVerifier;
 use reeve_domain::isolation::Rule;
 use reeve_host::pitr::Pitr;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, MemberConfig, Replicator};
 use reeve_host::tasks::Tasks;
 use reeve_host::{Host, HostSettings, disk};
-use reeve_pki::signed_record::RecordVerifier;
 use reeve_proto::v1::{ErrorReason, WhoAmIRequest};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;

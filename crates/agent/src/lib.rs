@@ -26,6 +26,7 @@ pub mod link;
 pub mod logins;
 mod panics;
 mod plans;
+pub mod program;
 pub mod records;
 pub mod repair;
 mod software;

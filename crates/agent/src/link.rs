@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use reeve_client::grpc::{AnsweredBy, Api};
+use reeve_convert as convert;
+use reeve_convert::time::length;
 use reeve_database::backoff::Backoff;
 use reeve_domain::TenantId;
 use reeve_domain::backup::store_check;
@@ -18,8 +20,6 @@ use reeve_host::encryption::Detector;
 use reeve_host::liveness::Liveness;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, Status};
-use reeve_proto::convert;
-use reeve_proto::convert::time::length;
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::Message as Down;
 use reeve_proto::v1::{

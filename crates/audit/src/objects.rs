@@ -12,12 +12,12 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use prost::Message;
+use reeve_convert::audit_event::stamp;
 use reeve_domain::Stamp;
 use reeve_domain::audit::Record;
 use reeve_domain::audit_store::layout::{self, PartName};
 use reeve_domain::values::Name;
 use reeve_proto::audit_segment::{self, Checked};
-use reeve_proto::convert::audit_event::stamp;
 use reeve_proto::v1::{AuditPartSummary, AuditSegment};
 use reeve_storage::store::{Store, StoreError};
 

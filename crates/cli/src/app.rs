@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures::future::{LocalBoxFuture, ready};
 
 use crate::failure::{Exit, Failure};
 use crate::output::format;
@@ -228,7 +229,7 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let session = Session::new(cli.globals, cli.link);
-    let result = lead(cli.noun, &session).await;
+    let result = dispatch(cli.noun, &session).await;
     match &result {
         Ok(()) => session
             .renew()
@@ -284,63 +285,64 @@ pub fn walk(command: &Command, path: &str, visit: &mut impl FnMut(&str, &Command
     }
 }
 
-async fn lead(noun: TopCommand, session: &Session) -> Result<(), Failure> {
+/// Each future is boxed, so that the optimizer does not merge all commands into one function.
+fn dispatch(noun: TopCommand, session: &Session) -> LocalBoxFuture<'_, Result<(), Failure>> {
     match noun {
-        TopCommand::Status(args) => crate::status::run(args, session).await,
-        TopCommand::Tenant(tenant) => tenant::run(tenant, session).await,
-        TopCommand::Schema(schema) => schema::run(schema, session).await,
-        TopCommand::Rollout(rollout) => rollout::run(rollout, session).await,
-        TopCommand::Backup(args) => backup::run(args, session).await,
-        TopCommand::Restore(args) => backup::restore::run(args, session).await,
-        TopCommand::Mask(args) => crate::mask::run(args, session).await,
-        TopCommand::Compliance(args) => crate::compliance::run(args, session).await,
-        TopCommand::Integrity(args) => crate::integrity::run(args, session).await,
-        TopCommand::Maintain(args) => crate::maintain::run(args, session).await,
-        TopCommand::Encryption(args) => crate::encryption::run(args, session).await,
-        TopCommand::Ca(args) => crate::ca::run(args, session).await,
-        TopCommand::Cdc(args) => crate::cdc::run(args, session).await,
-        TopCommand::Top(args) => top::run(args, session).await,
-        TopCommand::Rebalance(args) => backup::rebalance::run(args, session).await,
-        TopCommand::Resolve(resolve) => resolve::run(resolve, session).await,
-        TopCommand::Psql(args) => connect::psql(args, session).await,
-        TopCommand::Url(args) => connect::url(args, session).await,
-        TopCommand::Query(args) => connect::query::run(args, session).await,
-        TopCommand::DbLogin(args) => connect::db_login::run(args, session).await,
-        TopCommand::ServiceFile(file) => config_export::service_file(file, session).await,
-        TopCommand::PgbouncerIni(file) => config_export::pgbouncer_ini(file, session).await,
-        TopCommand::Pool(args) => config_export::pool::run(args, session).await,
-        TopCommand::Op(op) => op::run(op, session).await,
-        TopCommand::Group(group) => group::run(group, session).await,
-        TopCommand::Region(region) => region::run(region, session).await,
-        TopCommand::Principal(principal) => principal::run(principal, session).await,
-        TopCommand::Policy(args) => crate::policy::run(args, session).await,
-        TopCommand::Approval(args) => crate::approval::run(args, session).await,
-        TopCommand::WhoAmI(_) => principal::whoami(session).await,
-        TopCommand::Login(args) => crate::identity::login::run(args, session).await,
-        TopCommand::Logout(args) => crate::identity::sessions::logout(args, session).await,
-        TopCommand::Console(args) => crate::identity::console::run(args, session).await,
-        TopCommand::Session(args) => crate::identity::sessions::run(args, session).await,
-        TopCommand::Token(args) => crate::identity::token::run(args, session).await,
-        TopCommand::EnrollmentToken(args) => crate::identity::enrollment_token::run(args, session).await,
-        TopCommand::Isolation(isolation) => isolation::run(isolation, session).await,
-        TopCommand::Alert(alert) => alert::run(alert, session).await,
-        TopCommand::Webhook(args) => crate::webhook::run(args, session).await,
-        TopCommand::AllowedHost(args) => crate::allowed_host::run(args, session).await,
-        TopCommand::Key(args) => key::run(args, session).await,
-        TopCommand::Secret(secret) => secret::run(secret, session).await,
-        TopCommand::Cluster(cluster) => cluster::run(cluster, session).await,
-        TopCommand::Host(host) => host::run(host, session).await,
-        TopCommand::Audit(audit) => audit::run(audit, session).await,
-        TopCommand::Debug(verb) => debug::run(verb, session).await,
-        TopCommand::Bench(bench) => bench::run(bench, session).await,
-        TopCommand::Context(context) => context::run(context, session).await,
-        TopCommand::Dev(args) => dev::run(args).await,
-        TopCommand::Demo(args) => demo::run(args).await,
-        TopCommand::Doctor(args) => doctor::run(args, session).await,
-        TopCommand::Explain(args) => explain::run(&args, session),
-        TopCommand::Completion(args) => completion::completion(&args, session),
-        TopCommand::Man(args) => completion::man(&args, session),
-        TopCommand::Version => version::run(session),
+        TopCommand::Status(args) => Box::pin(crate::status::run(args, session)),
+        TopCommand::Tenant(tenant) => Box::pin(tenant::run(tenant, session)),
+        TopCommand::Schema(schema) => Box::pin(schema::run(schema, session)),
+        TopCommand::Rollout(rollout) => Box::pin(rollout::run(rollout, session)),
+        TopCommand::Backup(args) => Box::pin(backup::run(args, session)),
+        TopCommand::Restore(args) => Box::pin(backup::restore::run(args, session)),
+        TopCommand::Mask(args) => Box::pin(crate::mask::run(args, session)),
+        TopCommand::Compliance(args) => Box::pin(crate::compliance::run(args, session)),
+        TopCommand::Integrity(args) => Box::pin(crate::integrity::run(args, session)),
+        TopCommand::Maintain(args) => Box::pin(crate::maintain::run(args, session)),
+        TopCommand::Encryption(args) => Box::pin(crate::encryption::run(args, session)),
+        TopCommand::Ca(args) => Box::pin(crate::ca::run(args, session)),
+        TopCommand::Cdc(args) => Box::pin(crate::cdc::run(args, session)),
+        TopCommand::Top(args) => Box::pin(top::run(args, session)),
+        TopCommand::Rebalance(args) => Box::pin(backup::rebalance::run(args, session)),
+        TopCommand::Resolve(resolve) => Box::pin(resolve::run(resolve, session)),
+        TopCommand::Psql(args) => Box::pin(connect::psql(args, session)),
+        TopCommand::Url(args) => Box::pin(connect::url(args, session)),
+        TopCommand::Query(args) => Box::pin(connect::query::run(args, session)),
+        TopCommand::DbLogin(args) => Box::pin(connect::db_login::run(args, session)),
+        TopCommand::ServiceFile(file) => Box::pin(config_export::service_file(file, session)),
+        TopCommand::PgbouncerIni(file) => Box::pin(config_export::pgbouncer_ini(file, session)),
+        TopCommand::Pool(args) => Box::pin(config_export::pool::run(args, session)),
+        TopCommand::Op(op) => Box::pin(op::run(op, session)),
+        TopCommand::Group(group) => Box::pin(group::run(group, session)),
+        TopCommand::Region(region) => Box::pin(region::run(region, session)),
+        TopCommand::Principal(principal) => Box::pin(principal::run(principal, session)),
+        TopCommand::Policy(args) => Box::pin(crate::policy::run(args, session)),
+        TopCommand::Approval(args) => Box::pin(crate::approval::run(args, session)),
+        TopCommand::WhoAmI(_) => Box::pin(principal::whoami(session)),
+        TopCommand::Login(args) => Box::pin(crate::identity::login::run(args, session)),
+        TopCommand::Logout(args) => Box::pin(crate::identity::sessions::logout(args, session)),
+        TopCommand::Console(args) => Box::pin(crate::identity::console::run(args, session)),
+        TopCommand::Session(args) => Box::pin(crate::identity::sessions::run(args, session)),
+        TopCommand::Token(args) => Box::pin(crate::identity::token::run(args, session)),
+        TopCommand::EnrollmentToken(args) => Box::pin(crate::identity::enrollment_token::run(args, session)),
+        TopCommand::Isolation(isolation) => Box::pin(isolation::run(isolation, session)),
+        TopCommand::Alert(alert) => Box::pin(alert::run(alert, session)),
+        TopCommand::Webhook(args) => Box::pin(crate::webhook::run(args, session)),
+        TopCommand::AllowedHost(args) => Box::pin(crate::allowed_host::run(args, session)),
+        TopCommand::Key(args) => Box::pin(key::run(args, session)),
+        TopCommand::Secret(secret) => Box::pin(secret::run(secret, session)),
+        TopCommand::Cluster(cluster) => Box::pin(cluster::run(cluster, session)),
+        TopCommand::Host(host) => Box::pin(host::run(host, session)),
+        TopCommand::Audit(audit) => Box::pin(audit::run(audit, session)),
+        TopCommand::Debug(verb) => Box::pin(debug::run(verb, session)),
+        TopCommand::Bench(bench) => Box::pin(bench::run(bench, session)),
+        TopCommand::Context(context) => Box::pin(context::run(context, session)),
+        TopCommand::Dev(args) => Box::pin(dev::run(args)),
+        TopCommand::Demo(args) => Box::pin(demo::run(args)),
+        TopCommand::Doctor(args) => Box::pin(doctor::run(args, session)),
+        TopCommand::Explain(args) => Box::pin(ready(explain::run(&args, session))),
+        TopCommand::Completion(args) => Box::pin(ready(completion::completion(&args, session))),
+        TopCommand::Man(args) => Box::pin(ready(completion::man(&args, session))),
+        TopCommand::Version => Box::pin(ready(version::run(session))),
     }
 }
 

@@ -1,11 +1,11 @@
 //! The `reeve` command line: one module per noun, each a thin layer over the client.
 //!
 //! ```text
-//! main ─► app ─► tenant · schema · op · group · cluster · audit · context · dev · …
-//!                   ├─► args      options and parsers that several commands share
-//!                   ├─► session   the selected context, its identity and its connection
-//!                   ├─► wait      follows an operation until it ends
-//!                   └─► output    tables, JSON, YAML and shell variables
+//! program ─► app ─► tenant · schema · op · group · cluster · audit · context · dev · …
+//!                      ├─► args      options and parsers that several commands share
+//!                      ├─► session   the selected context, its identity and its connection
+//!                      ├─► wait      follows an operation until it ends
+//!                      └─► output    tables, JSON, YAML and shell variables
 //! ```
 //! Results go to standard output; messages, progress and errors to standard error.
 
@@ -54,6 +54,7 @@ mod op;
 pub mod output;
 mod policy;
 mod principal;
+pub mod program;
 #[cfg(test)]
 mod reference;
 mod region;

@@ -1,29 +1,5 @@
-//! `reeve`: the command line.
+//! The `reeve` program.
 
-use std::process::ExitCode;
-use std::time::Duration;
-
-/// How long a finished command waits for blocking work. A DNS lookup of a node that is gone can outlast `--timeout`.
-const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
-
-fn main() -> std::io::Result<ExitCode> {
-    // A second installation is refused and changes nothing.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    start_logs();
-    let runtime = tokio::runtime::Runtime::new()?;
-    let code = runtime.block_on(reeve_cli::app::run(std::env::args_os()));
-    runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
-    Ok(code)
-}
-
-/// Logs are for those who ask for them with REEVE_LOG.
-fn start_logs() {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("REEVE_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("error"));
-    let logs = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(false);
-    // It fails only when logging has been started before.
-    let _ = logs.try_init();
+fn main() -> std::io::Result<std::process::ExitCode> {
+    reeve_cli::program::main()
 }

@@ -155,7 +155,7 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
     };
     match policies.find(|policy| policy.name == name) {
         Some(policy) => print_text(session, &name, policy.text),
-        None => Err(reeve_proto::error::refusal(&reeve_domain::Refusal::PolicyNotFound(name)).into()),
+        None => Err(reeve_convert::refusal(&reeve_domain::Refusal::PolicyNotFound(name)).into()),
     }
 }
 
@@ -200,7 +200,7 @@ async fn check(args: CheckArgs, session: &Session) -> Result<(), Failure> {
         principal: args.principal.unwrap_or_default(),
         groups: args.groups,
         source: args.source.unwrap_or_default(),
-        sign_in_age: args.sign_in_age.map(reeve_proto::convert::time::duration),
+        sign_in_age: args.sign_in_age.map(reeve_convert::time::duration),
     };
     let response = session
         .api()?

@@ -35,7 +35,7 @@ pub async fn run(resolve: Resolve, session: &Session) -> Result<(), Failure> {
     };
     let selector = crate::args::claim::selector(&text)?;
     let request = v1::ResolveRequest {
-        claim: Some(reeve_proto::convert::claim(selector.claim())),
+        claim: Some(reeve_convert::claim(selector.claim())),
         network: resolve.network,
         explain: resolve.explain,
         ..Default::default()

@@ -172,7 +172,7 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         credentials: args.credentials.read(None)?,
         clear_credentials: args.no_credentials,
         rotate_secret: args.rotate_secret,
-        overlap: args.overlap.map(reeve_proto::convert::time::duration),
+        overlap: args.overlap.map(reeve_convert::time::duration),
         take_over: args.take_over,
         validate_only: trial.dry_run,
     });

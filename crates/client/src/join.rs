@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use reeve_domain::Versions;
 use reeve_pki::certificate::{Certificate, SpkiPin, pinned_root};
 use reeve_pki::{Credentials, JoinToken, KeyRequest, Tuning, bundle, pinned, token};
 use reeve_proto::v1::{EnrollRequest, JoinNodeRequest, JoinNodeResponse, JoinRequest};
+use reeve_types::Versions;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tonic::Request;
 

@@ -127,12 +127,12 @@ pub use fleet::{Builder, Fleet};
 pub use identity::IdentityFiles;
 pub use layer::{TenantLayer, TenantService};
 pub use pools::{Access, Limits};
-/// The value of a tenant's setting.
-pub use reeve_domain::tenant::Setting;
-pub use reeve_domain::values::Claim;
-/// Identifier and counter types that appear in this crate's signatures.
-pub use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId};
 pub use reeve_pki::{Credentials, JoinToken, KeyRequest};
+pub use reeve_types::values::Claim;
+/// The value of a tenant's setting.
+pub use reeve_types::values::Setting;
+/// Identifier and counter types that appear in this crate's signatures.
+pub use reeve_types::{Epoch, PlacementNumber, Revision, TenantId};
 pub use request_id::request_id;
 pub use resolution::{Host, NotReady, Resolution};
 pub use select::refused::Refused;

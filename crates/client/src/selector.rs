@@ -1,7 +1,7 @@
 //! A parsed tenant selector: a domain, slug, header value or token subject.
 
-use reeve_domain::values::{Claim, Domain, Slug};
-use reeve_proto::{convert, v1};
+use reeve_proto::{v1, values::claim};
+use reeve_types::values::{Claim, Domain, Slug};
 
 use crate::Error;
 
@@ -22,7 +22,7 @@ impl Selector {
     /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL means
     /// its host, and a name with non-ASCII letters its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
-        convert::domain(host)
+        claim::domain(host)
             .map(|d| Selector::of(Claim::Domain(d)))
             .map_err(|e| invalid("domain", e))
     }
@@ -75,12 +75,12 @@ impl Selector {
     }
 
     pub(crate) fn to_wire(&self) -> v1::Claim {
-        convert::claim(&self.claim)
+        claim::claim(&self.claim)
     }
 
     /// None for a kind that a newer registry knows and this client does not.
     pub(crate) fn from_wire(claim: &v1::Claim) -> Option<Selector> {
-        convert::claim_from_wire("claims", Some(claim))
+        claim::claim_from_wire("claims", Some(claim))
             .ok()
             .map(Selector::of)
     }

@@ -6,9 +6,9 @@
 //! ```
 //! The log is `raft-log`, the state is in memory, snapshots are files of our own.
 
-mod codec;
 pub mod damage;
 mod data_dir;
+mod decode;
 mod disk;
 mod fatal;
 mod leadership;

@@ -40,7 +40,7 @@ impl StandaloneStateMachine {
 
     /// Applies an entry as if it had been committed at this index.
     pub async fn apply(&mut self, index: u64, entry: &reeve_domain::Entry) -> io::Result<()> {
-        let payload = rmp_serde::to_vec_named(entry).map_err(io::Error::other)?;
+        let payload = reeve_codec::entry::encode(entry)?;
         let entry = Entry {
             log_id: log_id(1, 1, index),
             payload: EntryPayload::Normal(Payload(payload.into())),

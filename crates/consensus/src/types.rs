@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::impls::leader_id_adv::LeaderId;
-use reeve_domain::{Answer, Refusal, Revision};
+pub use reeve_codec::proposal::Committed;
 use serde::{Deserialize, Serialize};
 
 /// An encoded `reeve_domain::Entry`.
@@ -35,14 +35,6 @@ mod serde_bytes_of {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
         serde_bytes::deserialize::<Vec<u8>, D>(from).map(Bytes::from)
     }
-}
-
-/// What applying an entry answered.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
-    /// State's revision after it.
-    pub revision: Revision,
-    pub outcome: Result<Answer, Refusal>,
 }
 
 openraft::declare_raft_types!(

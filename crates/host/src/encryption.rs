@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_convert as convert;
 use reeve_domain::encryption::{Folder, Report, Status};
-use reeve_proto::convert;
 use reeve_proto::v1::EncryptionReport;
 
 use crate::handle::Host;

@@ -5,9 +5,9 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use reeve_convert::time;
 use reeve_database::{Error, sql};
 use reeve_domain::TenantId;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{DatabaseError, MemberErrors};
 
 use crate::audit_log::line::Line;

@@ -12,7 +12,7 @@ use reeve_client::v1::{
     StepOrder, StepReport, member,
 };
 use reeve_client::{KeyRequest, grpc::Api, join};
-use reeve_pki::signed_record;
+use reeve_convert::signed_record;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;

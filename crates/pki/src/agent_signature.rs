@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificate::Certificate;
-use crate::signed_record::chain_verifier;
+use crate::credentials::chain_verifier;
 use crate::spiffe::Kind;
 
 /// The name of the agent whose certificate, the first of `chain`, verifies the signature. It does not check who issued

@@ -164,6 +164,11 @@ impl Credentials {
         Ok((signer.sign(message)?, chain))
     }
 
+    /// Verifies certificate chains against the roots that are trusted now.
+    pub fn chain_verifier(&self) -> Arc<dyn ClientCertVerifier> {
+        self.0.load().clients.clone()
+    }
+
     pub(crate) fn held(&self) -> Arc<Held> {
         self.0.load_full()
     }
@@ -211,6 +216,11 @@ impl Held {
             roots_pem: self.roots_pem.clone(),
         }
     }
+}
+
+/// Verifies certificate chains against these roots.
+pub fn chain_verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    Ok(WebPkiClientVerifier::builder_with_provider(read_roots(roots_pem)?, provider()).build()?)
 }
 
 pub(crate) fn read_roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {

@@ -16,7 +16,6 @@ pub mod csr;
 pub mod keyed_semaphore;
 pub mod listener;
 pub mod server_ca;
-pub mod signed_record;
 pub mod spiffe;
 pub mod token;
 mod verify;

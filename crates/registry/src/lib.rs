@@ -22,6 +22,7 @@ mod gold;
 pub mod node;
 pub mod notify;
 pub mod policy;
+pub mod program;
 pub mod recovery;
 pub mod sign_in;
 pub mod tenant_index;

@@ -1,6 +1,6 @@
 //! Parsing of domain names as people type them.
 
-use reeve_proto::convert::domain;
+use reeve_proto::values::claim::domain;
 
 #[test]
 fn urls_and_international_names_mean_their_ascii_domain() {

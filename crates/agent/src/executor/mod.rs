@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use reeve_client::grpc::Api;
+use reeve_convert::time::length;
 use reeve_database::error::UNEXPECTED_RESULT;
 use reeve_database::identifiers::{Ident, RoleSuffix};
 use reeve_database::isolation::AllowedObjects;
@@ -32,7 +33,6 @@ use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::members::standbys;
 use reeve_host::mutant;
 use reeve_host::outcome::Outcome;
-use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::step_report::Outcome as WireOutcome;
 use reeve_proto::v1::{StepKey, StepOrder, StepReport};

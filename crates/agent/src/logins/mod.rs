@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_convert::time;
 use reeve_database::identifiers::Ident;
 use reeve_database::logins::Wanted;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::Access;
 use reeve_domain::{Stamp, TenantId};
-use reeve_proto::convert::time;
 use reeve_proto::v1;
 use tokio::sync::watch;
 use tokio::time::timeout;

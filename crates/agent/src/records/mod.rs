@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use reeve_convert::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
 use reeve_domain::agent_record::{FORMAT, HostedTenant, Statement, StatementBody, Subject};
 use reeve_domain::tenant::Schema;
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::disk;
-use reeve_pki::signed_record::{self, RecordExport, RecordVerifier, SignedRecord};
 use reeve_proto::v1::{self, HeldRecord};
 use tracing::{info, warn};
 

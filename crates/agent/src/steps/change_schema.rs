@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use reeve_convert::time::{self, length};
 use reeve_database::Error;
 use reeve_database::cdc::polling;
 use reeve_database::identifiers::tenants_own;
@@ -18,7 +19,6 @@ use reeve_database::schema::runner::Runner;
 use reeve_database::schema::{Channel, audited_tables, extensions, privileges};
 use reeve_domain::Stamp;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::convert::time::{self, length};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, ChangeSchema, HalfAppliedAction};
 use reeve_schema::{Migration, Script};

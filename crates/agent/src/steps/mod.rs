@@ -39,6 +39,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, ready};
 use reeve_database::Error;
 use reeve_database::isolation::AllowedObjects;
 use reeve_database::progress::Progress;
@@ -102,40 +103,40 @@ pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSe
     }
 }
 
-/// Makes a step's goal true.
-pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
+/// Makes a step's goal true. Each future is boxed, so that the optimizer does not merge all steps into one function.
+pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
-        Goal::CreateRoles => roles::create(context).await,
-        Goal::CreateDatabase => database::create(context).await,
-        Goal::OpenDoors => hba::open(context).await,
-        Goal::Migrate => migrate::migrate(context).await,
-        Goal::Seed => migrate::seed(context).await,
-        Goal::ChangeSchema => change_schema::forward(context).await,
-        Goal::RunCommand => Box::pin(run_command::forward(context)).await,
-        Goal::CheckDrift => drift::forward(context).await,
-        Goal::Maintain => Box::pin(maintain::forward(context)).await,
-        Goal::Probe => probe::probe(context).await,
-        Goal::Audit => isolation_check::audit(context).await,
-        Goal::ChangeDoors => hba::change(context).await,
-        Goal::PrepareLogin => rotate::prepare(context).await,
-        Goal::RetireLogin => rotate::retire(context).await,
-        Goal::CloseDoors => hba::close(context).await,
-        Goal::FreezeWrites => relocate::freeze(context).await,
-        Goal::ConfirmFreeze => relocate::confirm_freeze(context).await,
-        Goal::RetireDatabase => relocate::retire(context).await,
-        Goal::AdoptDatabase => adopt::adopt(context).await,
-        Goal::RestoreServer | Goal::ReplaceServer => Box::pin(backup::forward(context)).await,
-        Goal::DropDatabase => database::drop(context).await,
-        Goal::DropRoles => roles::drop(context).await,
-        Goal::ProveAbsence => absence::prove(context).await,
-        Goal::EraseTenant => Box::pin(erase::erase(context)).await,
-        Goal::PlanMove => Box::pin(online::plan::forward(context)).await,
-        Goal::PublishChanges => Box::pin(online::publish::forward(context)).await,
-        Goal::UnpublishChanges => Box::pin(online::publish::unpublish(context)).await,
-        Goal::AdmitChanges => Box::pin(online::admit::forward(context)).await,
-        Goal::FollowChanges => Box::pin(online::follow::forward(context)).await,
-        Goal::ReceiveChanges => Box::pin(online::receive::forward(context)).await,
-        Goal::FinishCopy => Box::pin(online::finish::forward(context)).await,
+        Goal::CreateRoles => Box::pin(roles::create(context)),
+        Goal::CreateDatabase => Box::pin(database::create(context)),
+        Goal::OpenDoors => Box::pin(hba::open(context)),
+        Goal::Migrate => Box::pin(migrate::migrate(context)),
+        Goal::Seed => Box::pin(migrate::seed(context)),
+        Goal::ChangeSchema => Box::pin(change_schema::forward(context)),
+        Goal::RunCommand => Box::pin(run_command::forward(context)),
+        Goal::CheckDrift => Box::pin(drift::forward(context)),
+        Goal::Maintain => Box::pin(maintain::forward(context)),
+        Goal::Probe => Box::pin(probe::probe(context)),
+        Goal::Audit => Box::pin(isolation_check::audit(context)),
+        Goal::ChangeDoors => Box::pin(hba::change(context)),
+        Goal::PrepareLogin => Box::pin(rotate::prepare(context)),
+        Goal::RetireLogin => Box::pin(rotate::retire(context)),
+        Goal::CloseDoors => Box::pin(hba::close(context)),
+        Goal::FreezeWrites => Box::pin(relocate::freeze(context)),
+        Goal::ConfirmFreeze => Box::pin(relocate::confirm_freeze(context)),
+        Goal::RetireDatabase => Box::pin(relocate::retire(context)),
+        Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
+        Goal::RestoreServer | Goal::ReplaceServer => Box::pin(backup::forward(context)),
+        Goal::DropDatabase => Box::pin(database::drop(context)),
+        Goal::DropRoles => Box::pin(roles::drop(context)),
+        Goal::ProveAbsence => Box::pin(absence::prove(context)),
+        Goal::EraseTenant => Box::pin(erase::erase(context)),
+        Goal::PlanMove => Box::pin(online::plan::forward(context)),
+        Goal::PublishChanges => Box::pin(online::publish::forward(context)),
+        Goal::UnpublishChanges => Box::pin(online::publish::unpublish(context)),
+        Goal::AdmitChanges => Box::pin(online::admit::forward(context)),
+        Goal::FollowChanges => Box::pin(online::follow::forward(context)),
+        Goal::ReceiveChanges => Box::pin(online::receive::forward(context)),
+        Goal::FinishCopy => Box::pin(online::finish::forward(context)),
         Goal::TakeBackup
         | Goal::VerifyBackup
         | Goal::CompareBackup
@@ -143,43 +144,43 @@ pub async fn forward(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::LoadDatabase
         | Goal::SwapDatabase
         | Goal::DropSideDatabase
-        | Goal::ExportDatabase => Box::pin(backup::forward(context)).await,
+        | Goal::ExportDatabase => Box::pin(backup::forward(context)),
         Goal::Activate
         | Goal::Release
         | Goal::KeepDoors
         | Goal::PublishCredential
         | Goal::DrainClients
-        | Goal::SwitchGroup => Err(kind::unsupported(goal.as_str())),
+        | Goal::SwitchGroup => Box::pin(ready(Err(kind::unsupported(goal.as_str())))),
     }
 }
 
 /// Removes what a step left.
-pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
+pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
-        Goal::CreateRoles => roles::drop(context).await,
-        Goal::CreateDatabase => database::undo_create(context).await,
-        Goal::OpenDoors => hba::close(context).await,
-        Goal::CloseDoors => hba::reopen(context).await,
-        Goal::FreezeWrites => relocate::unfreeze(context).await,
-        Goal::AdoptDatabase => adopt::undo(context).await,
-        Goal::RestoreServer => backup::undo(context).await,
+        Goal::CreateRoles => Box::pin(roles::drop(context)),
+        Goal::CreateDatabase => Box::pin(database::undo_create(context)),
+        Goal::OpenDoors => Box::pin(hba::close(context)),
+        Goal::CloseDoors => Box::pin(hba::reopen(context)),
+        Goal::FreezeWrites => Box::pin(relocate::unfreeze(context)),
+        Goal::AdoptDatabase => Box::pin(adopt::undo(context)),
+        Goal::RestoreServer => Box::pin(backup::undo(context)),
         // The order of an undo carries the tenant's unchanged allowlist.
-        Goal::ChangeDoors => hba::set(context).await,
-        Goal::PrepareLogin => rotate::undo_prepare(context).await,
-        Goal::ChangeSchema => change_schema::undo(context).await,
-        Goal::RunCommand => run_command::undo(context).await,
-        Goal::CheckDrift => drift::undo(context).await,
-        Goal::Maintain => Box::pin(maintain::undo(context)).await,
-        Goal::PublishChanges => Box::pin(online::publish::undo(context)).await,
-        Goal::FollowChanges => Box::pin(online::follow::undo(context)).await,
+        Goal::ChangeDoors => Box::pin(hba::set(context)),
+        Goal::PrepareLogin => Box::pin(rotate::undo_prepare(context)),
+        Goal::ChangeSchema => Box::pin(change_schema::undo(context)),
+        Goal::RunCommand => Box::pin(run_command::undo(context)),
+        Goal::CheckDrift => Box::pin(drift::undo(context)),
+        Goal::Maintain => Box::pin(maintain::undo(context)),
+        Goal::PublishChanges => Box::pin(online::publish::undo(context)),
+        Goal::FollowChanges => Box::pin(online::follow::undo(context)),
         // The undo of `load_database` drops the copy and its login, and that of `create_database` a swapped copy.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
-            Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))
+            Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }
         Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze => {
-            Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))
+            Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))))
         }
-        Goal::ProveAbsence => absence::prove(context).await,
+        Goal::ProveAbsence => Box::pin(absence::prove(context)),
         Goal::TakeBackup
         | Goal::VerifyBackup
         | Goal::CompareBackup
@@ -187,7 +188,7 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::LoadDatabase
         | Goal::SwapDatabase
         | Goal::DropSideDatabase
-        | Goal::ExportDatabase => backup::undo(context).await,
+        | Goal::ExportDatabase => Box::pin(backup::undo(context)),
         Goal::RetireLogin
         | Goal::EraseTenant
         | Goal::ReplaceServer
@@ -200,9 +201,9 @@ pub async fn undo(goal: Goal, context: &Context<'_>) -> StepResult {
         | Goal::KeepDoors
         | Goal::PublishCredential
         | Goal::DrainClients
-        | Goal::SwitchGroup => Err(Error::permanent(
+        | Goal::SwitchGroup => Box::pin(ready(Err(Error::permanent(
             "UNKNOWN_STEP",
             format!("this agent cannot undo {}", goal.as_str()),
-        )),
+        )))),
     }
 }

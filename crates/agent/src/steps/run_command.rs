@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_client::tunnel::{Event, FRAME_BYTES_MAX, Tunnel};
+use reeve_convert::time::length;
 use reeve_database::Error;
 use reeve_database::backup::template;
 use reeve_database::cdc::polling;
@@ -17,7 +18,6 @@ use reeve_database::schema::ledger::{self, Ledger};
 use reeve_database::schema::{Channel, extensions, privileges};
 use reeve_domain::migration::rollout::NO_RUNNER;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{self, RunCommand};
 use reeve_schema::Extension;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_convert::time;
 use reeve_database::usage::QUERY_TIMEOUT;
 use reeve_database::usage::slow::{self, Run, Tracker};
 use reeve_database::{Error, Server, redact};
 use reeve_domain::TenantId;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{ActivityQuestion, MemberActivity, SlowStatement, SlowStatementLog};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};

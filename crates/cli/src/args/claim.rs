@@ -2,8 +2,8 @@
 
 use reeve_client::Selector;
 use reeve_client::v1::claim::Kind;
+use reeve_convert as convert;
 use reeve_domain::values::{Claim, Slug, WordError};
-use reeve_proto::convert;
 
 use crate::failure::Failure;
 

@@ -38,7 +38,12 @@ impl<T: Serialize> Show for DryRunResult<T> {
 
 impl DryRunArgs {
     /// Shows what a change has made. If it was only tried, `would` says what it would have done.
-    pub fn print(self, session: &Session, would: String, result: impl Show) -> Result<(), Failure> {
+    pub fn print(
+        self,
+        session: &Session,
+        would: String,
+        result: impl Show + Serialize,
+    ) -> Result<(), Failure> {
         match self.dry_run {
             true => show(session, would, result.page(), result),
             false => session.print(&result),
@@ -87,6 +92,7 @@ pub fn unborn(operation: v1::Operation) -> Operation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::ToJson;
     use crate::output::env::env;
     use crate::output::views::region::Region;
 
@@ -109,7 +115,7 @@ mod tests {
         assert_eq!(would.lines(), [line]);
         assert!(would.json().starts_with("{\n  \"dry_run\": true,\n  \"would\": "));
         assert!(would.yaml().unwrap().starts_with("dry_run: true\nwould: "));
-        let env = env(&would).unwrap();
+        let env = env(would.to_json()).unwrap();
         assert!(
             env.contains("DRY_RUN=true\n") && env.contains("\nWOULD='region eu would be created'"),
             "{env}"

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use clap::{ArgGroup, Args};
 use reeve_audit::checkpoint::Signed;
 use reeve_client::v1;
+use reeve_convert as convert;
 use reeve_domain::digest;
-use reeve_proto::convert;
 use serde::Serialize;
 
 use crate::args::dry_run::DryRunArgs;

@@ -1,8 +1,8 @@
 //! `reeve audit search`: searches the registry's audit log and PostgreSQL's records together.
 
 use reeve_client::v1;
+use reeve_convert::audit_event::event_from_wire;
 use reeve_domain::audit_store::search::Event;
-use reeve_proto::convert::audit_event::event_from_wire;
 use serde::Serialize;
 
 use crate::failure::Failure;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
+use reeve_convert::time::from_micros;
 use reeve_domain::TenantId;
 use reeve_keys::{KeyRing, tenant_key};
-use reeve_proto::convert::time::from_micros;
 use reeve_storage::backup::{self, Manifest, Repository};
 use reeve_storage::store::{Location, Reason, Store, StoreError};
 use serde::Serialize;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use reeve_client::v1::{self, restore_source::Source};
-use reeve_proto::convert::time::duration;
+use reeve_convert::time::duration;
 
 use super::{LATEST, find, finish, list, refused};
 use crate::args::confirm::{Confirmation, confirmed};

@@ -121,7 +121,7 @@ pub(super) async fn id_or_slug(session: &Session, target: &Target) -> Result<Str
 async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
     let selector = claim::selector(&target.tenant)?;
     let request = v1::ResolveRequest {
-        claim: Some(reeve_proto::convert::claim(selector.claim())),
+        claim: Some(reeve_convert::claim(selector.claim())),
         network: target.network.clone(),
         // A follower may not have heard yet of a tenant that was created a moment ago.
         read: Some(v1::ReadLevel {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use reeve_client::v1;
-use reeve_proto::convert::time;
+use reeve_convert::time;
 use tonic::Request;
 use zeroize::Zeroizing;
 

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use reeve_client::request_id;
 use reeve_client::v1::operation::State;
 use reeve_client::v1::{ListBackupsRequest, RestoreSource, RestoreTenantRequest, restore_source};
+use reeve_convert::time;
 use reeve_local::{tenants, until};
-use reeve_proto::convert::time;
 
 use super::report::say;
 use super::{Demo, Hospital, patients};

@@ -250,7 +250,7 @@ async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::identity::session::LINK_TTL_MS_MAX);
     let request = v1::CreateSignInLinkRequest {
-        ttl: Some(reeve_proto::convert::time::duration(ttl)),
+        ttl: Some(reeve_convert::time::duration(ttl)),
     };
     let mut client = fleet.nodes().first()?.api().identities();
     let link = client.create_sign_in_link(request).await.ok()?.into_inner();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use reeve_client::v1::manage_replication_request::Action;
+use reeve_convert::time;
 use reeve_domain::group::policy::SLOW_STATEMENT_MS;
-use reeve_proto::convert::time;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_proto::convert::time::duration as wire_duration;
+use reeve_convert::time::duration as wire_duration;
 use serde::Serialize;
 
 use crate::failure::Failure;

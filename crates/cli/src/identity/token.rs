@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use reeve_client::v1;
-use reeve_proto::convert::time::duration as wire_duration;
+use reeve_convert::time::duration as wire_duration;
 use serde::Serialize;
 
 use crate::args::dry_run::{self, DryRunArgs};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
-use reeve_proto::convert::time;
+use reeve_convert::time;
 
 use self::list::Keys;
 pub(crate) use self::provider::SERVICE_ACCOUNT_TOKEN;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use reeve_client::v1;
+use reeve_convert::key::provider_subject;
 use reeve_keys::KeyFile;
-use reeve_proto::convert::key::provider_subject;
 
 use super::list::Keys;
 use super::recovery::{newer_than_cluster, open_current, read_file};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use reeve_client::v1::{self, maintenance::Kind};
+use reeve_convert::time;
 use reeve_domain::maintenance::{CONFIRMATION, PER_GROUP_MAX};
-use reeve_proto::convert::time;
 
 use super::AnswerArgs;
 use crate::args::confirm::{self, Confirmation};

@@ -7,15 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
 use serde_json::Value;
 
 use crate::failure::Failure;
 
 /// `NAME=value`, one a line; a value with line ends goes over several.
-pub fn env(result: &impl Serialize) -> Result<String, Failure> {
+pub fn env(mut value: Value) -> Result<String, Failure> {
     let refused = |why: String| Failure::error("the result cannot be written as shell variables", why);
-    let mut value = serde_json::to_value(result).map_err(|error| refused(error.to_string()))?;
     value.sort_all_objects();
     let mut found = Variables::default();
     found.take("", &value);
@@ -129,10 +127,10 @@ mod tests {
             "\n",
         ];
         for text in hostile {
-            let env = env(&json!({"before": 1, "value": text, "z_behind": 2})).unwrap();
+            let env = env(json!({"before": 1, "value": text, "z_behind": 2})).unwrap();
             assert_eq!(sourced(&env, "VALUE", dir.path()), text, "{env}");
             assert_eq!(sourced(&env, "Z_BEHIND", dir.path()), "2", "{env}");
-            let key = self::env(&json!({"labels": {(text): "held"}})).unwrap();
+            let key = self::env(json!({"labels": {(text): "held"}})).unwrap();
             let name = key.split_once('=').unwrap().0;
             assert_eq!(sourced(&key, name, dir.path()), "held", "{key}");
         }
@@ -141,12 +139,12 @@ mod tests {
             .map(|f| f.unwrap().file_name())
             .collect();
         assert_eq!(left, ["env"], "something was done");
-        assert!(env(&json!({"value": "a\0b"})).is_err());
+        assert!(env(json!({"value": "a\0b"})).is_err());
     }
 
     #[test]
     fn what_is_nested_is_named_by_its_path() {
-        let shown = env(&json!({
+        let shown = env(json!({
             "slug": "cho-ray", "write": {"host": "h", "port": 5432}, "read": [{"host": "a"}, {"host": "b"}],
             "in": ["vn", "eu"], "none": null, "fenced": false, "0": "n", "l": {"a-b": 1, "a_b": 2}
         }));

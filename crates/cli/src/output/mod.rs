@@ -13,14 +13,27 @@ pub mod views;
 
 use reeve_client::v1;
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::failure::Failure;
 
 pub use humanize::{ago_ms, bytes, plain, rough, step_label, time, to_the_second, took};
 pub use page::{Page, PageOptions, col, cut, pairs, spare, table, wide, wrap};
 
+/// A result as JSON. Text, YAML and shell variables are made from that, so their writers are compiled only once.
+pub trait ToJson {
+    fn to_json(&self) -> Value;
+}
+
+impl<T: Serialize> ToJson for T {
+    fn to_json(&self) -> Value {
+        // Our own structs of text and numbers: there is nothing in them that JSON could refuse.
+        serde_json::to_value(self).unwrap_or_default()
+    }
+}
+
 /// A result.
-pub trait Show: Serialize + Sized {
+pub trait Show: ToJson {
     /// What people read.
     fn page(&self) -> Page;
 
@@ -30,21 +43,17 @@ pub trait Show: Serialize + Sized {
     }
 
     fn json(&self) -> String {
-        // Our own structs of text and numbers: there is nothing in them that JSON could refuse.
-        serde_json::to_string_pretty(self).unwrap_or_default()
+        format!("{:#}", self.to_json())
     }
 
     /// One object a line: the elements of a list, and of anything else itself.
     fn lines(&self) -> Vec<String> {
-        lines(std::slice::from_ref(self))
+        vec![self.to_json().to_string()]
     }
 
     /// The document that `json` is.
     fn yaml(&self) -> Result<String, Failure> {
-        let text = serde_saphyr::to_string(self);
-        let text =
-            text.map_err(|error| Failure::error("the result cannot be written as YAML", error.to_string()))?;
-        Ok(text.trim_end().to_owned())
+        yaml(&self.to_json())
     }
 
     /// What a script calls each thing by. Only verbs that list have names, and only they are let in with `-o name`.
@@ -53,10 +62,16 @@ pub trait Show: Serialize + Sized {
     }
 }
 
+fn yaml(document: &Value) -> Result<String, Failure> {
+    let text = serde_saphyr::to_string(document);
+    let text =
+        text.map_err(|error| Failure::error("the result cannot be written as YAML", error.to_string()))?;
+    Ok(text.trim_end().to_owned())
+}
+
 /// Each as JSON in a line of its own.
 pub fn lines<T: Serialize>(all: &[T]) -> Vec<String> {
-    let line = |one: &T| serde_json::to_string(one).unwrap_or_default();
-    all.iter().map(line).collect()
+    all.iter().map(|one| one.to_json().to_string()).collect()
 }
 
 /// How fresh an answer is.

@@ -82,7 +82,7 @@ pub struct Session {
     globals: GlobalArgs,
     nodes: Vec<String>,
     connection: OnceLock<Connection>,
-    people: OnceLock<reeve_proto::people::People>,
+    people: OnceLock<reeve_convert::people::People>,
     request_id: OnceLock<String>,
 }
 
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Writes a result.
-    pub fn print(&self, result: &impl Show) -> Result<(), Failure> {
+    pub fn print(&self, result: &dyn Show) -> Result<(), Failure> {
         let text = match self.form() {
             OutputFormat::Table | OutputFormat::Wide => {
                 let mut page = result.page();
@@ -196,7 +196,7 @@ impl Session {
             OutputFormat::Jsonl => result.lines().join("\n"),
             OutputFormat::Yaml => result.yaml()?,
             OutputFormat::Name => result.names().join("\n"),
-            OutputFormat::Env => env::env(result)?,
+            OutputFormat::Env => env::env(result.to_json())?,
         };
         match text.is_empty() {
             true => Ok(()),

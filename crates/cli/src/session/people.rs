@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_convert::people::People;
 use reeve_domain::identity::profile;
-use reeve_proto::people::People;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::Session;

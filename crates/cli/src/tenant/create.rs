@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use clap::{Args, ValueEnum};
 use reeve_client::v1::{self, ErrorReason, claim::Kind};
+use reeve_convert as convert;
 use reeve_domain::tenant::Setting;
-use reeve_proto::convert;
 
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::PriorityArgs;

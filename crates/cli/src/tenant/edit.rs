@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_client::v1;
+use reeve_convert as convert;
 use reeve_domain::tenant::Setting;
 use reeve_domain::values::Claim;
-use reeve_proto::convert;
 
 use super::setting;
 use crate::failure::Failure;

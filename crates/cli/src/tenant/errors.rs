@@ -2,7 +2,7 @@
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_proto::convert::audit_event::stamp;
+use reeve_convert::audit_event::stamp;
 use serde::Serialize;
 
 use crate::failure::{Exit, Failure};

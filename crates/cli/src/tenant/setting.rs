@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use reeve_convert as convert;
 use reeve_domain::tenant::Setting;
-use reeve_proto::convert;
 
 /// Reads `NAME=VALUE`.
 pub fn pair(text: &str) -> Result<(String, Setting), String> {

@@ -31,7 +31,7 @@ use std::{
 
 use hashbrown::{DefaultHashBuilder, hash_table};
 use parking_lot::{Mutex, RwLock};
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 
 use self::clock::Clock;
 use self::expiry::{CacheTime, Stamp};

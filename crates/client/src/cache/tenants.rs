@@ -3,7 +3,7 @@
 use std::{hash::BuildHasher, sync::Arc};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 
 use super::shard::{SHARDS, part_of};
 use crate::Resolution;

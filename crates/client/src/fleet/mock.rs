@@ -3,8 +3,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId};
 use reeve_proto::v1::tenant::State;
+use reeve_types::{Epoch, PlacementNumber, Revision, TenantId};
 use sqlx::{
     PgPool,
     postgres::{PgConnectOptions, PgPoolOptions},

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost::Message;
-use reeve_domain::TenantId;
-use reeve_proto::{convert, v1};
+use reeve_proto::{v1, values::text};
 use reeve_storage::files::AtomicWrite;
+use reeve_types::TenantId;
 use zeroize::Zeroizing;
 
 use super::SavedTenant;
@@ -140,10 +140,7 @@ fn to_record(saved: &SavedTenant) -> Record {
         schema_version: from.schema_version,
         claims: claims.map(|selector| selector.to_wire()).collect(),
         mod_revision: from.changed.0,
-        settings: from
-            .strings
-            .settings()
-            .map(|settings| convert::settings(settings)),
+        settings: from.strings.settings().map(|settings| text::settings(settings)),
         ..Default::default()
     };
     let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use parking_lot::RwLock;
-use reeve_domain::TenantId;
 use reeve_proto::v1::GetCredentialResponse;
+use reeve_types::TenantId;
 use tokio_util::sync::CancellationToken;
 
 use self::file::CacheFile;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-use reeve_domain::TenantId;
 use reeve_pki::Credentials;
 use reeve_proto::v1::{GetCredentialRequest, WhoAmIRequest};
+use reeve_types::TenantId;
 use tonic::Request;
 
 use super::{OfflineCache, SavedTenant};

@@ -10,7 +10,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 use tokio::sync::{Notify, mpsc::UnboundedSender};
 
 use super::Rank;

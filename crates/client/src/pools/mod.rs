@@ -25,8 +25,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reeve_domain::TenantId;
 use reeve_proto::v1::GetCredentialResponse;
+use reeve_types::TenantId;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use sqlx::{

@@ -4,10 +4,10 @@ mod packed;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use reeve_domain::{Epoch, PlacementNumber, Revision, TenantId, tenant::Setting};
-use reeve_proto::convert;
 use reeve_proto::v1::not_ready::Cause;
 use reeve_proto::v1::{self, tenant::State};
+use reeve_proto::values::text;
+use reeve_types::{Epoch, PlacementNumber, Revision, TenantId, values::Setting};
 
 pub(crate) use self::packed::PackedStrings;
 use crate::fleet::election::{CHANGING_PRIMARY, SWITCHING};
@@ -210,7 +210,7 @@ impl TryFrom<v1::Resolution> for Resolution {
 
 /// Skips values of a type that only a newer registry knows: they must not keep the tenant from resolving.
 fn known_settings(wire: prost_types::Struct) -> BTreeMap<String, Setting> {
-    let known = |(name, value)| Some((name, convert::setting_from_wire(&value)?));
+    let known = |(name, value)| Some((name, text::setting_from_wire(&value)?));
     wire.fields.into_iter().filter_map(known).collect()
 }
 

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use arrayvec::ArrayString;
-use reeve_domain::tenant::Setting;
+use reeve_types::values::Setting;
 
 use crate::Selector;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 
 use super::Kind;
 use crate::{Error, Refused, Resolution};

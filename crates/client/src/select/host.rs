@@ -3,7 +3,7 @@
 use std::{collections::HashSet, net::IpAddr};
 
 use http::{HeaderName, header::HOST};
-use reeve_domain::values::{Cidr, Claim, Domain};
+use reeve_types::values::{Cidr, Claim, Domain};
 
 use super::{Head, only};
 use crate::{Error, Refused, Selector};
@@ -26,7 +26,7 @@ impl Hosts {
     /// Adds a host that all tenants share, such as `api.example`. Requests to it must select their tenant in another
     /// way.
     pub fn shared(mut self, host: &str) -> Result<Hosts, Error> {
-        let host = reeve_proto::convert::domain(host).map_err(|e| invalid("shared host", e))?;
+        let host = reeve_proto::values::claim::domain(host).map_err(|e| invalid("shared host", e))?;
         self.shared.insert(host);
         Ok(self)
     }

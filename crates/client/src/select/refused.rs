@@ -172,8 +172,8 @@ fn failed(error: &Error) -> RejectionDetails {
 mod tests {
     use super::*;
     use crate::select::Kind;
-    use reeve_domain::TenantId;
     use reeve_proto::{error, v1::ErrorReason};
+    use reeve_types::TenantId;
 
     #[test]
     fn the_list_holds_every_reason_with_its_status() {

@@ -1,7 +1,7 @@
 //! Tests of extracting selectors from requests.
 
 use http::{HeaderName, HeaderValue, Request};
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 use serde_json::Map;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 
 use crate::stats::counters::Source;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use reeve_domain::TenantId;
+use reeve_types::TenantId;
 use tracing::{Instrument, debug_span, field, info_span, level_filters::LevelFilter};
 pub(crate) use tracing::{debug, error, info, warn};
 

@@ -12,8 +12,8 @@ use reeve_storage::envelope::EnvelopeKey;
 use serde::Serialize;
 
 use super::DataDirLock;
-use crate::codec::decode::decode;
 use crate::data_dir;
+use crate::decode::decode;
 use crate::log::LogStore;
 use crate::mutant::Mutant;
 use crate::release;

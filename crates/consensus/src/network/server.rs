@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
+use reeve_codec::proposal;
 use reeve_domain::NodeId;
 use reeve_pki::{Kind, Peer};
 use reeve_proto::internal::v1 as wire;
@@ -15,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::channels::{pack, unpack};
 use super::workarounds;
 use crate::mutant::Mutant;
-use crate::propose::{ForwardedProposal, LeaderDecision};
+use crate::propose::LeaderDecision;
 use crate::read::follower_confirmed::FollowerConfirmation;
 use crate::snapshot::receive::TransferId;
 use crate::types::{C, Vote};
@@ -318,14 +319,15 @@ impl PeerService for PeerServer {
         )?;
         let proposals = request.into_inner().entries.into_iter().map(|bytes| async move {
             // One that cannot be read is tried again alone; the others have nothing to do with it.
-            let verdict = match unpack::<ForwardedProposal>(&bytes) {
+            let verdict = match proposal::decode(&bytes) {
                 Ok(forwarded) => self.consensus.propose_here(forwarded).await,
                 Err(why) => {
                     tracing::warn!(%why, "a forwarded proposal cannot be read");
                     LeaderDecision::Again
                 }
             };
-            pack(&verdict)
+            let bytes = proposal::encode_decision(&verdict).map(bytes::Bytes::from);
+            bytes.map_err(|error| Status::internal(format!("cannot encode: {error}")))
         });
         let results = futures::future::try_join_all(proposals).await?;
         Ok(Response::new(wire::ProposeResponse { results }))

@@ -15,20 +15,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, RaftError};
+use reeve_codec::proposal;
+pub use reeve_codec::proposal::ForwardedProposal;
+pub(crate) use reeve_codec::proposal::LeaderDecision;
 use reeve_domain::version::entry_format;
 use reeve_domain::{Entry, Refusal};
 use reeve_proto::internal::v1 as wire;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::runtime::{self, time};
 use super::types::{Committed, Payload};
 use super::{Consensus, Unavailable};
-use crate::codec::encode::encode;
 use crate::leadership::log_time::StampRequest;
 use crate::mutant::Mutant;
-use crate::network::channels::{ChannelKind, unpack};
+use crate::network::channels::ChannelKind;
 
 /// Proposals in one batch.
 const BATCH_MAX: usize = 512;
@@ -46,26 +47,6 @@ const QUEUE: usize = 4096;
 const BATCH_LIMIT: Duration = Duration::from_secs(5);
 /// The pause after a failed try, so that a leader that is just coming up is not stormed.
 const PAUSE: Duration = Duration::from_millis(20);
-
-/// An entry on its way to the leader, with what the leader needs to decide again.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ForwardedProposal {
-    pub entry: Entry,
-    /// The verified caller, in policy's own words.
-    #[serde(with = "serde_bytes")]
-    pub caller: Vec<u8>,
-}
-
-/// What the leader made of a proposal.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum LeaderDecision {
-    Committed(Committed),
-    /// Policy said no, here at the leader.
-    Refused(Refusal),
-    /// This node does not lead; nothing was written, or it is not known what was.
-    Again,
-}
 
 struct QueuedProposal {
     bytes: Bytes,
@@ -149,7 +130,9 @@ async fn send(consensus: &Consensus, batch: Vec<QueuedProposal>) {
     };
     let mut results = results.unwrap_or_default().into_iter();
     for answer in answers {
-        let verdict = results.next().and_then(|bytes| unpack(&bytes).ok());
+        let verdict = results
+            .next()
+            .and_then(|bytes| proposal::decode_decision(&bytes).ok());
         // Whoever asked may have reached its deadline.
         drop(answer.send(verdict));
     }
@@ -226,8 +209,9 @@ impl Consensus {
         let bytes = match packed {
             Some(bytes) => bytes.clone(),
             None => {
-                let new = encode(proposal).map_err(|error| Unavailable::Broken(error.to_string()))?;
-                packed.insert(new).clone()
+                let new =
+                    proposal::encode(proposal).map_err(|error| Unavailable::Broken(error.to_string()))?;
+                packed.insert(new.into()).clone()
             }
         };
         let Some(verdict) = self.forwarder().send(bytes).await else {
@@ -290,7 +274,7 @@ impl Consensus {
         let mut entry = proposal.entry;
         entry.format = entry_format(published.state.cluster.version);
         entry.stamp = self.log_time().stamp(published.state.clock, self.asking());
-        let Ok(bytes) = encode(&entry) else {
+        let Ok(bytes) = reeve_codec::entry::encode(&entry).map(Bytes::from) else {
             return LeaderDecision::Again;
         };
         let bytes_max = match &entry.command {

@@ -8,13 +8,13 @@
 
 use std::io::{self, Read, Write};
 
+use reeve_codec::state as codec;
 use reeve_domain::state::pieces::{self, InvalidPieces, StateAssembler};
 use reeve_domain::{State, version};
 use rmp_serde::decode::Error;
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::decode::{PartialCluster, PartialState, unknown_state};
+use crate::decode::{PartialCluster, PartialState, unknown_state};
 use crate::release;
 
 /// How a head begins, and no State does: a map of two, and the first one's name.
@@ -49,7 +49,7 @@ impl From<io::Error> for BodyError {
 pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
     let version = state.cluster.version;
     if version < version::PIECES {
-        return rmp_serde::encode::write_named(to, state).map_err(io::Error::other);
+        return codec::write(state, to);
     }
     let head = Head {
         pieces: LAYOUT,
@@ -59,7 +59,7 @@ pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
     let mut bytes = Vec::new();
     for piece in pieces::of(state) {
         bytes.clear();
-        rmp_serde::encode::write_named(&mut bytes, &piece).map_err(io::Error::other)?;
+        codec::write_piece(&piece, &mut bytes)?;
         to.write_all(&(bytes.len() as u64).to_be_bytes())?;
         to.write_all(&bytes)?;
     }
@@ -78,7 +78,7 @@ pub(super) fn read(mut from: impl Read) -> Result<State, BodyError> {
 }
 
 fn whole(plain: &[u8]) -> Result<State, BodyError> {
-    one(plain).map_err(|error| match rmp_serde::from_slice::<PartialState>(plain) {
+    codec::decode(plain).map_err(|error| match rmp_serde::from_slice::<PartialState>(plain) {
         Ok(seen) => unread(&seen.cluster, &error),
         Err(_) => BodyError::Damaged(error.to_string()),
     })
@@ -96,14 +96,14 @@ fn in_pieces(mut from: impl Read) -> Result<State, BodyError> {
     let (mut gathering, mut bytes) = (StateAssembler::default(), Vec::new());
     let state = loop {
         next_piece(&mut from, &mut bytes)?;
-        let piece = one(&bytes).map_err(|error| unread(&head.cluster, &error))?;
+        let piece = codec::decode_piece(&bytes).map_err(|error| unread(&head.cluster, &error))?;
         if let Some(state) = gathering.take(piece).map_err(|why| unfit(&head.cluster, why))? {
             break state;
         }
     };
     match from.read(&mut [0])? {
         0 => Ok(state),
-        _ => Err(BodyError::Damaged(LEFT_OVER.to_owned())),
+        _ => Err(BodyError::Damaged("bytes are left over".to_owned())),
     }
 }
 
@@ -119,18 +119,6 @@ fn next_piece(from: &mut impl Read, bytes: &mut Vec<u8>) -> Result<(), BodyError
     exactly(size_of::<u64>() as u64, bytes)?;
     let len = bytes.iter().fold(0, |len, byte| len << 8 | u64::from(*byte));
     exactly(len, bytes)
-}
-
-const LEFT_OVER: &str = "bytes are left over";
-
-/// One value that takes all of these bytes.
-fn one<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
-    let mut from = rmp_serde::Deserializer::from_read_ref(bytes);
-    let value = T::deserialize(&mut from)?;
-    match IgnoredAny::deserialize(&mut from) {
-        Err(Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err(Error::InvalidDataRead(io::Error::other(LEFT_OVER))),
-    }
 }
 
 /// Its blocks have opened: what is all there, and cannot be read, is of another release.

@@ -22,7 +22,7 @@ use super::runtime::{self, time};
 use super::snapshot::{LoadedSnapshot, SnapshotFile, SnapshotStore};
 use super::types::{C, Committed, LogId, SnapshotMeta, StoredMembership};
 use super::{AppliedSink, Fatal, NotDurable, TimedEvent};
-use crate::codec::decode::decode;
+use crate::decode::decode;
 use crate::mutant::Mutant;
 use crate::propose::in_flight::InFlightRequests;
 use crate::release;

@@ -19,8 +19,9 @@ mod types;
 
 use std::fmt;
 
+use reeve_convert as convert;
 use reeve_domain::mask::rules::{Fake, Rule, Rules, TableRule};
-use reeve_proto::{convert, v1};
+use reeve_proto::v1;
 
 use self::keyed::Key;
 use self::types::{Kind, Type};

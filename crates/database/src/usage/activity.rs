@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use reeve_convert::time;
 use reeve_domain::TenantId;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{ActivityQuestion, DatabaseSession, MemberActivity, StatementStatistics};
 use sqlx::Row;
 

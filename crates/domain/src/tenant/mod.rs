@@ -23,6 +23,7 @@ use crate::restore::RestoreConflict;
 use crate::secret::Sealed;
 use crate::state::{Change, State};
 use crate::values::{Cidr, Claim, Name, Slug};
+pub use crate::values::{LABELS_MAX, Setting};
 
 /// One tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,14 +131,6 @@ pub struct Schema {
     pub target: u32,
     pub applied: u32,
     pub checksum: String,
-}
-
-/// A typed value of a tenant's own settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Setting {
-    Bool(bool),
-    Int(i64),
-    Text(String),
 }
 
 impl Tenant {
@@ -256,8 +249,6 @@ impl Create {
 pub const CLAIMS_MAX: usize = 64;
 /// Most address ranges one tenant may list.
 pub const ALLOWLIST_MAX: usize = 256;
-/// Most labels, and most settings.
-pub const LABELS_MAX: usize = 64;
 
 /// Reserves the claims, places the database and opens the onboarding operation, all in one change.
 pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {

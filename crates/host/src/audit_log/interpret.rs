@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use reeve_convert::time;
 use reeve_database::identifiers::Ident;
 use reeve_database::marks;
 use reeve_database::roles::REPLICATOR;
@@ -11,7 +12,6 @@ use reeve_database::sql::command::{Command, Kind};
 use reeve_database::sql::{self, Statement};
 use reeve_domain::TenantId;
 use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
-use reeve_proto::convert::time;
 use serde::{Deserialize, Serialize};
 
 use super::line::{Event, Line, PgauditEntry};

@@ -28,12 +28,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use reeve_convert::time;
 use reeve_database::marks;
 use reeve_database::redact::Names;
 use reeve_database::roles::DUMP_ROLE;
 use reeve_domain::audit_store::alerts::EMERGENCY_ACCESS;
 use reeve_domain::{Stamp, TenantId};
-use reeve_proto::convert::time;
 use reeve_proto::v1::{AuditLogProblem, DatabaseAuditRecord as Record};
 use tokio::time::Instant;
 use tracing::warn;

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use reeve_convert::time;
 use reeve_database::progress::Progress;
 use reeve_database::provision::CANARY;
 use reeve_database::server::connect;
 use reeve_database::{Error, Server};
 use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
 use reeve_storage::backup::clock::{self, Check};
 use reeve_storage::backup::pgbackrest::replay::Stop;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use reeve_convert::time::from_micros;
 use reeve_database::identifiers::quoted;
 use reeve_database::progress::Progress;
 use reeve_database::provision::CANARY;
@@ -15,7 +16,6 @@ use reeve_database::server::connect;
 use reeve_database::tenant::shadow_id;
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
-use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{RestoreServer, ServerReplaced, step_report};
 use reeve_storage::backup::clock;
 use reeve_storage::files::rename;

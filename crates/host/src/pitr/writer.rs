@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use reeve_convert::time::from_micros;
 use reeve_database::Error;
 use reeve_database::backoff::Backoff;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
-use reeve_proto::convert::time::from_micros;
 use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
 use reeve_storage::backup::Expected;
 use reeve_storage::backup::pgbackrest::ROOT;
@@ -183,10 +183,7 @@ impl Writer {
     fn extend_to(&mut self, mark: &Mark) {
         let growing = self.contents.as_mut().filter(|contents| contents.growing);
         if let Some(range) = growing.and_then(|contents| contents.ranges.last_mut()) {
-            let from = range
-                .start_time
-                .as_ref()
-                .and_then(reeve_proto::convert::time::micros);
+            let from = range.start_time.as_ref().and_then(reeve_convert::time::micros);
             range.end_time = Some(from_micros(from.unwrap_or(0).max(mark.time - 1_000)));
         }
     }

@@ -3,7 +3,6 @@
 mod client_verification;
 mod issuing;
 mod server_verification;
-mod signed_records;
 
 use std::{
     net::SocketAddr,

@@ -1,12 +1,12 @@
 //! Generates the ids and secrets of a new tenant or join token, before anything is proposed.
 
+use reeve_convert::NewTenantSpec;
 use reeve_domain::backup::deleted::Identity;
 use reeve_domain::credential::Slot;
 use reeve_domain::secret::Sealed;
 use reeve_domain::tenant::Create;
 use reeve_domain::{OperationId, State, TenantId};
 use reeve_pki::{JoinToken, token};
-use reeve_proto::convert::NewTenantSpec;
 use tonic::Status;
 
 use crate::api::status;

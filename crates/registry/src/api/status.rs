@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_convert as convert;
 use reeve_domain::group::obstacles;
 use reeve_domain::tenant::Class;
 use reeve_domain::values::{Claim, Name};
@@ -48,7 +49,7 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
             let why = no_capacity_message(state, region, class);
             error::status(Reason::NoCapacity, why, &[("region", region.as_str())])
         }
-        other => error::refusal(other),
+        other => convert::refusal(other),
     };
     match field_of(rpc, refusal) {
         Some(field) => error::about(&status, field),
@@ -125,7 +126,7 @@ fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
 
 /// No such tenant, or none that the caller may see: one answer for both.
 pub(super) fn no_tenant(text: &str) -> Status {
-    error::refusal(&Refusal::TenantNotFound(text.to_owned()))
+    convert::refusal(&Refusal::TenantNotFound(text.to_owned()))
 }
 
 /// Like `no_tenant`, with the revision: a client may cache the error until it sees a newer one.

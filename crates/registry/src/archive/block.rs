@@ -1,6 +1,6 @@
 //! Packs consecutive revisions into blocks, so that the store holds fewer, larger values.
 
-use std::io::Cursor;
+use reeve_codec::archive as codec;
 
 use super::{ArchiveError, Change};
 
@@ -18,12 +18,9 @@ pub(super) struct Block {
 /// Packs changes in ascending order of their revisions.
 pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<Vec<Block>, ArchiveError> {
     let mut blocks: Vec<Block> = Vec::new();
-    let mut encoded = Vec::new();
     for change in changes {
         let revision = change.revision.0;
-        encoded.clear();
-        rmp_serde::encode::write_named(&mut encoded, change)
-            .map_err(|e| ArchiveError::Seal(e.to_string()))?;
+        let encoded = codec::encode(change).map_err(|e| ArchiveError::Seal(e.to_string()))?;
         match blocks.last_mut() {
             Some(block) if block.last + 1 == revision && block.bytes.len() + encoded.len() <= BYTES_MAX => {
                 block.last = revision;
@@ -45,10 +42,7 @@ pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<
 
 /// The changes of a block that begins at this revision; nothing when it is not what it should be.
 pub(super) fn unpack(first: u64, bytes: &[u8]) -> Option<Vec<Change>> {
-    let (mut changes, mut reader): (Vec<Change>, _) = (Vec::new(), Cursor::new(bytes));
-    while (reader.position() as usize) < bytes.len() {
-        changes.push(rmp_serde::from_read(&mut reader).ok()?);
-    }
+    let changes = codec::decode_all(bytes).ok()?;
     let in_order = (first..)
         .zip(&changes)
         .all(|(revision, change)| change.revision.0 == revision);

@@ -37,14 +37,14 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
-use reeve_domain::{Applied, Event, Operation, OperationId, Revision, State, audit::Record};
-use serde::{Deserialize, Serialize};
+use reeve_domain::{Event, Operation, OperationId, Revision, State, audit::Record};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 pub use check::CheckCursor;
 pub use error::ArchiveError;
+pub use reeve_codec::archive::Change;
 pub use store::Cipher;
 
 use store::Store;
@@ -58,29 +58,6 @@ const QUEUE_MAX: usize = 8_192;
 const SMALL_BYTES_MAX: u64 = 32 << 20;
 /// Most records or changes in one answer.
 pub const LIMIT_MAX: usize = 1_000;
-
-/// All that one revision left behind.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Change {
-    pub revision: Revision,
-    pub events: Arc<[Event]>,
-    pub record: Option<Arc<Record>>,
-    pub retired: Vec<Operation>,
-}
-
-impl Change {
-    /// What an applied entry left; nothing when nothing happened.
-    pub fn of(applied: &Applied) -> Option<Change> {
-        let record = Some(applied.record.clone()?);
-        Some(Change {
-            revision: applied.revision,
-            events: applied.events.clone(),
-            record,
-            retired: applied.retired.clone(),
-        })
-    }
-}
 
 /// What watchers were told of one revision.
 pub type RevisionEvents = (Revision, Arc<[Event]>);

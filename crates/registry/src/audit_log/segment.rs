@@ -1,13 +1,13 @@
 //! A verified segment, the objects that it is stored as, and the events in them.
 
 use prost::Message;
+use reeve_convert::audit_event::stamp;
 use reeve_domain::audit_store::layout::PartName;
 use reeve_domain::audit_store::search::{Event, POSTGRES};
 use reeve_domain::audit_store::{MemberHead, tenants};
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::values::Name;
 use reeve_domain::{Stamp, State, TenantId};
-use reeve_proto::convert::audit_event::stamp;
 use reeve_proto::v1;
 
 /// The latest time that fits in an object's name.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use reeve_convert::signed_record::{Error, RecordExport, RecordVerifier, SignedRecord, read};
 use reeve_domain::agent_record::{Statement, StatementBody};
 use reeve_domain::secret::Sealed;
 use reeve_domain::{Revision, State, TenantId};
-use reeve_pki::signed_record::{Error, RecordExport, RecordVerifier, SignedRecord, read};
 use serde::Serialize;
 
 use super::BackupError;

@@ -130,18 +130,15 @@ fn check_contents<R: Read>(
         next = frames.next()?;
     }
     let state_bytes = state.len() as u64;
-    let decoded = rmp_serde::from_slice(&state);
+    let decoded = reeve_codec::state::decode(&state);
     drop(state);
     let state: State = decoded.map_err(|error| BackupError::Odd(format!("state: {error}")))?;
     fits(&header, &state)?;
 
     let mut chains = ChainVerifier::new(&state);
     while let Some(frame) = next.take_if(|frame| frame.kind == FrameKind::Changes) {
-        let plain = open(&frame)?;
-        let mut rest = plain.as_slice();
-        while !rest.is_empty() {
-            let change: Change =
-                rmp_serde::from_read(&mut rest).map_err(|error| frame.damaged(error.to_string()))?;
+        let changes = reeve_codec::archive::decode_all(&open(&frame)?);
+        for change in changes.map_err(|error| frame.damaged(error.to_string()))? {
             chains.hear(&change)?;
             take(change)?;
         }

@@ -101,7 +101,7 @@ pub fn save(
         block: Vec::new(),
         bytes: 0,
     };
-    rmp_serde::encode::write_named(&mut blocks, copy.state).map_err(io::Error::other)?;
+    reeve_codec::state::write(copy.state, &mut blocks)?;
     blocks.flush_block()?;
     let mut foot = Footer {
         state_bytes: blocks.bytes,
@@ -128,7 +128,7 @@ fn put_changes<W: Write>(
             break;
         };
         for change in changes.iter().filter(|change| change.revision <= last) {
-            block.append(&mut pack(change)?);
+            block.append(&mut reeve_codec::archive::encode(change)?);
             foot.changes += 1;
             foot.records += u64::from(change.record.is_some());
             if block.len() >= BLOCK_BYTES {

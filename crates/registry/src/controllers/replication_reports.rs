@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reeve_consensus::Consensus;
+use reeve_convert::replication::{LeaderView, ReportDetails};
 use reeve_domain::State;
 use reeve_domain::group::admission::VersionCache;
 use reeve_domain::group::handover::ReportedRole;
@@ -13,7 +14,6 @@ use reeve_domain::group::{Group, config};
 use reeve_domain::integrity::guard::standby_fault;
 use reeve_domain::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
 use reeve_domain::values::Name;
-use reeve_proto::convert::replication::{LeaderView, ReportDetails};
 use tokio::time::Instant;
 
 use super::Shared;

@@ -160,7 +160,10 @@ pub async fn fetch_changes(
     let range = ArchiveRequest { from };
     let response = consensus.fetch_archive(node, pack(&range)?).await;
     let response = response.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
-    response.iter().map(|bytes| unpack(bytes)).collect()
+    let changes = response.iter().map(|bytes| reeve_codec::archive::decode(bytes));
+    changes
+        .collect::<Result<_, _>>()
+        .map_err(|_| PeerRpcError::Garbled)
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -257,8 +260,9 @@ impl PeerHandlers for PeerRpcHandler {
             .map_err(|error| error.to_string())?;
         changes
             .iter()
-            .map(|change| pack(change).map_err(|error| error.to_string()))
-            .collect()
+            .map(|change| reeve_codec::archive::encode(change).map(Bytes::from))
+            .collect::<Result<_, _>>()
+            .map_err(|error| error.to_string())
     }
 }
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use reeve_convert::time;
 use reeve_domain::State;
 use reeve_domain::alert::Alert;
-use reeve_proto::convert::time;
 use serde::Serialize;
 
 use crate::config::Alerts;

@@ -3,9 +3,9 @@
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation, decode, decode_header};
+use reeve_convert as convert;
 use reeve_domain::identity::provider_session::Logout;
 use reeve_domain::identity::sso;
-use reeve_proto::convert;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -121,7 +121,7 @@ pub fn describe(code: &str, description: &str) -> String {
 
 /// The start of a provider's text, without what would control a terminal.
 pub(super) fn printable(text: &str, bytes_max: usize) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || reeve_proto::convert::is_odd(c));
+    let words = text.split(|c: char| c.is_whitespace() || reeve_convert::is_odd(c));
     let mut line = words
         .filter(|word| !word.is_empty())
         .collect::<Vec<_>>()

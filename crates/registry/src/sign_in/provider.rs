@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reeve_convert as convert;
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::identity::provider_session::{Logout, ProviderSession};
 use reeve_domain::identity::session::Kind;
 use reeve_domain::identity::sso;
-use reeve_proto::convert;
 use reeve_storage::http_client;
 use serde_json::Value;
 use url::{Url, form_urlencoded};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use reeve_convert::replication::status;
 use reeve_domain::group::features::{self, Feature};
 use reeve_domain::group::{failover, software, updates};
 use reeve_domain::replication::{Blocker, Cause, Decision, plan};
 use reeve_domain::{Stamp, State};
-use reeve_proto::convert::replication::status;
 use reeve_proto::v1::MemberRole;
 
 use super::gauge_table::GaugeTable;

@@ -3,9 +3,9 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use reeve_convert::people::People;
 use reeve_domain::policy::Action;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::people::People;
 use reeve_proto::v1;
 use reeve_proto::v1::access_service_client::AccessServiceClient;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;

@@ -43,6 +43,13 @@ fn shipped_programs_have_no_injected_bugs() {
 }
 
 #[test]
+fn the_client_builds_without_the_state_machine() {
+    let linked = packages(&["--edges=no-dev", "--all-features", "-preeve-client"]);
+    let has = |name| linked.iter().any(|line| line.starts_with(name));
+    assert!(has("reeve-types ") && !has("reeve-domain "), "{linked:#?}");
+}
+
+#[test]
 fn each_crate_of_the_workspace_has_its_own_optimization_level() {
     let levels = &toml_of("Cargo.toml")["profile"]["dev"]["package"];
     for line in packages(&["--workspace", "--depth=0"]) {

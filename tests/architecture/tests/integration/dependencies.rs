@@ -5,35 +5,38 @@ use std::collections::BTreeSet;
 use crate::workspace::{closure, linked, root, toml_of};
 
 /// Each crate's folder, and the workspace crates that it may depend on outside its tests.
-const CRATES: [(&str, &str); 28] = [
-    ("crates/domain", ""),
+const CRATES: [(&str, &str); 31] = [
+    ("crates/types", ""),
+    ("crates/domain", "types"),
+    ("crates/codec", "domain"),
     ("crates/schema", ""),
     ("crates/config", ""),
     ("crates/storage", ""),
-    ("crates/pki", "domain"),
+    ("crates/pki", ""),
     ("crates/keys", "domain storage"),
     ("crates/bootstrap", "pki"),
-    ("proto", "domain pki"),
-    ("crates/audit", "domain storage proto"),
-    ("crates/client", "domain pki storage proto"),
-    ("crates/consensus", "domain pki storage proto"),
+    ("proto", "types pki"),
+    ("crates/convert", "domain pki proto"),
+    ("crates/audit", "domain storage proto convert"),
+    ("crates/client", "types pki storage proto"),
+    ("crates/consensus", "domain codec pki storage proto"),
     ("crates/policy", "domain"),
-    ("crates/web", "domain proto"),
+    ("crates/web", "domain proto convert"),
     (
         "crates/registry",
-        "domain keys pki storage proto audit config consensus policy schema web",
+        "domain keys pki storage proto convert audit codec config consensus policy schema web",
     ),
-    ("crates/database", "domain storage proto schema"),
-    ("crates/host", "domain pki storage proto client database"),
+    ("crates/database", "domain storage proto convert schema"),
+    ("crates/host", "domain pki storage proto convert client database"),
     (
         "crates/agent",
-        "domain keys pki storage proto config client schema database host",
+        "domain keys pki storage proto convert config client schema database host",
     ),
     ("crates/load", "pki proto client"),
-    ("crates/local", "pki storage proto client bootstrap"),
+    ("crates/local", "pki storage proto convert client bootstrap"),
     (
         "crates/cli",
-        "domain keys pki storage proto audit client schema database bootstrap load local",
+        "domain keys pki storage proto convert audit client schema database bootstrap load local",
     ),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
     (
@@ -44,7 +47,7 @@ const CRATES: [(&str, &str); 28] = [
     ("tests/deploy", ""),
     ("tests/features", ""),
     ("tests/support", ""),
-    ("tests/chaos", "domain pki proto client local support"),
+    ("tests/chaos", "domain pki proto convert client local support"),
     ("tests/interop", "pki proto client local"),
     ("tests/invalid-input", "domain pki proto client local"),
 ];
@@ -109,10 +112,13 @@ fn every_crate_is_listed() {
 #[test]
 fn the_domain_depends_only_on_pure_libraries() {
     let allowed = DOMAIN_LIBRARIES.map(String::from).into();
-    let dependencies = linked(&manifest("crates/domain"));
-    assert!(dependencies.contains("serde"));
-    let found: Vec<_> = dependencies.difference(&allowed).collect();
-    assert!(found.is_empty(), "domain depends on {found:?}");
+    for folder in ["crates/types", "crates/domain"] {
+        let mut dependencies = linked(&manifest(folder));
+        dependencies.remove("reeve-types");
+        assert!(dependencies.contains("serde"));
+        let found: Vec<_> = dependencies.difference(&allowed).collect();
+        assert!(found.is_empty(), "{folder} depends on {found:?}");
+    }
 }
 
 #[test]

@@ -64,8 +64,10 @@ fn the_domain_is_pure() {
         assert!(!breaches(&planted(bad), &IMPURE).is_empty(), "not seen: {bad}");
     }
 
-    let found = breaches(&sources("crates/domain/src"), &IMPURE);
-    assert!(found.is_empty(), "{found:#?}");
+    for folder in ["crates/types/src", "crates/domain/src"] {
+        let found = breaches(&sources(folder), &IMPURE);
+        assert!(found.is_empty(), "{found:#?}");
+    }
 }
 
 #[test]

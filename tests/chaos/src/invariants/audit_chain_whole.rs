@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reeve_client::grpc::Api;
 use reeve_client::v1::{ListShardsRequest, TailRecordsRequest};
+use reeve_convert as convert;
 use reeve_domain::audit::{Head, Record, Verifier};
 use reeve_local::{Fleet, until};
-use reeve_proto::convert;
 
 use super::Mutant;
 use crate::history::History;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reeve_domain::integrity::SERVER;
 use reeve_host::integrity::Outcome;
-use reeve_proto::convert::time::duration;
+use reeve_convert::time::duration;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
 use tracing::warn;

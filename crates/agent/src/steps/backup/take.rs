@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use reeve_convert::time;
 use reeve_database::backup::contents::{definitions, record, relations};
 use reeve_database::backup::dump::{self, QUOTE_ALL, Snapshot, dump_failed};
 use reeve_database::backup::{bad_order, program, shortened, unlogged};
@@ -13,7 +14,6 @@ use reeve_domain::Stamp;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::{Host, Mode};
-use reeve_proto::convert::time;
 use reeve_proto::v1::{self, TakeBackup};
 use reeve_storage::backup::{Contents, Manifest, Parts, Repository, clock};
 use tokio::io::AsyncWriteExt;

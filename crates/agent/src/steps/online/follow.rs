@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use reeve_client::grpc::Api;
+use reeve_convert::time::length;
 use reeve_database::Error;
 use reeve_database::backup::bad_order;
 use reeve_database::identifiers::literal;
@@ -19,7 +20,6 @@ use reeve_database::roles::migrator;
 use reeve_host::TlsFiles;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
-use reeve_proto::convert::time::length;
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{
     Endpoint, ErrorReason, FollowChanges, MovePhase, MoveProgress, MoveTarget, SyncMoveRequest,

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use reeve_convert::history as convert;
 use reeve_database::usage::Sample;
 use reeve_domain::{Stamp, TenantId};
 use reeve_host::{Mode, disk};
-use reeve_proto::convert::history as convert;
 use reeve_proto::v1::{MemberActivity, MemberHistory};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};

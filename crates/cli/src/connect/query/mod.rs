@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant};
-use reeve_proto::convert::time;
+use reeve_convert::time;
 
 use self::execute::Rows;
 use self::results::Results;

@@ -57,7 +57,7 @@ impl<T> WithDisks<T> {
     }
 }
 
-impl<T: Show> Show for WithDisks<T> {
+impl<T: Show + Serialize> Show for WithDisks<T> {
     fn page(&self) -> Page {
         if self.disks.is_empty() {
             return self.group.page();

@@ -1,9 +1,9 @@
 //! Output for the last 24 hours of a tenant's or a group's load.
 
 use reeve_client::v1;
+use reeve_convert::history as convert;
 use reeve_domain::Stamp;
 use reeve_domain::usage::history::{self, Metric};
-use reeve_proto::convert::history as convert;
 use serde::Serialize;
 
 use crate::output::{Page, Show, ago_ms, bytes, col, lines, plain, table, time, to_the_second, wrap};

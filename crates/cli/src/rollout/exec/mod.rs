@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use reeve_client::v1;
-use reeve_proto::convert::time;
+use reeve_convert::time;
 use reeve_schema::{File, Kind, Layout, Migration};
 use tokio::signal::unix::{SignalKind, signal};
 

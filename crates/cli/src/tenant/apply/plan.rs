@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use reeve_client::v1::{self, tenant::Class, tenant::State};
+use reeve_convert as convert;
 use reeve_domain::values::Claim;
-use reeve_proto::convert;
 
 use super::Apply;
 use super::column::Position;

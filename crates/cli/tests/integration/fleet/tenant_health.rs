@@ -35,9 +35,7 @@ async fn resolve(fleet: &Fleet, require_ready: bool) -> Result<Vec<Result<v1::Re
     let mut answers = Vec::new();
     for node in fleet.nodes() {
         let request = v1::ResolveRequest {
-            claim: Some(reeve_proto::convert::claim(
-                Selector::parse("cho-ray.example")?.claim(),
-            )),
+            claim: Some(reeve_convert::claim(Selector::parse("cho-ray.example")?.claim())),
             require_ready,
             ..Default::default()
         };
@@ -139,7 +137,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
                 claims: ["cho-ray.example", "nowhere.example"]
                     .map(Selector::domain)
                     .into_iter()
-                    .map(|selector| Ok(reeve_proto::convert::claim(selector?.claim())))
+                    .map(|selector| Ok(reeve_convert::claim(selector?.claim())))
                     .collect::<Result<Vec<_>>>()?,
                 require_ready,
                 ..Default::default()

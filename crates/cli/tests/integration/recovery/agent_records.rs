@@ -6,10 +6,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::{Access, v1};
+use reeve_convert::signed_record::{RecordExport, read};
 use reeve_domain::agent_record::StatementBody;
 use reeve_domain::tenant::Status;
 use reeve_local::{Fleet, examples_dir, tenants, until};
-use reeve_pki::signed_record::{RecordExport, read};
 use serde_json::Value;
 
 use crate::fixtures::recovery::{self, RecoveryFixture, TIMEOUT, reeve, reeve_owned};

@@ -19,7 +19,7 @@ const TONIC_IMPLS: [&str; 3] = [
 ];
 /// Crates whose types are let out here, and where those are written.
 const LENDERS: [(&str, &str); 2] = [
-    ("reeve_domain", "../domain/src"),
+    ("reeve_types", "../types/src"),
     ("reeve_pki", "../../crates/pki/src"),
 ];
 

@@ -20,7 +20,7 @@ use reeve_storage::envelope::EnvelopeKey;
 
 use super::log_store::append_all;
 use crate::Fatal;
-use crate::codec::decode::decode;
+use crate::decode::decode;
 use crate::gold;
 use crate::log::LogStore;
 use crate::log::wal;

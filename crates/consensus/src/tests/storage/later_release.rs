@@ -139,11 +139,11 @@ async fn a_raise_beyond_what_this_program_knows_ends_it() {
         to,
         known: known.collect(),
     });
-    let mut entry: reeve_domain::Entry = rmp_serde::from_slice(&later(1, raise)).unwrap();
+    let mut entry: reeve_domain::Entry = reeve_codec::entry::decode(&later(1, raise)).unwrap();
     entry.policy_rev = state.policy_rev;
     let entry = Entry {
         log_id: log_id(1, 1, 41),
-        payload: EntryPayload::Normal(Payload(rmp_serde::to_vec_named(&entry).unwrap().into())),
+        payload: EntryPayload::Normal(Payload(reeve_codec::entry::encode(&entry).unwrap().into())),
     };
     assert!(
         machine
@@ -173,7 +173,7 @@ fn at(index: u64) -> SnapshotMeta {
 
 /// The bytes of a State with one more field.
 fn with_a_later_field(state: &State) -> Vec<u8> {
-    let mut bytes = rmp_serde::to_vec_named(state).unwrap();
+    let mut bytes = reeve_codec::state::encode(state).unwrap();
     // A map of more than fifteen pairs: its type, and their number in two bytes.
     assert_eq!(bytes[0], 0xde);
     bytes[2] += 1;
@@ -184,7 +184,7 @@ fn with_a_later_field(state: &State) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
-    let plain = |state: &State| rmp_serde::to_vec_named(state).unwrap();
+    let plain = |state: &State| reeve_codec::state::encode(state).unwrap();
     let next = Versions::KNOWN.max + 1;
     let cases = [
         (

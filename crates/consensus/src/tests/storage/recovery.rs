@@ -53,7 +53,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
         seed: Seed::default(),
         command,
     };
-    let payload = rmp_serde::to_vec_named(&entry).unwrap();
+    let payload = reeve_codec::entry::encode(&entry).unwrap();
     types::Entry {
         log_id: log_id(1, 1, index),
         payload: EntryPayload::Normal(Payload(payload.into())),

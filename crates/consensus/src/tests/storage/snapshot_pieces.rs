@@ -9,7 +9,7 @@ use reeve_domain::{Revision, State, Tenant, version};
 use reeve_storage::envelope::EnvelopeKey;
 use serde_bytes::ByteBuf;
 
-use crate::codec::decode::PartialState;
+use crate::decode::PartialState;
 use crate::gold;
 use crate::snapshot::SnapshotStore;
 use crate::tests::cluster::name;
@@ -22,7 +22,7 @@ const END: &[u8] = b"\0\0\0\0\0\0\0\x04\xa3End";
 fn busy() -> State {
     let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
     let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
-    let mut state: State = rmp_serde::from_slice(&bytes).unwrap();
+    let mut state: State = reeve_codec::state::decode(&bytes).unwrap();
     state.cluster.version = version::PIECES;
     let mut tenant = Tenant::clone(state.find_tenant("cho-ray").unwrap());
     assert!(tenant.unready.is_some() && tenant.operation.is_some() && tenant.credential.rotated.is_some());
@@ -80,7 +80,7 @@ fn golden_pieces_are_read_as_they_were_written() {
 fn a_state_without_a_cluster_version_is_written_whole() {
     let mut state = busy();
     state.cluster.version = 0;
-    assert!(written(&state) == rmp_serde::to_vec_named(&state).unwrap());
+    assert!(written(&state) == reeve_codec::state::encode(&state).unwrap());
     assert_eq!(load(&written(&state)).unwrap(), state);
 }
 
@@ -88,7 +88,7 @@ fn a_state_without_a_cluster_version_is_written_whole() {
 #[test]
 fn who_knows_no_pieces_reads_no_state_and_sees_the_version() {
     let bytes = written(&busy());
-    let error = rmp_serde::from_slice::<State>(&bytes).unwrap_err();
+    let error = reeve_codec::state::decode(&bytes).unwrap_err();
     assert!(error.to_string().contains("unknown field `pieces`"), "{error}");
     let seen: PartialState = rmp_serde::from_slice(&bytes).unwrap();
     assert_eq!(seen.cluster.version, version::PIECES);

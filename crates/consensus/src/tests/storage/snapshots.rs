@@ -22,7 +22,7 @@ use reeve_storage::envelope::EnvelopeKey;
 fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    let state = rmp_serde::to_vec_named(&State::default()).unwrap();
+    let state = reeve_codec::state::encode(&State::default()).unwrap();
     // Another whole value, a byte that begins none, one that begins a text which is not there.
     for more in [&[0xc0][..], &[0xc1], &[0xd9], &[0xd9, 9, b'x']] {
         let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
@@ -43,7 +43,7 @@ fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
 fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
     let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
     let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
-    let state: State = rmp_serde::from_slice(&bytes).unwrap();
+    let state: State = reeve_codec::state::decode(&bytes).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let file = store.write(&SnapshotMeta::default(), &state, || Ok(())).unwrap();

@@ -13,14 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
+use reeve_convert as convert;
+use reeve_convert::BadField;
 use reeve_domain::plan::AgentLiveness;
 use reeve_domain::plan::operations::{OperationDecision, Reason as WaitReason, decide_next};
 use reeve_domain::request::Key;
 use reeve_domain::{Answer, NodeId, Operation, OperationId, Refusal, Revision, Stamp, State};
 use reeve_proto::CanonicalRequest;
-use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::{convert, v1};
+use reeve_proto::v1;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -347,7 +348,7 @@ impl HandlerContext {
         let committed = policy::propose_with_permit(&self.node, permit, intent, timeout, removal_permit)
             .await
             .map_err(unavailable)?;
-        let answer = committed.outcome.map_err(|refusal| error::refusal(&refusal));
+        let answer = committed.outcome.map_err(|refusal| convert::refusal(&refusal));
         answer.map(drop)
     }
 

@@ -1,5 +1,6 @@
 //! Evaluates the policies before a call's command is proposed, and finds or requests its approval.
 
+use reeve_convert as convert;
 use reeve_domain::access_policy::{Order, approval};
 use reeve_domain::identity::profile::{holder, is_same_person};
 use reeve_domain::ids::ApprovalId;
@@ -81,7 +82,7 @@ impl HandlerContext {
                     // An approver must not be asked for a login that would be refused.
                     order
                         .check(&state, requester)
-                        .map_err(|refusal| error::refusal(&refusal))?;
+                        .map_err(|refusal| convert::refusal(&refusal))?;
                 }
                 let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
                 if state.cluster.version >= version::RELEASE_0_3 {
@@ -92,7 +93,7 @@ impl HandlerContext {
                     .because(fields.reason);
                 let own = policy::decide(&state, &call.caller, Action::KnowSelf, None)?;
                 let committed = self.commit(call, own, intent).await?;
-                committed.outcome.map_err(|refusal| error::refusal(&refusal))?;
+                committed.outcome.map_err(|refusal| convert::refusal(&refusal))?;
                 let id = find(&self.state(), &approval::Status::is_open);
                 id.ok_or_else(|| status::behind("the approval is not on this node yet; repeat the request"))?
             }

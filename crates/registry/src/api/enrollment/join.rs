@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use reeve_convert as convert;
 use reeve_domain::access::{
     JoinKind, MintToken, NodeAddresses, RedeemToken, RedeemedToken, TOKEN_TTL_MS_MAX,
 };
@@ -45,7 +46,7 @@ impl PresentedToken {
         request_parts: &[&[u8]],
         expect: JoinKind,
     ) -> Result<PresentedToken, Status> {
-        let invalid = || error::refusal(&Refusal::TokenInvalid);
+        let invalid = || convert::refusal(&Refusal::TokenInvalid);
         let hashes: Vec<_> = request_parts
             .iter()
             .map(|part| digest::of_bytes(&[part]))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prost::Message;
+use reeve_convert as convert;
 use reeve_domain::NodeId;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;
@@ -152,7 +153,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
     async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
-        let caller = policy::read_caller(&forwarded.caller).map_err(|refusal| error::refusal(&refusal))?;
+        let caller = policy::read_caller(&forwarded.caller).map_err(|refusal| convert::refusal(&refusal))?;
         let timeout = Duration::from_millis(forwarded.patience_ms).min(TIMEOUT_MAX);
         let call = AdmittedCall {
             rpc,

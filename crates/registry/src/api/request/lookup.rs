@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use reeve_convert::BadField;
 use reeve_domain::request::Key;
 use reeve_domain::values::{Claim, Slug};
 use reeve_domain::{Answer, OperationId, State, Tenant, TenantId};
-use reeve_proto::convert::BadField;
 use tonic::Status;
 
 use crate::api::context::HandlerContext;

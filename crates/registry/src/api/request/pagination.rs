@@ -7,8 +7,8 @@ use std::ops::Bound;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use imbl::OrdMap;
+use reeve_convert::BadField;
 use reeve_domain::digest;
-use reeve_proto::convert::BadField;
 
 /// The page size if the request sets none.
 const SIZE_DEFAULT: usize = 100;

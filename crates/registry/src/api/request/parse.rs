@@ -1,14 +1,14 @@
-//! Validates request fields that only the API reads; `reeve_proto::convert` parses the rest.
+//! Validates request fields that only the API reads; `reeve_convert` parses the rest.
 
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField, DISPLAY_NAME_BYTES_MAX, time};
 use reeve_domain::TenantId;
 use reeve_domain::alert::NOTE_BYTES_MAX;
 use reeve_domain::credential::{INSTANCE_BYTES_MAX, Slot};
 use reeve_domain::digest::Hash;
 use reeve_domain::values::Name;
 use reeve_pki::{SpiffeId, ca};
-use reeve_proto::convert::{self, BadField, DISPLAY_NAME_BYTES_MAX, time};
 use reeve_proto::error::{self, Reason};
 use tonic::Status;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use reeve_convert::BadField;
+use reeve_convert::time;
 use reeve_domain::Revision;
-use reeve_proto::convert::BadField;
-use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::read_level::Level as Wire;
 use tonic::Status;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::access::{self, JoinKind, MintToken};
 use reeve_domain::group::{external, failover};
 use reeve_domain::ids::TokenId;
@@ -10,7 +11,6 @@ use reeve_domain::policy::{self as rules, Action, Role};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, TenantId};
 use reeve_pki::{JoinToken, Kind};
-use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::v1::access_service_server::AccessService;
 use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
@@ -52,7 +52,7 @@ impl AccessService for AccessHandler {
         let permit = grant.permit(&state, None)?;
         if check_new_member(&state, &order).is_err() {
             let newest = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
-            check_new_member(&newest.state, &order).map_err(|refusal| error::refusal(&refusal))?;
+            check_new_member(&newest.state, &order).map_err(|refusal| convert::refusal(&refusal))?;
         }
         let command = Command::MintToken(order);
         super::identity::check_escalation(&call, &command)?;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::access::Principal;
 use reeve_domain::access_policy::approval::{self, Approval};
 use reeve_domain::access_policy::{Document, Order, Resource, TEXT_BYTES_MAX};
@@ -11,10 +12,9 @@ use reeve_domain::policy::{self as roles, Action};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_policy::{Engine, Subject, Verdict};
-use reeve_proto::convert::{self, BadField, time};
+use reeve_proto::v1;
 use reeve_proto::v1::get_policy_decision_response::Decision;
 use reeve_proto::v1::policy_service_server::PolicyService;
-use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
@@ -235,7 +235,7 @@ impl PolicyService for PolicyHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         if !approval::get(&state, &id).is_ok_and(|known| sees(&grant, known)) {
-            return Err(error::refusal(&Refusal::ApprovalNotFound(id.to_string())));
+            return Err(convert::refusal(&Refusal::ApprovalNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
         let order = approval::Decide {
@@ -327,7 +327,7 @@ fn find_principal<'a>(state: &'a State, text: &str) -> Result<&'a Principal, Sta
             let why = format!("could be {} or {}; give the whole id", one.id, other.id);
             Err(BadField::new("principal", why).into())
         }
-        (None, _) => Err(error::refusal(&Refusal::PrincipalNotFound(text.to_owned()))),
+        (None, _) => Err(convert::refusal(&Refusal::PrincipalNotFound(text.to_owned()))),
     }
 }
 

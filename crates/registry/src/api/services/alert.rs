@@ -1,13 +1,14 @@
 //! AlertService: lists and acknowledges alerts, and raises test alerts.
 
+use reeve_convert as convert;
+use reeve_convert::BadField;
 use reeve_domain::alert::{Acknowledge, Alert, Kind, Subject, TestAlert};
 use reeve_domain::ids::AlertId;
 use reeve_domain::tenant::Tenant;
 use reeve_domain::{Answer, Command, Refusal, State};
-use reeve_proto::convert::BadField;
 use reeve_proto::error::Reason;
 use reeve_proto::v1::alert_service_server::AlertService;
-use reeve_proto::{convert, error, v1};
+use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
@@ -43,7 +44,7 @@ impl AlertService for AlertHandler {
         let state = &reading.state;
         let grant = check(state, &call)?;
         if let Some(name) = &group {
-            state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+            state.group(name).map_err(|refusal| convert::refusal(&refusal))?;
         }
         let named = (!wire.tenant.is_empty()).then(|| lookup::tenant(state, &grant, "tenant", &wire.tenant));
         let tenant = named.transpose()?;
@@ -79,7 +80,7 @@ impl AlertService for AlertHandler {
             .get(&alert)
             .is_some_and(|known| shown(&state, &call, &grant, known, None).is_none())
         {
-            return Err(error::refusal(&Refusal::AlertNotFound(alert.to_string())));
+            return Err(convert::refusal(&Refusal::AlertNotFound(alert.to_string())));
         }
         let order = Acknowledge {
             alert,
@@ -130,7 +131,7 @@ impl AlertHandler {
             .alerts
             .get(id)
             .and_then(|alert| shown(&answered.state, call, &grant, alert, None));
-        found.ok_or_else(|| error::refusal(&Refusal::AlertNotFound(id.to_string())))
+        found.ok_or_else(|| convert::refusal(&Refusal::AlertNotFound(id.to_string())))
     }
 }
 

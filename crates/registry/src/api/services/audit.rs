@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::audit::{self, Head, Record};
 use reeve_domain::values::Slug;
 use reeve_domain::{Revision, State, TenantId};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::audit_service_server::AuditService;

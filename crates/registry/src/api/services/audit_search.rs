@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use reeve_convert as convert;
+use reeve_convert::BadField;
+use reeve_convert::audit_event::{event, event_from_wire};
 use reeve_domain::audit_store::search::{Filter, Hits, Key, POSTGRES, REGISTRY, start_of};
 use reeve_domain::audit_store::tenants::{self, Origin};
 use reeve_domain::audit_store::{self, alerts};
 use reeve_domain::{Actor, Refusal, Stamp, State, TenantId, version};
-use reeve_proto::convert::BadField;
-use reeve_proto::convert::audit_event::{event, event_from_wire};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::{Instant, timeout};
@@ -44,7 +45,7 @@ pub(crate) async fn sync(
     policy::authorize_role(&state, &call.caller, call.action())?;
     let member = call.caller.agent().ok_or_else(denied)?;
     if state.cluster.version < version::RELEASE_0_2 {
-        return Err(error::refusal(&Refusal::ClusterVersionTooLow {
+        return Err(convert::refusal(&Refusal::ClusterVersionTooLow {
             command: "SyncAuditLog".to_owned(),
             needs: version::RELEASE_0_2,
             is: state.cluster.version,
@@ -57,7 +58,7 @@ pub(crate) async fn sync(
     if !wire.segments.is_empty() {
         // A former leader must not write, and a new one must know every tenant.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-        let removed = || error::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
+        let removed = || convert::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
         state.group_of_agent(&member).ok_or_else(removed)?;
     }
     let stored = intake::receive(&ctx.node, member, wire).await;

@@ -2,10 +2,10 @@
 
 use std::time::SystemTime;
 
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::ca::{self, Behind, Gate, Order, Stage};
 use reeve_domain::{Command, State};
 use reeve_pki::{Certificate, bundle};
-use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::ca_service_server::CaService;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use reeve_audit::objects;
+use reeve_convert::{BadField, time};
 use reeve_domain::audit_store::{self, UsedStore, regional, verification};
 use reeve_domain::checkpoint::{self, Lock, Order, Written};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, digest};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::checkpoint_service_server::CheckpointService;

@@ -1,9 +1,9 @@
 //! EncryptionService: shows encryption at rest, and records attestations and requirements.
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::deleted;
 use reeve_domain::encryption::{Order, Subject};
 use reeve_domain::{Command, State};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::encryption_service_server::EncryptionService;
 use tonic::{Request, Response, Status};

@@ -1,11 +1,11 @@
 //! ErasureService: erases deleted tenants, and returns their receipts.
 
+use reeve_convert::{BadField, time};
 use reeve_domain::backup;
 use reeve_domain::erasure::erase;
 use reeve_domain::erasure::receipt::{self, Fate};
 use reeve_domain::lineage::{Family, Lineage};
 use reeve_domain::{Answer, Command, OperationId, Stamp, State, TenantId};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::erasure_service_server::ErasureService;

@@ -1,12 +1,12 @@
 //! GroupService: regions, groups of PostgreSQL instances, their fences and their settings.
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::group::features::{self, Feature};
 use reeve_domain::group::{Region, offline};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State};
-use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
 use reeve_proto::v1::group_service_server::GroupService;
-use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::{HandlerContext, ProposalOutcome};
@@ -99,7 +99,7 @@ impl GroupService for GroupHandler {
             server.server_ca_pem.clone_from(&ca.pem);
         }
         Ok(Response::new(v1::GetGroupResponse {
-            group: Some(group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(name.to_string())))?),
+            group: Some(group.ok_or_else(|| convert::refusal(&Refusal::GroupNotFound(name.to_string())))?),
             freshness: Some(reading.freshness),
         }))
     }
@@ -203,7 +203,7 @@ impl GroupService for GroupHandler {
         let reading = self.ctx.read(&call, level).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
         features::require(&reading.state, &name, Feature::Settings, "group")
-            .map_err(|refusal| error::refusal(&refusal))?;
+            .map_err(|refusal| convert::refusal(&refusal))?;
         Ok(Response::new(v1::GetGroupConfigResponse {
             config: Some(convert::group_config(&reading.state, &name)),
             members: self.member_configs(&reading.state, &name).await?,
@@ -274,7 +274,7 @@ impl GroupService for GroupHandler {
 
 impl GroupHandler {
     async fn member_configs(&self, state: &State, name: &Name) -> Result<Vec<v1::MemberConfig>, Status> {
-        let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+        let group = state.group(name).map_err(|refusal| convert::refusal(&refusal))?;
         let liveness = self.ctx.liveness().await;
         let members = convert::group(state, group, &liveness.liveness, liveness.now).members;
         let configs = members

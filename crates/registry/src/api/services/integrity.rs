@@ -1,11 +1,11 @@
 //! IntegrityService: checks for damage. Every call runs on the leader, which holds the agents' reports.
 
+use reeve_convert::{BadField, integrity as convert, time};
 use reeve_domain::command::AuditOnly;
 use reeve_domain::group::Group;
 use reeve_domain::group::features::{self, Feature};
 use reeve_domain::integrity::{CAPABILITY, SERVER};
 use reeve_domain::{Command, Refusal, State, Tenant, TenantId, version};
-use reeve_proto::convert::{BadField, integrity as convert, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::integrity_service_server::IntegrityService;
@@ -67,7 +67,7 @@ impl IntegrityService for IntegrityHandler {
         let (group, databases) = select(&state, &call, &wire.group, &wire.tenant)?;
         let field = if wire.group.is_empty() { "tenant" } else { "group" };
         features::require(&state, &group.name, Feature::IntegrityChecks, field)
-            .map_err(|refusal| error::refusal(&refusal))?;
+            .map_err(|refusal| reeve_convert::refusal(&refusal))?;
         let tenant = databases.first().copied().flatten();
         let tenant = tenant.filter(|_| wire.group.is_empty()).map(|tenant| &tenant.id);
         let permit = policy::authorize_role(&state, &call.caller, call.action())?.permit(&state, tenant)?;
@@ -140,7 +140,11 @@ fn select<'a>(
     tenant: &str,
 ) -> Result<(&'a Group, Vec<Option<&'a Tenant>>), Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
-    let find = |name| state.group(name).map_err(|refusal| error::refusal(&refusal));
+    let find = |name| {
+        state
+            .group(name)
+            .map_err(|refusal| reeve_convert::refusal(&refusal))
+    };
     match parse::name_or_none("group", group)? {
         None if tenant.is_empty() => Err(BadField::new("tenant", "or a group is required").into()),
         None => {
@@ -150,7 +154,9 @@ fn select<'a>(
         }
         Some(_) if !tenant.is_empty() => Err(BadField::new("tenant", "cannot be named with a group").into()),
         Some(name) => {
-            let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+            let group = state
+                .group(&name)
+                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let placed = state.placed.get(&name).into_iter().flatten();
             let tenants = placed.filter_map(|id: &TenantId| state.tenant(id).ok());
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
@@ -172,7 +178,7 @@ fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if state.cluster.version >= version::RELEASE_0_3 {
         return Ok(());
     }
-    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
         command: call.rpc.path().rsplit('/').next().unwrap_or_default().to_owned(),
         needs: version::RELEASE_0_3,
         is: state.cluster.version,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use aws_lc_rs::{digest as hash, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::identity::session;
 use reeve_domain::ids::LoginId;
 use reeve_domain::login::{self, Access, Login, Order};
@@ -14,7 +15,6 @@ use reeve_domain::policy::Action;
 use reeve_domain::redact::Allowlist;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, TenantId, digest, resolve};
-use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::login_service_server::LoginService;
@@ -231,7 +231,7 @@ impl LoginHandler {
             Err(refusal) => {
                 // If this fails too, the login expires, and nobody has its password.
                 let _ = self.release(call, id).await;
-                Err(error::refusal(&refusal))
+                Err(convert::refusal(&refusal))
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use reeve_convert::{BadField, labels_from_wire, maintenance as convert};
 use reeve_domain::ids::MaintenanceId;
 use reeve_domain::maintenance::{self, CONFIRMATION, Manage, Order, PER_GROUP_MAX, Run, Start, TENANTS_MAX};
 use reeve_domain::migration::migrate::is_in_use;
@@ -10,7 +11,6 @@ use reeve_domain::migration::rollout::Selection;
 use reeve_domain::request::Key;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, Refusal, State, Tenant, TenantId};
-use reeve_proto::convert::{BadField, labels_from_wire, maintenance as convert};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::maintenance_service_server::MaintenanceService;
@@ -300,7 +300,7 @@ fn select(
     }
     filters
         .check_names(state)
-        .map_err(|refusal| error::refusal(&refusal))?;
+        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let tenants = state.tenants.values();
     let tenants =
         tenants.filter(|one| is_in_use(one) && filters.matches(state, one) && grant.sees(state, one));
@@ -322,7 +322,7 @@ fn find<'a>(state: &'a State, call: &AdmittedCall, id: &MaintenanceId) -> Result
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let run = maintenance::get(state, id).ok();
     let run = run.filter(|run| is_visible(state, &grant, run));
-    run.ok_or_else(|| error::refusal(&Refusal::MaintenanceNotFound(id.to_string())))
+    run.ok_or_else(|| reeve_convert::refusal(&Refusal::MaintenanceNotFound(id.to_string())))
 }
 
 fn is_visible(state: &State, grant: &RoleGrant<'_>, run: &Run) -> bool {

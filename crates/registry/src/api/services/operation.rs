@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::operation::{Cancel, Retry, SetLimits};
 use reeve_domain::{Command, Event, Operation, OperationId, Refusal, State};
-use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
 use reeve_proto::v1::operation_service_server::OperationService;
-use reeve_proto::{error, v1};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -240,7 +240,7 @@ impl OperationHandler {
             .get(id)
             .is_some_and(|known| !grant.sees_operation(known))
         {
-            return Err(error::refusal(&Refusal::OperationNotFound(id.to_string())));
+            return Err(convert::refusal(&Refusal::OperationNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
         let answered = self
@@ -256,7 +256,7 @@ impl OperationHandler {
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
         let found = self.ctx.find_operation(state, id).await?;
         let found = found.filter(|operation| grant.sees_operation(operation));
-        found.ok_or_else(|| error::refusal(&Refusal::OperationNotFound(id.to_string())))
+        found.ok_or_else(|| convert::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
     /// Returns the operation once it has ended, or its current state at the deadline.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use reeve_convert::replication::{self as convert, LeaderView, RequestedAction};
 use reeve_domain::cdc::readiness;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::{Group, handover};
@@ -10,7 +11,6 @@ use reeve_domain::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::replication::{Blocker, Decision, data_loss, members_to_await, plan};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, backup, version};
-use reeve_proto::convert::replication::{self as convert, LeaderView, RequestedAction};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{self, manage_replication_request};
 use tokio::time::Instant;
@@ -97,7 +97,7 @@ pub(crate) async fn admission(
     let agent = calling_agent(call)?;
     if wire.replaced_databases.len() > backup::UNLISTED_QUERY_MAX {
         let why = format!("has more than {} names", backup::UNLISTED_QUERY_MAX);
-        return Err(error::refusal(&Refusal::field("replaced_databases", why)));
+        return Err(reeve_convert::refusal(&Refusal::field("replaced_databases", why)));
     }
     let state = read(ctx, call).await?;
     let group = group_of(&state, &agent)?;
@@ -115,7 +115,9 @@ pub(crate) async fn get(
 ) -> Result<v1::GetReplicationResponse, Status> {
     let name = parse::name("group", &wire.group)?;
     let state = read(ctx, call).await?;
-    let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+    let group = state
+        .group(&name)
+        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
     // Until the cluster's version has risen, the leader may not know this call, and no member reports.
     let has_reports = state.cluster.version >= version::RELEASE_0_1;
     if has_reports && !ctx.node.consensus.is_leader() {
@@ -152,7 +154,9 @@ pub(crate) async fn manage(
     }
 
     let state = read(ctx, call).await?;
-    let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+    let group = state
+        .group(&name)
+        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
     let action = match requested {
@@ -169,15 +173,15 @@ pub(crate) async fn manage(
         RequestedAction::Other(action) if is_repeated || state.is_external(&name) => action,
         RequestedAction::Switchover(named) if !is_repeated && state.is_external(&name) => {
             let target = handover::switchover_target(&state, group, &view.roles, named.as_ref());
-            let target = target.map_err(|refusal| error::refusal(&refusal))?;
+            let target = target.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             Action::Switchover { target }
         }
         RequestedAction::Other(action) => {
             let replaces_healthy = guard::review(&state, group, &view.seen, &action, wire.accept_data_loss);
-            let replaces_healthy = replaces_healthy.map_err(|refusal| error::refusal(&refusal))?;
+            let replaces_healthy = replaces_healthy.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let replication = state.replication_of(group);
             let reviewed = data_loss::review(group, &replication, &view.seen, action, wire.accept_data_loss);
-            let (action, may_lose) = reviewed.map_err(|refusal| error::refusal(&refusal))?;
+            let (action, may_lose) = reviewed.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             if may_lose || replaces_healthy {
                 let separator = if reason.is_empty() { "" } else { "; " };
                 reason = format!("{}{separator}{reason}", Manage::ACCEPTING_DATA_LOSS);
@@ -190,7 +194,7 @@ pub(crate) async fn manage(
             // The state machine refuses it for an external group, with the reason.
             if end.is_none() && !is_repeated && !state.is_external(&name) {
                 let why = format!("group {name} has no member {member} that reports diverged WAL");
-                return Err(error::refusal(&Refusal::field("member", why)));
+                return Err(reeve_convert::refusal(&Refusal::field("member", why)));
             }
             let end = end.unwrap_or_default();
             Action::DismissWal { member, end }
@@ -202,16 +206,17 @@ pub(crate) async fn manage(
         }
         RequestedAction::Switchover(_) if !state.is_steady(&name) => {
             let why = format!("group {name} is changing its primary; wait until that has ended");
-            return Err(error::refusal(&Refusal::Fenced(why)));
+            return Err(reeve_convert::refusal(&Refusal::Fenced(why)));
         }
         RequestedAction::Switchover(named) => {
             if let Some(named) = &named {
-                guard::check_target(&state, group, named).map_err(|refusal| error::refusal(&refusal))?;
+                guard::check_target(&state, group, named)
+                    .map_err(|refusal| reeve_convert::refusal(&refusal))?;
             }
             let target = switchover_target(group, &state.replication_of(group), &view.seen, named.as_ref());
-            let target = target.map_err(|refusal| error::refusal(&refusal))?;
+            let target = target.map_err(|refusal| reeve_convert::refusal(&refusal))?;
             readiness::check_switchover(&state, group, &target)
-                .map_err(|refusal| error::refusal(&refusal))?;
+                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
             Action::Switchover { target }
         }
     };
@@ -246,7 +251,9 @@ async fn complete_view(
 }
 
 fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
-    let group = state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+    let group = state
+        .group(name)
+        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
     if state.is_external(name) {
         return Ok(convert::external_status(state, group, view));
     }
@@ -273,7 +280,7 @@ async fn check_version(ctx: &HandlerContext, call: &AdmittedCall, command: &str)
     if is_enough(&state) {
         return Ok(());
     }
-    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
         command: command.to_owned(),
         needs: version::RELEASE_0_1,
         is: state.cluster.version,
@@ -288,5 +295,5 @@ fn calling_agent(call: &AdmittedCall) -> Result<Name, Status> {
 
 fn group_of<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
     let group = state.group_of_agent(agent);
-    group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(format!("of agent {agent}"))))
+    group.ok_or_else(|| reeve_convert::refusal(&Refusal::GroupNotFound(format!("of agent {agent}"))))
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::migration::{Order, trial};
 use reeve_domain::schema::{self, Chunk, ChunkHash, Push, Pushed, StoredChunk, Upload};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, State, digest};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::schema_service_server::SchemaService;
@@ -89,7 +89,7 @@ impl SchemaService for SchemaHandler {
         let intent = Intent::new(Command::PushSchema(push)).once(key);
         permit.check_policies(&assumed, call.rpc, intent.command())?;
         let (after, applied) = policy::dry_run(permit, intent, &assumed);
-        let answer = applied.outcome.map_err(|refusal| error::refusal(&refusal))?;
+        let answer = applied.outcome.map_err(|refusal| convert::refusal(&refusal))?;
         Ok(Response::new(v1::PushSchemaResponse {
             missing_chunk_hashes: missing.iter().map(|hash| hash.0.to_vec()).collect(),
             ..push_response(&after, &call, &channel, &answer)?

@@ -1,9 +1,9 @@
 //! Tenants that exist only during one operation: a template, or the scratch database of a trial.
 
+use reeve_convert::BadField;
 use reeve_domain::Answer;
 use reeve_domain::tenant::{Class, Create};
 use reeve_domain::values::{Name, Slug};
-use reeve_proto::convert::BadField;
 use tonic::Status;
 
 use crate::api::context::HandlerContext;

@@ -1,5 +1,7 @@
 //! TenantService: lists, onboards, changes and offboards tenants.
 
+use reeve_convert::usage::LIMIT_PATHS;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::give_up::GiveUp;
 use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::migration::{self, trial};
@@ -7,8 +9,6 @@ use reeve_domain::operation::SetAllowlist;
 use reeve_domain::tenant::{Delete, Update};
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, OperationId, State, TenantId, usage, version};
-use reeve_proto::convert::usage::LIMIT_PATHS;
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_service_server::TenantService;
 use tonic::{Request, Response, Status};

@@ -4,14 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::tenant::Status as TenantStatus;
 use reeve_domain::usage::top::By;
 use reeve_domain::values::Name;
 use reeve_domain::{Refusal, State, Tenant, TenantId, version};
-use reeve_proto::convert::{self, BadField};
+use reeve_proto::v1;
 use reeve_proto::v1::list_tenants_request::Order;
 use reeve_proto::v1::tenant_overview::Health;
-use reeve_proto::{error, v1};
 use tonic::Status;
 
 use super::tenant::region_of;
@@ -226,7 +226,7 @@ fn check_version(state: &State) -> Result<(), Status> {
     if state.cluster.version >= version::RELEASE_0_3 {
         return Ok(());
     }
-    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+    Err(convert::refusal(&Refusal::ClusterVersionTooLow {
         command: "ListTenants with health or load".to_owned(),
         needs: version::RELEASE_0_3,
         is: state.cluster.version,

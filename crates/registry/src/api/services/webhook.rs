@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use reeve_convert as convert;
+use reeve_convert::{BadField, time};
 use reeve_domain::allowed_hosts::{self, Destination};
 use reeve_domain::request::Key;
 use reeve_domain::secret::Sealed;
@@ -11,7 +13,6 @@ use reeve_domain::webhook::delivery::Progress;
 use reeve_domain::webhook::event::EventType;
 use reeve_domain::webhook::{self, Order, Spec, Update, Webhook};
 use reeve_domain::{Command, Refusal, Stamp, State, version};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::webhook_service_server::WebhookService;
@@ -49,7 +50,9 @@ impl WebhookService for WebhookHandler {
         // A retry gets the stored secret, but not a rotated one, or that of a later webhook of the same name.
         let hook = find(&outcome.state, &name)?;
         if hook.revision != outcome.revision || hook.rotation.is_some() {
-            return Err(error::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
+            return Err(convert::refusal(&Refusal::AlreadyExists(format!(
+                "webhook {name}"
+            ))));
         }
         Ok(Response::new(v1::CreateWebhookResponse {
             webhook: Some(shown(&outcome.state, hook, &hook.progress)),
@@ -75,7 +78,7 @@ impl WebhookService for WebhookHandler {
             _ if wire.validate_only || !wire.rotate_secret => String::new(),
             Some(rotation) if rotation.revision == outcome.revision => self.secret(hook)?,
             // A retry must not get the secret of a later rotation or webhook.
-            _ => return Err(error::refusal(&Refusal::RequestIdReused)),
+            _ => return Err(convert::refusal(&Refusal::RequestIdReused)),
         };
         Ok(Response::new(v1::UpdateWebhookResponse {
             webhook: Some(shown(
@@ -142,7 +145,7 @@ impl WebhookService for WebhookHandler {
         let hook = find(&outcome.state, &name)?;
         // A repeated request id must not reach a later webhook of the same name.
         if hook.revision > outcome.revision {
-            return Err(error::refusal(&Refusal::RequestIdReused));
+            return Err(convert::refusal(&Refusal::RequestIdReused));
         }
         let (event_id, error) =
             webhooks::send_test(&self.ctx.node, &outcome.state, hook, outcome.revision).await;
@@ -382,7 +385,7 @@ fn find<'a>(state: &'a State, name: &Name) -> Result<&'a Webhook, Status> {
     state
         .webhooks
         .get(name)
-        .map_err(|refusal| error::refusal(&refusal))
+        .map_err(|refusal| convert::refusal(&refusal))
 }
 
 fn sealed(cause: crate::keys::Error) -> Status {

@@ -16,7 +16,7 @@ fn changes() -> Vec<Change> {
         (region, reeve_domain::Actor::Pilot),
     ] {
         let text: String = text.split_whitespace().collect();
-        let mut entry: reeve_domain::Entry = rmp_serde::from_slice(&hex::decode(text).unwrap()).unwrap();
+        let mut entry: reeve_domain::Entry = reeve_codec::entry::decode(&hex::decode(text).unwrap()).unwrap();
         (entry.actor, entry.request) = (actor, None);
         if let Command::Found(found) = &mut entry.command {
             found.version = version::OLDEST;
@@ -27,7 +27,7 @@ fn changes() -> Vec<Change> {
     // Ended operations leave State with a change.
     let busy = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");
     let busy: String = busy.split_whitespace().collect();
-    let busy: State = rmp_serde::from_slice(&hex::decode(busy).unwrap()).unwrap();
+    let busy: State = reeve_codec::state::decode(&hex::decode(busy).unwrap()).unwrap();
     let ended = busy.operations.values().filter(|operation| operation.has_ended());
     changes[1].retired = ended.map(|operation| (**operation).clone()).collect();
     changes[1].events = [&changes[1].events[..], &[Event::Node]].concat().into();

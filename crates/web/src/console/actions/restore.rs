@@ -1,7 +1,7 @@
 //! Restores a tenant from a backup or to a point in time, in place or into a new tenant, and undoes a restore.
 
+use reeve_convert::time;
 use reeve_domain::group::features::Feature;
-use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use reeve_proto::v1::restore_source::Source;

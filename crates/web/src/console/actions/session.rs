@@ -2,7 +2,7 @@
 //!
 //! The form names the session by its pid and its start time, because PostgreSQL reuses pids.
 
-use reeve_proto::convert::time;
+use reeve_convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use tonic::Status;

@@ -1,9 +1,9 @@
 //! Both audit logs, newest first, with a search, and the stores that hold them.
 
+use reeve_convert::audit_event::event_from_wire;
+use reeve_convert::time;
 use reeve_domain::audit;
 use reeve_domain::audit_store::search::Event;
-use reeve_proto::convert::audit_event::event_from_wire;
-use reeve_proto::convert::time;
 use reeve_proto::v1;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::checkpoint_service_client::CheckpointServiceClient;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use reeve_convert::time;
 use reeve_domain::plan::AGENT_SILENT_MS;
 use reeve_domain::policy::Action;
-use reeve_proto::convert::time;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, MemberRole, ReplicationPhase, disk, member};

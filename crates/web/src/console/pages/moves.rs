@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use reeve_convert::time;
 use reeve_domain::policy::Action;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{self, MovePhase};
 
 use crate::console::format::{self, path, with_query};

@@ -251,12 +251,12 @@ fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Marku
 }
 
 fn took(visit: &Visit, start: Option<prost_types::Timestamp>, end: Option<prost_types::Timestamp>) -> String {
-    let micros = |time: Option<prost_types::Timestamp>| reeve_proto::convert::time::micros(&time?);
+    let micros = |time: Option<prost_types::Timestamp>| reeve_convert::time::micros(&time?);
     let Some((start, end)) = micros(start).zip(micros(end)) else {
         return String::new();
     };
     let length = std::time::Duration::from_micros(u64::try_from(end - start).unwrap_or(0));
-    visit.duration(reeve_proto::convert::time::duration(length))
+    visit.duration(reeve_convert::time::duration(length))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use reeve_convert::time;
 use reeve_domain::policy::Action;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{self, DatabaseSession};
 
 use super::activity::{not_checked, statement};

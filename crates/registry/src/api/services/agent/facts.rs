@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use reeve_convert::BadField;
 use reeve_domain::group::external::ProviderCa;
-use reeve_proto::convert::BadField;
 use reeve_proto::v1::MemberFacts;
 
 #[derive(Clone, Default)]

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use reeve_convert::BadField;
 use reeve_domain::State;
 use reeve_domain::values::Name;
 use reeve_pki::ca;
-use reeve_proto::convert::BadField;
 
 /// The most names and addresses of one PostgreSQL instance.
 const HOSTS_MAX: usize = 32;

@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use reeve_convert::BadField;
+use reeve_convert::signed_record as signed;
 use reeve_domain::agent_record::{self, StatementBody};
 use reeve_domain::group::Group;
 use reeve_domain::values::Name;
 use reeve_domain::{Revision, Stamp, State, Tenant, TenantId};
 use reeve_pki::Credentials;
-use reeve_pki::signed_record as signed;
-use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{HeldRecord, Records};
 use tonic::Status;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{BoxStream, FuturesUnordered};
+use reeve_convert::{self as convert, TenantHealthReport as Fares};
 use reeve_domain::agent_record::StatementBody;
 use reeve_domain::group::{Group, Member, MemberStatus, ReportMember, external, updates};
 use reeve_domain::operation::{self, Direction};
 use reeve_domain::plan::operations;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Epoch, OperationId, Refusal, Revision, State, health, isolation, version};
-use reeve_proto::convert::{self, TenantHealthReport as Fares};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::session_request::{Beat, Findings, Health, Hello, Message as Up};
 use reeve_proto::v1::session_response::{BeatAck, FindingsAck, Message as Down, ReportAck, Welcome};
@@ -149,7 +149,7 @@ impl Session {
         // An agent of the wrong kind must get no order.
         if let Some(facts) = &hello.facts {
             external::check_kind(&state, &group.name, facts.external.is_some())
-                .map_err(|refusal| error::refusal(&refusal))?;
+                .map_err(|refusal| convert::refusal(&refusal))?;
         }
         let welcome = Welcome {
             agent: self.agent.to_string(),
@@ -500,7 +500,7 @@ impl Session {
 
     fn group<'a>(&self, state: &'a State) -> Result<&'a Group, Status> {
         let group = state.group_of_agent(&self.agent);
-        group.ok_or_else(|| error::refusal(&Refusal::GroupNotFound(format!("of agent {}", self.agent))))
+        group.ok_or_else(|| convert::refusal(&Refusal::GroupNotFound(format!("of agent {}", self.agent))))
     }
 
     /// The same caller, with time for one more proposal: a session outlives any one deadline.

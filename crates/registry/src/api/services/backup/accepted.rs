@@ -1,9 +1,10 @@
 //! Adds to an evacuation's report the differences that each tenant's load accepted.
 
+use reeve_convert as convert;
 use reeve_domain::State;
 use reeve_domain::relocation::evacuation::{Evacuation, Progress};
 use reeve_domain::values::Name;
-use reeve_proto::{convert, v1};
+use reeve_proto::v1;
 
 /// Begins each line of a load's proof that names a difference.
 const ACCEPTED: &str = "accepted: ";

@@ -4,6 +4,7 @@
 //! agent is answered only after the operation that assigns it the step is committed, with its audit record, or
 //! while it has one of the tenant's backups to copy.
 
+use reeve_convert as convert;
 use reeve_domain::backup::{self, Store, store_copy};
 use reeve_domain::erasure;
 use reeve_domain::secret::Sealed;
@@ -11,7 +12,7 @@ use reeve_domain::values::Name;
 use reeve_domain::{Refusal, State, keys};
 use reeve_keys::tenant_key;
 use reeve_proto::error::{self, Reason};
-use reeve_proto::{convert, v1};
+use reeve_proto::v1;
 use tonic::Status;
 
 use crate::api::context::{HandlerContext, StateView};
@@ -32,7 +33,7 @@ pub(crate) async fn store(
         backup::open_to(state, agent).any(|backup| backup.store == name)
     })
     .await?;
-    let store = backup::store::get(&state, &name).map_err(|refusal| error::refusal(&refusal))?;
+    let store = backup::store::get(&state, &name).map_err(|refusal| convert::refusal(&refusal))?;
     Ok(v1::GetBackupStoreResponse {
         store: Some(store_message(&ctx.node.authority, store)?),
         copy: copy_message(&ctx.node.authority, &state, store)?,
@@ -61,7 +62,7 @@ pub(crate) async fn key(
     let opened =
         blocking(move || with_object(&first_id, &object, || tenant_key::open(&keys, &tenant, &object)));
     // Neither of these two means that a backup is damaged.
-    let later = |why: String| error::refusal(&Refusal::Keys(why));
+    let later = |why: String| convert::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
     let opened = opened

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
 use reeve_domain::group::CAPACITY_DEFAULT;
 use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
@@ -9,8 +10,7 @@ use reeve_domain::relocation::upgrade::{Upgrade, WAVE_SIZE_DEFAULT};
 use reeve_domain::request::Key;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
-use reeve_proto::convert::{self, BadField};
-use reeve_proto::{error, v1};
+use reeve_proto::v1;
 use tonic::Status;
 
 use super::{accepted, intent, moves};
@@ -155,7 +155,7 @@ pub(super) async fn get(
     let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
     let reading = ctx.read(call, level).await?;
     policy::decide(&reading.state, &call.caller, call.action(), None)?;
-    let found = evacuation::get(&reading.state, &group).map_err(|refusal| error::refusal(&refusal))?;
+    let found = evacuation::get(&reading.state, &group).map_err(|refusal| convert::refusal(&refusal))?;
     let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
     grant.check_sees_all(found.tenants.iter().map(|entry| &entry.tenant))?;
     Ok(v1::GetEvacuationResponse {
@@ -192,6 +192,6 @@ async fn propose(
         true => evacuation::preview(&state, controllers::now(&state), group),
         false => evacuation::get(&state, group).cloned(),
     };
-    let found = found.map_err(|refusal| error::refusal(&refusal))?;
+    let found = found.map_err(|refusal| convert::refusal(&refusal))?;
     Ok(Some(accepted::evacuation(&state, group, &found)))
 }

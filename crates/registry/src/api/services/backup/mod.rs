@@ -11,6 +11,7 @@ pub(super) mod wal_archive;
 
 use std::collections::BTreeSet;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::{Command, deleted, expire, export, remove, restore, store, take, verify};
 use reeve_domain::mask::copy::MakeCopy;
 use reeve_domain::operation::Task;
@@ -19,7 +20,6 @@ use reeve_domain::relocation::online::switch;
 use reeve_domain::request::Key;
 use reeve_domain::values::Slug;
 use reeve_domain::{BackupId, OperationId, State, TenantId, backup};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::backup_service_server::BackupService;
 use tonic::{Request, Response, Status};

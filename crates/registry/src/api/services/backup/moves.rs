@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
 use reeve_domain::operation::Goal;
 use reeve_domain::relocation::online::{self, plan, switch};
 use reeve_domain::relocation::relocate;
 use reeve_domain::values::Name;
 use reeve_domain::{State, TenantId};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::Instant;
@@ -117,12 +117,12 @@ pub(crate) async fn sync(
     // An older State may show a hold that has ended.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-    let operation = switch::followed(&state, &order).map_err(|refusal| error::refusal(&refusal))?;
+    let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;
     if switch::changes_hold(&state, operation, order.hold, controllers::now(&state)) {
         let command = reeve_domain::Command::Backup(Command::SetMoveHold(order.clone()));
         state = ctx.propose(call, permit, Intent::new(command)).await?.state;
     }
-    let operation = switch::followed(&state, &order).map_err(|refusal| error::refusal(&refusal))?;
+    let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;
     Ok(convert::online::sync_response(
         &state,
         operation,

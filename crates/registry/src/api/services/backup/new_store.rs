@@ -1,7 +1,7 @@
 //! Validates a request to add a backup store, and encrypts its keys.
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::store::{Add, S3};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_storage::store::{Location, S3Settings};
 use tonic::Status;

@@ -1,8 +1,9 @@
 //! Lists the tenants whose backup is overdue.
 
+use reeve_convert as convert;
 use reeve_domain::TenantId;
 use reeve_domain::backup::schedule;
-use reeve_proto::{convert, v1};
+use reeve_proto::v1;
 use tonic::Status;
 
 use crate::api::context::HandlerContext;

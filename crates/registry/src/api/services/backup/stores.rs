@@ -1,9 +1,9 @@
 //! Gives agents the stores to test and to copy, records their reports, and shows a check's results.
 
+use reeve_convert::{self as convert, BadField, backup_store};
 use reeve_domain::backup::store_check::{self, Check};
 use reeve_domain::backup::{self, store, store_copy};
 use reeve_domain::{Command, Refusal, Stamp, State};
-use reeve_proto::convert::{self, BadField, backup_store};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -27,7 +27,7 @@ pub(super) async fn get_check(
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let missing = || {
-        error::refusal(&Refusal::StoreNotFound(format!(
+        convert::refusal(&Refusal::StoreNotFound(format!(
             "store {name} is not being tested; run `reeve backup store add` to test it"
         )))
     };

@@ -1,5 +1,6 @@
 //! Tells a primary where to archive its WAL, records its reports, and opens an archive for a restore.
 
+use reeve_convert::wal_archive as convert;
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
@@ -7,7 +8,6 @@ use reeve_domain::erasure::erase;
 use reeve_domain::operation::{self, Task};
 use reeve_domain::relocation::whole_server::ServerRestore;
 use reeve_domain::{Command, Operation, Refusal, State};
-use reeve_proto::convert::wal_archive as convert;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -36,7 +36,7 @@ pub(crate) async fn sync(
     let group = state
         .group_of_agent(&agent)
         .filter(|group| state.is_primary(group, &agent));
-    let not_primary = || error::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary")));
+    let not_primary = || reeve_convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary")));
     let group = group.ok_or_else(not_primary)?.clone();
     for (archive, news) in news {
         let agent = agent.clone();
@@ -95,7 +95,7 @@ pub(super) fn repository(
     state: &State,
     archive: &ArchiveRef,
 ) -> Result<v1::WalRepository, Status> {
-    let store = store::get(state, &archive.store).map_err(|refusal| error::refusal(&refusal))?;
+    let store = store::get(state, &archive.store).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let folder = archive.folder();
     let password = authority.ring().wal_passphrase(archive.wal_key, &folder, None);
     let password = password.map_err(|error| crate::api::status::internal("deriving a passphrase", &error))?;

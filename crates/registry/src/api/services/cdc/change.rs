@@ -1,10 +1,11 @@
 //! Creates, pauses, resumes and removes streams.
 
+use reeve_convert as convert;
+use reeve_convert::BadField;
 use reeve_domain::Command;
 use reeve_domain::cdc::command::{self, Action, Manage};
 use reeve_domain::cdc::{self, Order, Sink, Source, Spec};
-use reeve_proto::convert::BadField;
-use reeve_proto::{Rpc, error, v1};
+use reeve_proto::{Rpc, v1};
 use tonic::Status;
 
 use super::secrets::Secrets;
@@ -54,7 +55,7 @@ pub(crate) async fn create(
         sink: Sink {
             url: url.shown,
             host: url.host,
-            region: region.map_err(|refusal| error::refusal(&refusal))?,
+            region: region.map_err(|refusal| convert::refusal(&refusal))?,
         },
         tables,
         mask,

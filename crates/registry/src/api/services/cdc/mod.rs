@@ -9,11 +9,12 @@ mod secrets;
 pub(crate) mod sync;
 pub(crate) mod update;
 
+use reeve_convert as convert;
+use reeve_convert::BadField;
 use reeve_domain::ids::StreamId;
 use reeve_domain::{Refusal, version};
-use reeve_proto::convert::BadField;
+use reeve_proto::v1;
 use reeve_proto::v1::cdc_service_server::CdcService;
-use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
@@ -129,5 +130,5 @@ fn stream_id(field: &str, text: &str) -> Result<StreamId, BadField> {
 
 /// Also for a stream that the caller may not see.
 fn not_found(id: &StreamId) -> Status {
-    error::refusal(&Refusal::StreamNotFound(id.to_string()))
+    convert::refusal(&Refusal::StreamNotFound(id.to_string()))
 }

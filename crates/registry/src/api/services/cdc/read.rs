@@ -1,11 +1,11 @@
 //! Shows streams, with what their agents last reported.
 
+use reeve_convert::time;
 use reeve_domain::State;
 use reeve_domain::cdc::report::lsn_text;
 use reeve_domain::cdc::status::{self, Phase, View};
 use reeve_domain::cdc::{Definition, Refused};
 use reeve_domain::ids::StreamId;
-use reeve_proto::convert::time;
 use reeve_proto::v1::{self, StreamState};
 use tonic::Status;
 

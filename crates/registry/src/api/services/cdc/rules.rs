@@ -1,9 +1,9 @@
 //! Parses, stores and reads back a stream's tables and masking rules.
 
 use prost::Message;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::cdc::{self, RULES_BYTES_MAX, command};
 use reeve_domain::{Refusal, version};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use tonic::Status;
 

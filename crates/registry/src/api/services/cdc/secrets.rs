@@ -2,11 +2,11 @@
 
 use aws_lc_rs::hmac;
 use prost::Message;
+use reeve_convert::BadField;
 use reeve_domain::TenantId;
 use reeve_domain::cdc;
 use reeve_domain::ids::StreamId;
 use reeve_domain::secret::Sealed;
-use reeve_proto::convert::BadField;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
 use tonic::Status;

@@ -1,5 +1,6 @@
 //! Records a primary's reports on its streams, and gives it the streams to run.
 
+use reeve_convert as convert;
 use reeve_domain::cdc::report::{self, Observations, Observed};
 use reeve_domain::cdc::status::Phase;
 use reeve_domain::cdc::{Order, Position, ended};
@@ -66,7 +67,7 @@ pub(crate) async fn sync(
 fn led_by<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
     let group = state.group_of_agent(agent);
     let group = group.filter(|group| state.is_primary(group, agent));
-    group.ok_or_else(|| error::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary"))))
+    group.ok_or_else(|| convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary"))))
 }
 
 fn observed(agent: &Name, epoch: Epoch, wire: &v1::StreamReport) -> Observed {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
+use reeve_convert as convert;
+use reeve_convert::{BadField, time};
 use reeve_domain::cdc::edit::{self, Edit};
 use reeve_domain::cdc::{self, Order, Sink, Spec, command};
 use reeve_domain::ids::StreamId;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Revision, State};
-use reeve_proto::convert::{BadField, time};
-use reeve_proto::{error, v1};
+use reeve_proto::v1;
 use tonic::Status;
 
 use super::secrets::{self, Secrets};
@@ -57,7 +58,7 @@ pub(crate) async fn update(
     if !read::may_see(&state, &grant, &id) {
         return Err(not_found(&id));
     }
-    let known = edit::definition(&state, &id).map_err(|refusal| error::refusal(&refusal))?;
+    let known = edit::definition(&state, &id).map_err(|refusal| convert::refusal(&refusal))?;
     let permit = grant.permit(&state, known.spec.source.tenant())?;
     // A retry may not fit the stream that its first attempt has changed.
     let first = state.requests.recall(call.caller.id(), &key).and_then(Result::ok);
@@ -148,7 +149,7 @@ impl<'a> Request<'a> {
             sink: Sink {
                 url: url.shown.clone(),
                 host: url.host.clone(),
-                region: region.map_err(|refusal| error::refusal(&refusal))?,
+                region: region.map_err(|refusal| convert::refusal(&refusal))?,
             },
             mask: self.mask(old, &tables, state.cluster.version)?,
             tables,

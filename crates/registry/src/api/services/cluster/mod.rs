@@ -3,10 +3,10 @@
 pub(crate) mod node_status;
 pub(crate) mod save_snapshot;
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::access::{JoinKind, NodeAddresses};
 use reeve_domain::command::AuditOnly;
 use reeve_domain::{Command, NodeId, Refusal, Versions};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::cluster_service_server::ClusterService;
 use reeve_proto::{Rpc, v1};
@@ -229,7 +229,7 @@ impl ClusterService for ClusterHandler {
             ));
         };
         let known = state.nodes.get(&NodeId(id));
-        let known = known.ok_or_else(|| error::refusal(&Refusal::NodeNotFound(id)))?;
+        let known = known.ok_or_else(|| convert::refusal(&Refusal::NodeNotFound(id)))?;
         let who = call.caller.id();
         let hosts = [known.api.as_str(), known.peer.as_str()];
         let chain = certificate::node(&self.ctx, &call, who, &wire.csr_pem, hosts).await?;
@@ -286,7 +286,7 @@ fn node_id(field: &str, id: u64) -> Result<NodeId, BadField> {
 
 fn voter(nodes: &[NodeStatus], id: u64) -> Result<u64, Status> {
     let Some(node) = nodes.iter().find(|node| node.id == id) else {
-        return Err(error::refusal(&Refusal::NodeNotFound(id)));
+        return Err(convert::refusal(&Refusal::NodeNotFound(id)));
     };
     match node.role {
         NodeRole::Leader | NodeRole::Follower => Ok(id),

@@ -87,5 +87,5 @@ fn second(seconds: i64) -> Option<prost_types::Timestamp> {
 }
 
 fn length(length: Duration) -> prost_types::Duration {
-    reeve_proto::convert::time::duration(length)
+    reeve_convert::time::duration(length)
 }

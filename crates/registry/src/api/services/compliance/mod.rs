@@ -5,9 +5,9 @@ mod live_store;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::compliance::{self, Observed};
 use reeve_domain::{Stamp, Tenant, TenantId};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use reeve_proto::v1::compliance_service_server::ComplianceService;
 use tonic::{Request, Response, Status};

@@ -4,13 +4,14 @@ pub(crate) mod credentials;
 
 use std::time::Duration;
 
+use reeve_convert as convert;
 use reeve_domain::ids::FindingId;
 use reeve_domain::isolation::Finding;
 use reeve_domain::operation::Scan;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, Command, OperationId, Refusal, State, TenantId, health};
+use reeve_proto::v1;
 use reeve_proto::v1::database_service_server::DatabaseService;
-use reeve_proto::{convert, error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::HandlerContext;
@@ -214,7 +215,7 @@ fn wanted(
         text => Some(lookup::tenant(state, grant, "tenant", text)?),
     };
     if let Some(unknown) = group.as_ref().filter(|name| !state.groups.contains_key(*name)) {
-        return Err(error::refusal(&Refusal::GroupNotFound(unknown.to_string())));
+        return Err(convert::refusal(&Refusal::GroupNotFound(unknown.to_string())));
     }
     Ok(FindingFilter {
         placed: tenant.map(|tenant| tenant.placement.group.clone()),

@@ -9,10 +9,10 @@ mod tokens;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use reeve_convert::BadField;
 use reeve_domain::digest::{self, Hash};
 use reeve_domain::identity;
 use reeve_domain::{Command, State, TenantId};
-use reeve_proto::convert::BadField;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::identity_service_server::IdentityService;

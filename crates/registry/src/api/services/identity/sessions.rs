@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::identity::session::{self, Kind, Session};
 use reeve_domain::ids::SessionId;
 use reeve_domain::{Command, State, identity};
-use reeve_proto::convert::{self, BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::Instant;

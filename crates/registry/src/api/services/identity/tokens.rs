@@ -1,10 +1,10 @@
 //! Creates, lists and revokes API tokens.
 
+use reeve_convert::{self as convert, BadField, time};
 use reeve_domain::identity::{self, token};
 use reeve_domain::{Command, Refusal, State};
-use reeve_proto::convert::{self, BadField, time};
+use reeve_proto::v1;
 use reeve_proto::v1::api_token::State as TokenState;
-use reeve_proto::{error, v1};
 use tonic::Status;
 
 use crate::api::context::HandlerContext;
@@ -81,7 +81,7 @@ pub(super) async fn revoke(
         .await?;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     if !state.principals.contains_key(&id) {
-        return Err(error::refusal(&Refusal::PrincipalNotFound(id)));
+        return Err(convert::refusal(&Refusal::PrincipalNotFound(id)));
     }
     let command = Command::RevokePrincipal {
         principal: id.clone(),

@@ -6,12 +6,13 @@ mod stores;
 use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use reeve_convert as convert;
+use reeve_convert::key::{provider_subject, recovery_subject};
+use reeve_convert::{BadField, time};
 use reeve_domain::keys::{self, Auth, Kind, Order, Provider, ProviderKind, Purpose, needs};
 use reeve_domain::request::Key;
 use reeve_domain::{Command, Refusal, State, version};
 use reeve_keys::{Edit, Error, KeyProvider, KeyRing, RecoveryKey};
-use reeve_proto::convert::key::{provider_subject, recovery_subject};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::key_service_server::KeyService;
@@ -150,7 +151,7 @@ impl KeyService for KeyHandler {
         self.check_proof(&state, &recovery_subject(&public), &wire.proof)?;
         let former = state.keys.ring.as_ref().and_then(|ring| ring.recovery.as_ref());
         if let Some(former) = former.filter(|_| !wire.replace) {
-            return Err(error::refusal(&Refusal::Keys(format!(
+            return Err(convert::refusal(&Refusal::Keys(format!(
                 "the cluster has the recovery key {}, which would not open later backups; to replace it, add --replace",
                 former.id
             ))));
@@ -243,13 +244,13 @@ impl KeyHandler {
         purpose: Purpose,
         edit: Edit,
     ) -> Result<u64, Status> {
-        version::check(state, &Command::Keys(Order::Cancel)).map_err(|refusal| error::refusal(&refusal))?;
+        version::check(state, &Command::Keys(Order::Cancel)).map_err(|refusal| convert::refusal(&refusal))?;
         policy::decide(state, &call.caller, call.action(), None)?;
         let own = current_ring(&self.ctx, state)?;
         let (generation, now) = (state.keys.generation + 1, controllers::now(state));
         let ring = blocking(move || own.next(generation, now, edit)).await?;
         let ring = Arc::new(ring.map_err(|error| match error {
-            Error::Provider { .. } | Error::Locked(_) => error::refusal(&Refusal::Keys(format!(
+            Error::Provider { .. } | Error::Locked(_) => convert::refusal(&Refusal::Keys(format!(
                 "node {}: {error}; correct that and try again",
                 self.ctx.node.node_id
             ))),

@@ -1,11 +1,11 @@
 //! Builds templates and starts rollouts for channels whose migrations are code.
 
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;
 use reeve_domain::migration::template::{Build, Template};
 use reeve_domain::migration::{Order, rollout};
 use reeve_domain::schema::File;
 use reeve_domain::tenant::Create;
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::v1;
 use tonic::Status;
 

@@ -4,11 +4,11 @@ mod exec;
 mod rollouts;
 mod schema_status;
 
+use reeve_convert::{self as convert, BadField, migration};
 use reeve_domain::migration::migrate::{self, Migrate};
 use reeve_domain::migration::{Order, change_channel, drift};
 use reeve_domain::request::Key;
 use reeve_domain::{Answer, Command, OperationId};
-use reeve_proto::convert::{self, BadField, migration};
 use reeve_proto::v1;
 use reeve_proto::v1::migration_service_server::MigrationService;
 use tonic::{Request, Response, Status};

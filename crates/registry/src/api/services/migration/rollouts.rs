@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use reeve_convert::{self as convert, BadField, migration};
 use reeve_domain::ids::RolloutId;
 use reeve_domain::migration::Order;
 use reeve_domain::migration::migrate::half_applied_advice;
@@ -12,9 +13,8 @@ use reeve_domain::plan::migrations::{self, Decision};
 use reeve_domain::request::Key;
 use reeve_domain::values::Name;
 use reeve_domain::{Answer, State, Tenant};
-use reeve_proto::convert::{self, BadField, migration};
+use reeve_proto::v1;
 use reeve_proto::v1::manage_rollout_request::Action as WireAction;
-use reeve_proto::{error, v1};
 use tonic::Status;
 
 use super::intent;
@@ -237,7 +237,7 @@ async fn detailed(
     name: &str,
 ) -> Result<v1::Rollout, Status> {
     policy::decide(state, &call.caller, call.action(), None)?;
-    let found = rollout::find(state, name).map_err(|refusal| error::refusal(&refusal))?;
+    let found = rollout::find(state, name).map_err(|refusal| convert::refusal(&refusal))?;
     check_visible(
         state,
         &policy::authorize_role(state, &call.caller, call.action())?,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use reeve_convert::{BadField, migration, time};
 use reeve_domain::migration::migrate::is_in_use;
 use reeve_domain::migration::{rollout, versions};
 use reeve_domain::values::Name;
 use reeve_domain::{State, Tenant, TenantId, schema};
-use reeve_proto::convert::{BadField, migration, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::get_schema_status_request::Listed;

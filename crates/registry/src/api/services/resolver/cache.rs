@@ -88,7 +88,7 @@ mod tests {
     fn kept() -> (State, ResolutionCache, CacheKey, TenantId) {
         let golden = include_str!("../../../../../domain/tests/golden/state.v4/busy.hex");
         let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
-        let state: State = rmp_serde::from_slice(&bytes).unwrap();
+        let state: State = reeve_codec::state::decode(&bytes).unwrap();
         let question = (Claim::Slug(Slug::parse("cho-ray").unwrap()), String::new());
         let (id, encoded) = (state.claims[&question.0].clone(), ResolutionCache::default());
         encoded.keep(&state, question.clone(), id.clone(), BYTES);

@@ -9,11 +9,11 @@ mod watch;
 mod watch_codec;
 
 use futures::stream::BoxStream;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::digest::Hash;
 use reeve_domain::resolve::Trust;
 use reeve_domain::values::Claim;
 use reeve_domain::{Resolution, State, resolve, tenant};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::Reason;
 use reeve_proto::server_ca::ServerCaCache;
 use reeve_proto::v1;

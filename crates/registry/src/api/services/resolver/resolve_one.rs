@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use reeve_convert::{self as convert, BadField};
 use reeve_domain::resolve::Trust;
 use reeve_domain::{Resolution, resolve, tenant};
-use reeve_proto::convert::{self, BadField};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::{Rpc, v1};
 use tonic::{Request, Response, Status};

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use reeve_convert as convert;
+use reeve_convert::{BadField, time};
 use reeve_domain::access_policy::approval::READ_ERRORS;
 use reeve_domain::backup::restore::Purpose;
 use reeve_domain::command::AuditOnly;
@@ -11,7 +13,6 @@ use reeve_domain::group::features::{self, Feature};
 use reeve_domain::operation::{Goal, StepAssignee, Task};
 use reeve_domain::values::Name;
 use reeve_domain::{Command, State, TenantId, usage};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::{error, v1};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -43,7 +44,7 @@ pub(super) async fn get(
     let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
     let group = state
         .group(&tenant.placement.group)
-        .map_err(|refusal| error::refusal(&refusal))?;
+        .map_err(|refusal| convert::refusal(&refusal))?;
     let liveness = ctx.node.liveness.own();
     let slow_statement_ms = state.slow_statement_ms(&group.name);
     let mut answers = Vec::new();
@@ -128,7 +129,7 @@ pub(super) async fn cancel(
     let permit = grant.permit(&state, Some(&tenant.id))?;
     let group = state
         .group(&tenant.placement.group)
-        .map_err(|refusal| error::refusal(&refusal))?;
+        .map_err(|refusal| convert::refusal(&refusal))?;
     let name = named.as_ref().unwrap_or(&group.primary);
     let Some(member) = group.members.iter().find(|member| member.name == *name) else {
         return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
@@ -222,7 +223,7 @@ pub(super) async fn read_errors(
         }
         None => {
             let group = state.group(subject.group);
-            let group = group.map_err(|refusal| error::refusal(&refusal))?;
+            let group = group.map_err(|refusal| convert::refusal(&refusal))?;
             group
                 .primary_member()
                 .into_iter()
@@ -235,7 +236,7 @@ pub(super) async fn read_errors(
         .filter_map(|member| state.group_of_agent(&member.name))
     {
         features::require(&state, &group.name, Feature::AuditLog, "tenant")
-            .map_err(|refusal| error::refusal(&refusal))?;
+            .map_err(|refusal| convert::refusal(&refusal))?;
     }
     let record = AuditOnly {
         action: READ_ERRORS.to_owned(),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use reeve_convert::{BadField, history as convert, time};
 use reeve_domain::group::Member;
 use reeve_domain::usage::history::{self, Point, marks};
 use reeve_domain::{State, Tenant, TenantId};
-use reeve_proto::convert::{BadField, history as convert, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -43,7 +43,9 @@ pub(super) async fn get(
     let window = history::window(wall());
     let (tenant, (marks, groups)) = match &group {
         Some(name) => {
-            state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+            state
+                .group(name)
+                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
             // The samples also include tenants that have left the group.

@@ -5,11 +5,11 @@ mod history;
 mod rebalance;
 mod sync;
 
+use reeve_convert::usage as convert;
 use reeve_domain::usage::{limits, top};
 use reeve_domain::{Refusal, State, version};
-use reeve_proto::convert::usage as convert;
+use reeve_proto::v1;
 use reeve_proto::v1::usage_service_server::UsageService;
-use reeve_proto::{error, v1};
 use tonic::{Request, Response, Status};
 
 use crate::api::context::{HandlerContext, StateView};
@@ -41,7 +41,9 @@ impl UsageService for UsageHandler {
                 .await
                 .map(Response::new);
         };
-        let group = state.group(&name).map_err(|refusal| error::refusal(&refusal))?;
+        let group = state
+            .group(&name)
+            .map_err(|refusal| reeve_convert::refusal(&refusal))?;
         let members = self.ctx.node.usage.with_reports(|reports| {
             let usage = group.members.iter().map(|member| {
                 let report = reports.of(&member.name, wall());
@@ -91,10 +93,12 @@ impl UsageService for UsageHandler {
             .as_ref()
             .filter(|region| !state.regions.contains_key(*region))
         {
-            return Err(error::refusal(&Refusal::RegionUnknown(unknown.clone())));
+            return Err(reeve_convert::refusal(&Refusal::RegionUnknown(unknown.clone())));
         }
         if let Some(name) = &named {
-            state.group(name).map_err(|refusal| error::refusal(&refusal))?;
+            state
+                .group(name)
+                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
         }
         let groups = state.groups.values().filter(|group| {
             region.as_ref().is_none_or(|region| group.region == *region)
@@ -188,7 +192,7 @@ fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if state.cluster.version >= needs {
         return Ok(());
     }
-    Err(error::refusal(&Refusal::ClusterVersionTooLow {
+    Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
         command: call.rpc.path().rsplit('/').next().unwrap_or_default().to_owned(),
         needs,
         is: state.cluster.version,

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use reeve_convert as convert;
+use reeve_convert::{BadField, time};
 use reeve_domain::group::Group;
 use reeve_domain::relocation::rebalance::search::Limits;
 use reeve_domain::relocation::rebalance::{Balance, Move, Plan, Request, SETTLED_MS, Survey, Totals};
 use reeve_domain::{Refusal, State, TenantId};
-use reeve_proto::convert::{BadField, time};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use reeve_proto::v1::tenant_overview::Health;
@@ -52,7 +53,7 @@ pub(super) async fn plan(
             .as_ref()
             .filter(|r| !state.regions.contains_key(*r))
         {
-            return Err(error::refusal(&Refusal::RegionUnknown(region.clone())));
+            return Err(convert::refusal(&Refusal::RegionUnknown(region.clone())));
         }
         let placed = request
             .groups(&state)

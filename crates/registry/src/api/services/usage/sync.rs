@@ -1,9 +1,9 @@
 //! Records an agent's report and answers, and gives it its limits and questions.
 
+use reeve_convert::usage as convert;
 use reeve_domain::group::Group;
 use reeve_domain::operation::Task;
 use reeve_domain::{Refusal, State, TenantId};
-use reeve_proto::convert::usage as convert;
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -29,7 +29,7 @@ pub(super) async fn sync(
     if let Some(report) = &wire.report {
         // With an older State, the agent would apply a former limit again.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
-        let removed = || error::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
+        let removed = || reeve_convert::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
         let group = state.group_of_agent(&agent).ok_or_else(removed)?;
         response.orders = Some(orders(&state, group));
         let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));

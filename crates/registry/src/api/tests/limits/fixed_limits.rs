@@ -1,9 +1,9 @@
 //! The limits page states the values of the constants that enforce the limits.
 
+use reeve_convert as convert;
 use reeve_domain::backup::{self, policy, restore, store};
 use reeve_domain::migration::rollout;
 use reeve_domain::{alert, credential, group, operation, schema, tenant};
-use reeve_proto::convert;
 
 use crate::watch;
 

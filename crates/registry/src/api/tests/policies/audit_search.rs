@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use reeve_convert::time;
 use reeve_domain::Stamp;
 use reeve_domain::values::Name;
 use reeve_pki::Usage;
 use reeve_proto::audit_segment::{self, Head};
-use reeve_proto::convert::time;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
 use tempfile::TempDir;
 

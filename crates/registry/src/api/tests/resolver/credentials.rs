@@ -70,7 +70,7 @@ async fn a_password_leaves_only_after_its_record() {
     let mut verifier = reeve_domain::audit::Verifier::new(&tenant);
     let mut reads = Vec::new();
     while let Some(answer) = records.message().await.unwrap() {
-        let record = reeve_proto::convert::record_from_wire(answer.record.unwrap()).unwrap();
+        let record = reeve_convert::record_from_wire(answer.record.unwrap()).unwrap();
         let shown = verifier.check(&record).unwrap();
         if shown.action == "credential.read" {
             reads.push((shown.actor, shown.reason));

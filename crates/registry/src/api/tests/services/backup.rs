@@ -291,7 +291,7 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     let mut masks = MaskServiceClient::new(world.channel_as(ADMIN));
     let export = request!(ExportMaskedRequest, "hue", rules: v1::MaskRules::default(), secret_key: SECRET);
     let (_, did) = try_and_mean!(world, seen, masks.export_masked(export));
-    let state = rmp_serde::to_vec_named(&world.state()).unwrap();
+    let state = reeve_codec::state::encode(&world.state()).unwrap();
     assert!(!String::from_utf8_lossy(&state).contains(SECRET));
     let (mut agents, operation) = (MaskServiceClient::new(channel), did.operation.unwrap().id);
     let request = v1::GetMaskKeyRequest { operation };
@@ -319,7 +319,7 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
         request!(CloneMaskedRequest, "hue", slug: "copy", source: source, rules: v1::MaskRules::default());
     try_and_mean!(world, seen, masks.clone_masked(copy));
     succeed(&mut agent, NEW_TENANT_STEPS).await;
-    let day = reeve_proto::convert::time::duration(std::time::Duration::from_secs(86_400));
+    let day = reeve_convert::time::duration(std::time::Duration::from_secs(86_400));
     let expiry = request!(SetCopyExpiryRequest, "copy", confirm: "copy", expire_after: day);
     let copy = try_and_mean!(world, seen, masks.set_copy_expiry(expiry))
         .1
@@ -341,7 +341,7 @@ async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
         .list_stores(v1::ListStoresRequest::default())
         .await
         .unwrap();
-    let state = rmp_serde::to_vec_named(&world.state()).unwrap();
+    let state = reeve_codec::state::encode(&world.state()).unwrap();
     for bytes in [state, prost::Message::encode_to_vec(listed.get_ref())] {
         assert!(
             !bytes

@@ -1,7 +1,7 @@
 //! Dry runs of changes of keys, and the proof that some of them need.
 
+use reeve_convert::key::recovery_subject;
 use reeve_keys::{KeyRing, RecoveryKey, RootKey};
-use reeve_proto::convert::key::recovery_subject;
 use reeve_proto::v1::key_service_client::KeyServiceClient;
 
 use crate::api::tests::dry_run::try_and_mean;

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
+use reeve_convert as convert;
 use reeve_domain::replication::{LEASE_MS, Lsn, Position, Report, Role, StandbyStatus};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision};
-use reeve_proto::convert;
 use reeve_proto::v1::ReplicationPhase as Phase;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::manage_replication_request::{Action, Failover, Switchover};

@@ -5,9 +5,9 @@ mod plot;
 use std::time::Duration;
 
 use askama::Template;
+use reeve_convert::{history as convert, time};
 use reeve_domain::Stamp;
 use reeve_domain::usage::history::{INTERVAL_MS, INTERVALS, Metric, Point, clock};
-use reeve_proto::convert::{history as convert, time};
 use reeve_proto::v1::usage_service_client::UsageServiceClient;
 use reeve_proto::v1::{self, load_mark::Kind};
 use tonic::{Request, Status};

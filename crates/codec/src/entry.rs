@@ -1,0 +1,54 @@
+//! The bytes of a log entry.
+
+use std::io;
+
+use reeve_domain::Entry;
+use rmp_serde::config::BytesMode;
+
+use crate::DecodeError;
+
+/// Hashes, salts and encrypted secrets are written as bytes, because arrays of numbers are slow to read. Every release
+/// reads both.
+pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
+    let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
+    // The log's cache holds thousands of entries, and counts their lengths.
+    bytes.shrink_to_fit();
+    Ok(bytes)
+}
+
+/// The caller checks that this release knows the entry's format and command.
+pub fn decode(bytes: &[u8]) -> Result<Entry, DecodeError> {
+    crate::read(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use reeve_domain::Versions;
+
+    use super::*;
+
+    /// The domain's own log of the newest version, which has every command.
+    fn every_command() -> Vec<Entry> {
+        let file = format!("../domain/tests/golden/replay/v{}.hex", Versions::KNOWN.max);
+        let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let text: String = text.split_whitespace().collect();
+        crate::read(&hex::decode(text).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn every_command_is_read_back_and_its_salt_is_written_as_bytes() {
+        for mut entry in every_command() {
+            entry.seed.salt = [0xfe; 16];
+            let bytes = encode(&entry).unwrap();
+            assert_eq!(decode(&bytes).unwrap(), entry);
+            assert!(bytes.windows(16).any(|part| part == entry.seed.salt));
+            assert!(
+                bytes.windows(5).any(|part| part == b"\xa4salt"),
+                "a field has its name"
+            );
+            assert_eq!(bytes.capacity(), bytes.len());
+        }
+    }
+}

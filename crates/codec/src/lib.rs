@@ -1,0 +1,60 @@
+//! The MessagePack bytes of log entries, State and the archive.
+//!
+//! serde generates code for each pair of a type and a reader or writer, in the crate that names the pair. For State, that
+//! code takes minutes to optimize. So this crate has one reader, one writer, and no generic public function.
+
+pub mod archive;
+pub mod entry;
+pub mod proposal;
+pub mod state;
+
+use std::io::{self, BufWriter, Write};
+
+use rmp_serde::config::BytesMode;
+pub use rmp_serde::decode::Error as DecodeError;
+use rmp_serde::decode::ReadRefReader;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+/// Holds a usual entry.
+const BUFFER_BYTES: usize = 1 << 10;
+
+type Reader<'a> = rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>;
+
+/// Writes a value with its fields' names. An error of `to` is among the sources of the returned one.
+fn write(value: &impl Serialize, mode: BytesMode, to: &mut dyn Write) -> io::Result<()> {
+    let writer = rmp_serde::Serializer::new(BufWriter::with_capacity(BUFFER_BYTES, to));
+    let mut writer = writer.with_struct_map().with_bytes(mode);
+    value.serialize(&mut writer).map_err(io::Error::other)?;
+    // Unlike `flush`, this does not flush `to`.
+    writer.into_inner().into_inner()?;
+    Ok(())
+}
+
+fn to_vec(value: &impl Serialize, mode: BytesMode) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    write(value, mode, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Reads the first value, and ignores what follows it.
+fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    T::deserialize(&mut Reader::from_read_ref(bytes))
+}
+
+/// Reads one value that takes all of these bytes.
+fn read_exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    let mut reader = Reader::from_read_ref(bytes);
+    let value = T::deserialize(&mut reader)?;
+    check_end(reader)?;
+    Ok(value)
+}
+
+fn check_end(mut reader: Reader<'_>) -> Result<(), DecodeError> {
+    match IgnoredAny::deserialize(&mut reader) {
+        Err(DecodeError::InvalidMarkerRead(_)) => Ok(()),
+        _ => Err(DecodeError::InvalidDataRead(io::Error::other(
+            "bytes are left over",
+        ))),
+    }
+}

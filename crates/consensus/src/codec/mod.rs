@@ -1,4 +1,0 @@
-//! Encoding and decoding of log entries and State.
-
-pub(crate) mod decode;
-pub(crate) mod encode;

@@ -1,0 +1,109 @@
+//! Decodes a log entry or a State, which another release may have written, completely or not at all.
+//!
+//! Skipping unknown content would make this node diverge from the nodes that understand it.
+
+use std::fmt;
+
+use reeve_domain::{Entry, version};
+use serde::de::{self, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::release::{self, NEXT};
+
+/// Reads one entry, or says why this program cannot and what to do about it.
+pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
+    let read = reeve_codec::entry::decode(bytes);
+    let why = match &read {
+        Ok(entry) if !version::reads_entry(release::known(), entry.format) => String::new(),
+        Ok(entry) if version::since(&entry.command) > release::known().max => String::new(),
+        Ok(_) => return read.map_err(|error| error.to_string()),
+        Err(error) => error.to_string(),
+    };
+    Err(unknown(index, bytes, &why))
+}
+
+fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
+    // What would be right instead is a list of all that this program knows.
+    let why = why.split(", expected").next().unwrap_or_default();
+    let why = if why.is_empty() {
+        String::new()
+    } else {
+        format!(": {why}")
+    };
+    let what = match rmp_serde::from_slice::<PartialEntry>(bytes) {
+        Ok(seen) if !version::reads_entry(release::known(), seen.format) => {
+            format!(
+                "layout {} of an entry, with command {}",
+                seen.format, seen.command.0
+            )
+        }
+        Ok(seen) => format!("command {}", seen.command.0),
+        Err(_) => "something other than an entry".to_owned(),
+    };
+    format!(
+        "log entry {index} holds {what}, which this program ({}, cluster versions {}) does not know{why}; {NEXT}",
+        release::program(),
+        release::known()
+    )
+}
+
+/// What can be seen of an entry whatever else is in it.
+#[derive(Deserialize)]
+struct PartialEntry {
+    #[serde(default)]
+    format: u16,
+    command: VariantName,
+}
+
+/// A variant's name, alone or in front of what it holds.
+struct VariantName(String);
+
+impl<'de> Deserialize<'de> for VariantName {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<VariantName, D::Error> {
+        from.deserialize_any(VariantNameVisitor)
+    }
+}
+
+struct VariantNameVisitor;
+
+impl<'de> Visitor<'de> for VariantNameVisitor {
+    type Value = VariantName;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a command")
+    }
+
+    fn visit_str<E: de::Error>(self, name: &str) -> Result<VariantName, E> {
+        Ok(VariantName(name.to_owned()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<VariantName, A::Error> {
+        let Some((name, IgnoredAny)) = map.next_entry::<String, IgnoredAny>()? else {
+            return Err(de::Error::custom("no command"));
+        };
+        Ok(VariantName(name))
+    }
+}
+
+/// What can be seen of a State whatever else is in it.
+#[derive(Deserialize)]
+pub(crate) struct PartialState {
+    pub(crate) cluster: PartialCluster,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PartialCluster {
+    pub(crate) version: u32,
+}
+
+/// Why a State that is whole cannot be read: another release wrote it.
+pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
+    let why = why.split(", expected").next().unwrap_or_default();
+    format!(
+        "it holds a state of cluster version {}, which this program ({}, cluster versions {}) cannot read: \
+         {why}; {NEXT}",
+        cluster.version,
+        release::program(),
+        release::known()
+    )
+}

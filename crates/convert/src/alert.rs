@@ -1,0 +1,58 @@
+//! Converts alerts.
+
+use reeve_domain::alert::{self, Alert};
+use reeve_domain::isolation::Severity;
+use reeve_domain::{Revision, State};
+
+use super::time;
+use reeve_proto::v1;
+
+/// An alert as the wire writes it.
+pub fn alert(state: &State, from: &Alert) -> v1::Alert {
+    let severity = match from.kind.severity() {
+        Severity::Warning => v1::alert::Severity::Warning,
+        Severity::Critical => v1::alert::Severity::Critical,
+    };
+    let acknowledgement = from.acknowledged.as_ref().map(acknowledgement);
+    let names = from.names(state);
+    v1::Alert {
+        id: from.id.to_string(),
+        kind: from.kind.name().to_owned(),
+        severity: severity as i32,
+        subject: from.subject.clone(),
+        summary: from.kind.summary().to_owned(),
+        detail: from.detail.clone(),
+        raise_time: Some(time::timestamp(from.raised)),
+        resolve_time: from.resolved.map(time::timestamp),
+        acknowledgement,
+        times: from.times,
+        told: was_delivered(state.alerts_told, from),
+        mod_revision: from.modified.0,
+        message: from.message(&names),
+        tenants: names.all.iter().map(tenant).collect(),
+        tenant_id: names.tenant.map(|id| id.to_string()).unwrap_or_default(),
+        tenant_slug: names.slug.map(|slug| slug.to_string()).unwrap_or_default(),
+        group: names.group.map(|name| name.to_string()).unwrap_or_default(),
+        runbook: format!("docs/runbooks/{}.md", from.kind.name()),
+        count: from.count,
+    }
+}
+
+fn tenant(from: &alert::NamedTenant) -> v1::AlertTenant {
+    v1::AlertTenant {
+        id: from.id.to_string(),
+        slug: from.slug.as_ref().map(ToString::to_string).unwrap_or_default(),
+    }
+}
+
+fn was_delivered(through: Option<Revision>, alert: &Alert) -> bool {
+    through.is_some_and(|through| alert.turned <= through)
+}
+
+fn acknowledgement(from: &alert::AlertAcknowledgement) -> v1::Acknowledgement {
+    v1::Acknowledgement {
+        principal: from.by.clone(),
+        time: Some(time::timestamp(from.at)),
+        note: from.note.clone(),
+    }
+}

@@ -1,0 +1,154 @@
+//! Converts a group's drain or recovery.
+
+use reeve_domain::operation::{Goal, Status};
+use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
+use reeve_domain::relocation::online::{self, plan};
+use reeve_domain::relocation::upgrade::Check;
+use reeve_domain::values::Name;
+use reeve_domain::{State, stored_text, version};
+
+use crate::{operation, time};
+use reeve_proto::v1::evacuated_tenant::{Method as WireMethod, State as WireState};
+use reeve_proto::{error, v1};
+
+/// An evacuation with each of its tenants.
+pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
+    let (kind, to) = match &from.plan {
+        Plan::Drain { to, .. } => (v1::evacuation::Kind::Drain, to.as_ref()),
+        Plan::Recover(recovery) => (v1::evacuation::Kind::Recover, Some(&recovery.to)),
+        Plan::Upgrade(upgrade) => (v1::evacuation::Kind::Upgrade, Some(&upgrade.to)),
+    };
+    let running = from.tenants.iter().filter(|e| e.progress == Progress::Running);
+    let mut operations = running.filter_map(|entry| state.operations.get(entry.operation.as_ref()?));
+    let stuck = operations.find(|o| from.awaits_server() && o.status == Status::Stuck && !o.has_ended());
+    let steps_of = |entry: &Entry| {
+        let operation = entry.operation.as_ref().and_then(|id| state.operations.get(id));
+        operation.into_iter().flat_map(|operation| operation.steps.iter())
+    };
+    // One tenant's operation restores the server for all.
+    let shared = from.tenants.iter().flat_map(steps_of);
+    let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
+    let warnings = |entry: &Entry| match (&entry.progress, entry.method) {
+        (Progress::Done, Method::Server) => {
+            operation::warnings(shared.iter().copied().chain(steps_of(entry)))
+        }
+        (Progress::Done, _) => operation::warnings(steps_of(entry)),
+        _ => Vec::new(),
+    };
+    v1::Evacuation {
+        group: group.to_string(),
+        kind: kind as i32,
+        to: to.map(ToString::to_string).unwrap_or_default(),
+        actor: from.actor.clone(),
+        create_time: Some(time::timestamp(from.started)),
+        end_time: from.ended.map(time::timestamp),
+        tenants: from
+            .tenants
+            .iter()
+            .enumerate()
+            .map(|(index, entry)| {
+                let (obstacles, expected_offline_pause_ms) = move_plan(state, group, from, entry);
+                v1::EvacuatedTenant {
+                    obstacles,
+                    expected_offline_pause_ms,
+                    ..tenant(from, index, entry, warnings(entry))
+                }
+            })
+            .collect(),
+        checks: from.checks.iter().map(check).collect(),
+        per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
+        stuck_operation_id: stuck.map(|o| o.id.to_string()).unwrap_or_default(),
+    }
+}
+
+/// Why a tenant's move is offline, and how long an offline move would pause it.
+fn move_plan(
+    state: &State,
+    group: &Name,
+    evacuation: &Evacuation,
+    entry: &Entry,
+) -> (Vec<String>, Option<u64>) {
+    if matches!(evacuation.plan, Plan::Recover(_)) {
+        return (Vec::new(), None);
+    }
+    let operation = entry.operation.as_ref().and_then(|id| state.operations.get(id));
+    if let Some(known) = operation.and_then(|operation| online::of(operation)) {
+        let obstacles = known.plan.as_ref().map(|plan| plan.obstacles.clone());
+        return (obstacles.unwrap_or_default(), known.offline_pause_ms);
+    }
+    let wants_online = match evacuation.options {
+        Some(options) => !options.offline,
+        None => state.cluster.version < version::RELEASE_0_3,
+    };
+    let is_ahead = entry.progress == Progress::Waiting || entry.method == Method::Trial;
+    let to = entry.to.as_ref().filter(|_| wants_online && is_ahead);
+    (
+        to.map_or_else(Vec::new, |to| plan::obstacles(state, group, to)),
+        plan::offline_pause_ms(state, &entry.tenant, entry.measured_bytes),
+    )
+}
+
+fn check(from: &Check) -> v1::evacuation::Check {
+    v1::evacuation::Check {
+        name: from.name.clone(),
+        warning: from.is_warning,
+        detail: from.detail.clone(),
+    }
+}
+
+fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<String>) -> v1::EvacuatedTenant {
+    let (state, reason, error) = match (&from.progress, &evacuation.stopped) {
+        (Progress::Waiting, Some(why)) => (WireState::Skipped, "", why.clone()),
+        (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
+        (Progress::Running, _) => (WireState::Running, "", String::new()),
+        (Progress::Done, _) => (WireState::Done, "", String::new()),
+        (Progress::Refused(refusal), _) => (
+            WireState::Refused,
+            error::reason_name(crate::reason(refusal)),
+            refusal.to_string(),
+        ),
+        (
+            Progress::Failed {
+                is_undone,
+                reason,
+                detail,
+            },
+            _,
+        ) => {
+            let state = if *is_undone {
+                WireState::Undone
+            } else {
+                WireState::Stuck
+            };
+            (state, reason.as_str(), detail.clone())
+        }
+    };
+    let method = match from.method {
+        Method::Move => WireMethod::Move,
+        Method::Server => WireMethod::Server,
+        Method::Archive => WireMethod::Archive,
+        Method::Backup => WireMethod::Backup,
+        Method::Trial => WireMethod::Trial,
+    };
+    v1::EvacuatedTenant {
+        tenant_id: from.tenant.to_string(),
+        slug: from.slug.to_string(),
+        state: state as i32,
+        method: method as i32,
+        wave: match &evacuation.plan {
+            Plan::Upgrade(upgrade) => upgrade.wave(index),
+            Plan::Drain { .. } | Plan::Recover(_) => 0,
+        },
+        to_group: from.to.as_ref().map(ToString::to_string).unwrap_or_default(),
+        operation_id: from
+            .operation
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        data_time: from.data_time.filter(|_| error.is_empty()).map(time::timestamp),
+        reason: reason.to_owned(),
+        error: stored_text::message(&error),
+        warnings,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,88 @@
+//! Converts between wire and domain types. Incoming strings are parsed and validated here.
+
+mod access;
+mod agent;
+mod alert;
+mod audit;
+pub mod audit_event;
+pub mod backup;
+pub mod backup_store;
+pub mod compliance;
+mod credential;
+pub mod encryption;
+mod evacuation;
+mod external;
+mod group;
+mod group_config;
+mod health;
+pub mod history;
+pub mod integrity;
+mod isolation;
+pub mod key;
+pub mod maintenance;
+pub mod mask;
+pub mod migration;
+pub mod online;
+mod operation;
+pub mod people;
+mod record;
+mod refusal;
+pub mod replication;
+mod resolution;
+mod schema;
+pub mod signed_record;
+mod software;
+mod step_input;
+mod tenant;
+pub mod usage;
+pub mod wal_archive;
+
+pub use access::{principal, role, role_from_wire};
+pub use agent::{facts, facts_from_wire, key, order, progress_from_wire, report, spec};
+pub use alert::alert;
+pub use audit::{record, record_from_wire};
+pub use credential::credential;
+pub use evacuation::evacuation;
+pub use group::{endpoint, group, region};
+pub use group_config::{config_status, config_update_from_wire, group_config};
+pub use health::{
+    TENANTS_MAX, TenantHealthReport, cause, condition, grade, health_reports_from_wire, not_ready, vitals,
+};
+pub use isolation::{audited, finding, found, found_from_wire, scope, scope_from_wire};
+pub use operation::{
+    operation, operation_limits, operation_limits_from_wire, operation_status_from_wire, progress,
+    scheduling_from_wire, wanted_limits_from_wire,
+};
+pub use reeve_proto::values::claim::{claim, claim_from_wire, claims_from_wire, domain};
+pub use reeve_proto::values::text::{
+    is_odd, labels_from_wire, line, setting_from_wire, settings, settings_from_wire,
+};
+pub use reeve_proto::values::{BadField, time};
+pub use refusal::{reason, refusal};
+pub use resolution::{resolution, state as tenant_state};
+pub use schema::{
+    chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary, template_from_wire,
+};
+pub use tenant::{
+    DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, status_from_wire, tenant,
+    wanted_from_wire,
+};
+
+use reeve_domain::Revision;
+use reeve_proto::v1;
+use reeve_proto::values::text;
+
+/// How fresh an answer is.
+pub fn freshness(
+    revision: Revision,
+    staleness: Option<std::time::Duration>,
+    stale: bool,
+    node: reeve_domain::NodeId,
+) -> v1::Freshness {
+    v1::Freshness {
+        revision: revision.0,
+        staleness: staleness.map(time::duration),
+        stale,
+        node_id: node.0,
+    }
+}

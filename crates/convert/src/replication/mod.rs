@@ -1,0 +1,337 @@
+//! Converts members' replication reports, the topology and admission that answer them, and operators' commands.
+
+mod policy;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reeve_domain::agent_record::NUMBER_MAX;
+use reeve_domain::group::policy::Edit;
+use reeve_domain::group::{Group, admission};
+use reeve_domain::replication::commands::Action;
+use reeve_domain::replication::lease;
+use reeve_domain::replication::{Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus};
+use reeve_domain::values::Name;
+use reeve_domain::{Epoch, Revision, State};
+pub use status::{LeaderView, external_status, status};
+
+use crate::text::plain;
+use crate::{BadField, endpoint, time};
+use reeve_proto::v1;
+use reeve_proto::v1::manage_replication_request::Action as WireAction;
+
+/// More than a group has, because a primary may still list members that were just removed.
+const STANDBYS_MAX: usize = 16;
+/// More than a group has streams, because a standby may still have the slots of earlier generations.
+const SLOTS_MAX: usize = 2 * reeve_domain::cdc::PER_GROUP_MAX;
+const TEXT_CHARS_MAX: usize = 500;
+const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
+
+/// What a report says in addition to what the planner needs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ReportDetails {
+    /// A primary's last flushed WAL, or a standby's last received.
+    pub lsn: u64,
+    /// A standby's last replayed WAL.
+    pub replay_lsn: u64,
+    /// A primary: how far each standby's replay is behind.
+    pub replay_lags_ms: BTreeMap<Name, u64>,
+    pub error: String,
+    pub diverged: Option<v1::DivergedWal>,
+    /// A primary: the standbys whose WAL it has removed.
+    pub lost_slots: BTreeSet<Name>,
+    /// The last request to clone itself again that it has obeyed.
+    pub reinit_revision: Revision,
+    /// A primary: the changes of admission up to this one are in effect.
+    pub admitted_revision: Revision,
+    /// A standby: the change streams' slots that it could use after a promotion.
+    pub synced_slots: BTreeSet<String>,
+    /// How much WAL a member must keep to have all that the WAL archive lacks.
+    pub needed_wal_mb: u64,
+}
+
+impl ReportDetails {
+    /// The end of the diverged WAL that it reports, unless an operator has dismissed that.
+    pub fn undismissed_wal(&self, replication: &Replication, member: &Name) -> Option<Lsn> {
+        let wal = self.diverged.as_ref()?;
+        let end = Lsn(wal.from_lsn.saturating_add(wal.bytes));
+        (replication.dismissed_wal.get(member) != Some(&end)).then_some(end)
+    }
+}
+
+/// A report as the wire writes it. The caller adds what [`ReportDetails`] holds.
+pub fn report(from: &Report) -> v1::ReplicationReport {
+    let standby = |(name, status): (&Name, &StandbyStatus)| v1::replication_report::Standby {
+        name: name.to_string(),
+        streaming: status.streaming,
+        stalled_ms: status.stalled_ms,
+        flush_lag_bytes: status.flush_lag_bytes,
+        replay_lag_bytes: status.replay_lag_bytes,
+        replay_lag_ms: 0,
+        slot_lost: false,
+    };
+    v1::ReplicationReport {
+        epoch: from.epoch.0,
+        role: role(from.role) as i32,
+        timeline: from.timeline,
+        position: from.position.map(|position| v1::replication_report::Position {
+            wal_epoch: position.wal_epoch.0,
+            lsn: position.lsn.0,
+        }),
+        quiet_ms: from.quiet_ms,
+        shutdown_lsn: from.shutdown_lsn.map(|lsn| lsn.0),
+        unhealthy: from.is_unhealthy,
+        left_history_at: from.left_history_at.map(|lsn| lsn.0),
+        promotion_failed: from.promotion_failed,
+        quorum_revision: from.quorum_revision.map(|revision| revision.0),
+        standbys: from.standbys.iter().map(standby).collect(),
+        lease_ms: from.lease_ms,
+        peers: from.peers.iter().map(Name::to_string).collect(),
+        ..Default::default()
+    }
+}
+
+/// Reads a report. Texts are shortened rather than refused, because the report also renews a lease.
+pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
+    let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
+    let role = match wire.role() {
+        v1::MemberRole::Unspecified => return Err(BadField::new("report.role", "is required")),
+        v1::MemberRole::Stopped => Role::Stopped,
+        v1::MemberRole::Primary => Role::Primary,
+        v1::MemberRole::Standby => Role::Standby,
+        v1::MemberRole::Cloning => Role::Cloning,
+        v1::MemberRole::Rewinding => Role::Rewinding,
+    };
+    for (field, count) in [
+        ("report.standbys", wire.standbys.len()),
+        ("report.peers", wire.peers.len()),
+    ] {
+        if count > STANDBYS_MAX {
+            let why = format!("has {count}; at most {STANDBYS_MAX} are allowed");
+            return Err(BadField::new(field, why));
+        }
+    }
+    let mut peers = BTreeSet::new();
+    for (i, peer) in wire.peers.iter().enumerate() {
+        peers.insert(name(&format!("report.peers[{i}]"), peer)?);
+    }
+    let (mut standbys, mut lost_slots) = (BTreeMap::new(), BTreeSet::new());
+    let mut replay_lags_ms = BTreeMap::new();
+    for (i, standby) in wire.standbys.iter().enumerate() {
+        let name = name(&format!("report.standbys[{i}].name"), &standby.name)?;
+        lost_slots.extend(standby.slot_lost.then(|| name.clone()));
+        replay_lags_ms.insert(name.clone(), standby.replay_lag_ms);
+        let status = StandbyStatus {
+            streaming: standby.streaming,
+            stalled_ms: standby.stalled_ms,
+            flush_lag_bytes: standby.flush_lag_bytes,
+            replay_lag_bytes: standby.replay_lag_bytes,
+        };
+        standbys.insert(name, status);
+    }
+    let position = match &wire.position {
+        Some(position) => Some(Position {
+            wal_epoch: epoch("report.position.wal_epoch", position.wal_epoch)?,
+            lsn: Lsn(position.lsn),
+        }),
+        None => None,
+    };
+    let report = Report {
+        epoch: epoch("report.epoch", wire.epoch)?,
+        role,
+        timeline: wire.timeline,
+        position,
+        quiet_ms: wire.quiet_ms,
+        shutdown_lsn: wire.shutdown_lsn.map(Lsn),
+        is_unhealthy: wire.unhealthy,
+        left_history_at: wire.left_history_at.map(Lsn),
+        promotion_failed: wire.promotion_failed,
+        quorum_revision: wire.quorum_revision.map(Revision),
+        standbys,
+        lease_ms: wire.lease_ms,
+        peers,
+    };
+    let text = |text: &str| plain(&text.chars().take(TEXT_CHARS_MAX).collect::<String>());
+    let details = ReportDetails {
+        lsn: wire.lsn,
+        replay_lsn: wire.replay_lsn,
+        replay_lags_ms,
+        error: text(&wire.error),
+        diverged: wire.diverged.as_ref().map(|wal| v1::DivergedWal {
+            path: text(&wal.path),
+            ..*wal
+        }),
+        lost_slots,
+        reinit_revision: Revision(wire.reinit_revision),
+        admitted_revision: Revision(wire.admitted_revision),
+        needed_wal_mb: wire.needed_wal_mb,
+        synced_slots: (wire.synced_slots.iter().take(SLOTS_MAX))
+            .map(|slot| text(slot))
+            .collect(),
+    };
+    Ok((report, details))
+}
+
+/// What the registry wants of a group, as one of its members receives it.
+pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::Topology {
+    let members = group.members.iter().map(|member| v1::topology::Peer {
+        name: member.name.to_string(),
+        endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
+    });
+    // While it has peers, a member does not start as a primary by itself.
+    let forgotten = replication.forgotten_members().map(|name| v1::topology::Peer {
+        name: name.to_string(),
+        endpoints: Vec::new(),
+    });
+    let primary = group.primary_member();
+    v1::Topology {
+        group: group.name.to_string(),
+        epoch: replication.epoch.0,
+        phase: phase(&replication.phase) as i32,
+        leader: replication.leader(group).map(Name::to_string).unwrap_or_default(),
+        members: members.chain(forgotten).collect(),
+        quorum: Some(quorum(replication)),
+        abandoned_epochs: replication
+            .abandoned_epochs_of(caller)
+            .iter()
+            .map(|epoch| epoch.0)
+            .collect(),
+        forced_epoch: replication.forced_epoch().map_or(0, |epoch| epoch.0),
+        reinit_revision: replication.reinit.get(caller).map_or(0, |revision| revision.0),
+        system_identifier: primary
+            .map(|m| m.facts.system_identifier.clone())
+            .unwrap_or_default(),
+        lease_ms: replication.lease.wanted_ms,
+        has_streams: false,
+        has_new_streams: false,
+        keep_data: false,
+        switchover_target: match &replication.phase {
+            Phase::Switchover { target } => target.to_string(),
+            _ => String::new(),
+        },
+    }
+}
+
+/// Which tenants may connect to a group.
+pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
+    let tenants = admission::tenants(state, &group.name).map(|one| v1::TenantAdmission {
+        tenant_id: one.tenant.to_string(),
+        allowlist_cidrs: one.allowlist.iter().map(ToString::to_string).collect(),
+        blocked: one.blocked,
+        changing: one.changing,
+    });
+    v1::GetAdmissionResponse {
+        admission_version: admission::version(state, group),
+        fenced: group.fenced,
+        tenants: tenants.collect(),
+        unlisted_databases: Vec::new(),
+    }
+}
+
+/// An operator's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestedAction {
+    /// The registry's leader checks or chooses the target.
+    Switchover(Option<Name>),
+    /// The registry's leader knows which WAL this member reports.
+    DismissWal(Name),
+    Other(Action),
+    /// Needs no standby and no report.
+    Policy(Vec<Edit>),
+}
+
+/// Reads what an operator asks for.
+pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, BadField> {
+    let target = |field, to: &str| (!to.is_empty()).then(|| name(field, to)).transpose();
+    let action = match wire.ok_or_else(|| BadField::new("action", "is required"))? {
+        WireAction::Switchover(wire) => {
+            return target("switchover.to", &wire.to).map(RequestedAction::Switchover);
+        }
+        WireAction::Failover(wire) => Action::Failover {
+            target: target("failover.to", &wire.to)?,
+            accept_data_loss: wire.accept_data_loss,
+        },
+        WireAction::Pause(wire) => match time::length(wire).map(|length| length.as_millis()) {
+            Some(ms @ 1..=PAUSE_MS_MAX) => Action::Pause {
+                duration_ms: ms as u64,
+            },
+            _ => return Err(BadField::new("pause", "must be between 1 ms and 7 days")),
+        },
+        WireAction::SetMember(wire) => return policy::member_edits(wire).map(RequestedAction::Policy),
+        WireAction::SetMaintenance(wire) => {
+            return policy::maintenance_edits(wire).map(RequestedAction::Policy);
+        }
+        WireAction::SetSlowStatementThreshold(wire) => {
+            return policy::slow_statement_edits(wire).map(RequestedAction::Policy);
+        }
+        WireAction::Resume(_) => Action::Resume,
+        WireAction::SetLease(wire) => {
+            let ms = time::length(wire).and_then(|length| u64::try_from(length.as_millis()).ok());
+            match ms.filter(|ms| lease::CHOICES_MS.contains(ms)) {
+                Some(length_ms) => Action::SetLease { length_ms },
+                None => return Err(BadField::new("set_lease", "must be between 1 s and 3 s")),
+            }
+        }
+        WireAction::SetDurability(wire) => Action::SetDurability(match v1::Durability::try_from(*wire) {
+            Ok(v1::Durability::Unspecified) => None,
+            Ok(v1::Durability::Strict) => Some(Durability::Strict),
+            Ok(v1::Durability::Available) => Some(Durability::Available),
+            Ok(v1::Durability::Async) => Some(Durability::Async),
+            Err(_) => {
+                return Err(BadField::new(
+                    "set_durability",
+                    "must be strict, available or async",
+                ));
+            }
+        }),
+        WireAction::RemoveMember(member) => Action::RemoveMember(name("remove_member", member)?),
+        WireAction::DismissWal(member) => {
+            return name("dismiss_wal", member).map(RequestedAction::DismissWal);
+        }
+        WireAction::Reinit(member) => Action::Reinit(name("reinit", member)?),
+    };
+    Ok(RequestedAction::Other(action))
+}
+
+fn name(field: &str, text: &str) -> Result<Name, BadField> {
+    Name::parse(text).map_err(|error| BadField::new(field, error))
+}
+
+fn epoch(field: &str, number: u64) -> Result<Epoch, BadField> {
+    match number <= NUMBER_MAX {
+        true => Ok(Epoch(number)),
+        false => Err(BadField::new(
+            field,
+            format!("is {number}; at most {NUMBER_MAX} is allowed"),
+        )),
+    }
+}
+
+fn role(role: Role) -> v1::MemberRole {
+    match role {
+        Role::Stopped => v1::MemberRole::Stopped,
+        Role::Primary => v1::MemberRole::Primary,
+        Role::Standby => v1::MemberRole::Standby,
+        Role::Cloning => v1::MemberRole::Cloning,
+        Role::Rewinding => v1::MemberRole::Rewinding,
+    }
+}
+
+fn phase(phase: &Phase) -> v1::ReplicationPhase {
+    match phase {
+        Phase::Steady => v1::ReplicationPhase::Steady,
+        Phase::Switchover { .. } => v1::ReplicationPhase::Switchover,
+        Phase::Electing(_) => v1::ReplicationPhase::Electing,
+        Phase::Promoting { .. } => v1::ReplicationPhase::Promoting,
+    }
+}
+
+fn quorum(replication: &Replication) -> v1::Quorum {
+    let quorum = replication.wanted_quorum();
+    v1::Quorum {
+        standbys: quorum.standbys.iter().map(Name::to_string).collect(),
+        acks: quorum.acks() as u32,
+        synchronous: quorum.synchronous,
+        revision: replication.quorum_revision.0,
+    }
+}

@@ -1,0 +1,333 @@
+//! Builds the input of a step from its operation's task, and reads the step's result.
+
+use reeve_domain::backup::export::Export;
+use reeve_domain::backup::restore::{Loaded, Restore, Source};
+use reeve_domain::backup::take::{Take, Taken};
+use reeve_domain::backup::{self, BackupRef, deleted, differences, former};
+use reeve_domain::erasure;
+use reeve_domain::maintenance::task::INVALID_INDEXES_MAX;
+use reeve_domain::migration::trial::Trial;
+use reeve_domain::operation::{Goal, StepResult, Task};
+use reeve_domain::relocation::online::slot_name;
+use reeve_domain::relocation::relocate::Move;
+use reeve_domain::relocation::whole_server::{self, ServerRestore};
+use reeve_domain::{Operation, Stamp, State};
+
+use crate::text::plain;
+use crate::{BadField, line, mask, migration, online, time, wal_archive};
+use reeve_proto::v1;
+use reeve_proto::v1::step_order::Input;
+
+const CHECKSUM_BYTES_MAX: usize = 128;
+/// More than a channel's list of files can hold.
+const LATER_VERSIONS_MAX: usize = 20_000;
+const DIFFERENCE_CHARS_MAX: usize = 400;
+
+/// The input of one of an operation's steps, if it takes any.
+pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
+    if let Some(input) = online::input(state, operation, goal) {
+        return Some(input);
+    }
+    let staged = || backup::staged_database(&operation.tenant, &operation.id);
+    let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
+    Some(match (operation.task.as_deref()?, goal) {
+        (Task::Backup(take), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, take)),
+        (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(v1::TakeBackup {
+            is_final: true,
+            ..take_backup(state, &delete.take)
+        }),
+        (Task::Delete(delete), Goal::LoadDatabase) => {
+            Input::LoadDatabase(load_backup(staged(), &delete.take.backup))
+        }
+        (Task::Verify(verify), Goal::VerifyBackup) => Input::VerifyBackup(backup_ref(&verify.backup)),
+        (Task::Verify(verify), Goal::LoadDatabase) => {
+            Input::LoadDatabase(load_backup(staged(), &verify.backup))
+        }
+        (Task::Verify(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::Expire(expire), Goal::DropSideDatabase) => drop(expire.databases.clone()),
+        (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
+            backups: expire.backups.iter().map(backup_ref).collect(),
+        }),
+        (Task::Erase(erase), _) => {
+            let (_, stores) = erase.steps.get(operation.cursor)?;
+            let stores = stores.iter().map(|name| v1::StoreToErase {
+                name: name.to_string(),
+                has_backups: erasure::erase::has_backups(state, name),
+            });
+            Input::EraseTenant(v1::EraseTenantData {
+                tenant_ids: erase.ids.iter().map(ToString::to_string).collect(),
+                stores: stores.collect(),
+            })
+        }
+        (Task::Export(export), Goal::ExportDatabase) => export_input(operation, export),
+        (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
+            client: operation.actor.clone(),
+            target_version: task.target,
+            lock_timeout: Some(time::duration(std::time::Duration::from_millis(
+                task.locks.timeout_ms,
+            ))),
+            extensions: Vec::new(),
+        }),
+        (Task::Template(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
+            client: operation.actor.clone(),
+            extensions: task.extensions.clone(),
+            ..Default::default()
+        }),
+        (Task::Trial(Trial::Import(load)), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged(),
+            source: Some(v1::load_database::Source::Upload(transfer(operation))),
+            schema_version: load.schema_version,
+            allow_gaps: true,
+            accept_differences: load.accept_differences,
+        }),
+        (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
+        (Task::CheckDrift(_), _) => Input::CheckDrift(migration::check_drift(
+            state,
+            state.tenants.get(&operation.tenant)?,
+        )),
+        (Task::Maintain(task), _) => Input::Maintain(super::maintenance::step(task)),
+        (Task::Move(task), _) => move_input(state, operation, task, goal)?,
+        (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
+        (Task::TrialLoad(trial), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences: trial.accept_differences,
+            ..load_backup(staged(), &trial.take.backup)
+        }),
+        (Task::TrialLoad(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::MoveBack(task), Goal::CompareBackup) => Input::CompareBackup(backup_ref(&task.backup)),
+        (Task::MoveBack(task), _) => arrival_input(operation, &task.backup, task.accept_differences, goal)?,
+        (Task::Restore(restore), _) => restore_input(state, operation, restore, goal)?,
+        _ => return None,
+    })
+}
+
+fn export_input(operation: &Operation, export: &Export) -> Input {
+    let masked = v1::MaskedExport {
+        transfer: Some(transfer(operation)),
+        masking: export
+            .masking
+            .as_ref()
+            .map(|masking| mask::masking(masking, &operation.id)),
+    };
+    match (export.is_draft, &export.masking) {
+        (true, _) => Input::DraftMaskRules(masked),
+        (false, Some(_)) => Input::ExportMasked(masked),
+        (false, None) => Input::ExportDatabase(transfer(operation)),
+    }
+}
+
+fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: Goal) -> Option<Input> {
+    let staged = backup::staged_database(&operation.tenant, &operation.id);
+    let keep_as = backup::kept_database(&operation.tenant, &operation.id);
+    Some(match (&restore.source, goal) {
+        (
+            Source::Archive {
+                archive,
+                micros,
+                take,
+                or_end,
+            },
+            Goal::TakeBackup,
+        ) => Input::TakeBackup(v1::TakeBackup {
+            point_in_time: Some(v1::PointInTime {
+                archive: Some(wal_archive::archive_ref(archive)),
+                time: micros.map(time::from_micros),
+                or_end: *or_end,
+            }),
+            ..take_backup(state, take)
+        }),
+        (Source::Server(server), Goal::RestoreServer) => {
+            Input::RestoreServer(restore_server(state, operation, server))
+        }
+        (Source::Server(server), Goal::ReplaceServer) => {
+            Input::ReplaceServer(restore_server(state, operation, server))
+        }
+        (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
+            has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
+        }),
+        (Source::Upload { schema_version }, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged,
+            source: Some(v1::load_database::Source::Upload(transfer(operation))),
+            schema_version: *schema_version,
+            allow_gaps: state.cluster.version >= reeve_domain::version::RELEASE_0_2,
+            accept_differences: restore.accept_differences,
+        }),
+        (_, Goal::LoadDatabase) if restore.masking.is_some() => Input::LoadDatabase(v1::LoadDatabase {
+            database: staged,
+            source: Some(v1::load_database::Source::Masked(v1::MaskedBackup {
+                backup: Some(backup_ref(operation.backups().first()?)),
+                masking: restore
+                    .masking
+                    .as_ref()
+                    .map(|masking| mask::masking(masking, &operation.id)),
+            })),
+            accept_differences: restore.accept_differences,
+            ..Default::default()
+        }),
+        (_, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences: restore.accept_differences,
+            ..load_backup(staged, operation.backups().first()?)
+        }),
+        (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: kept.name.clone(),
+            keep_as,
+        }),
+        (_, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
+            database: staged,
+            keep_as,
+        }),
+        (_, Goal::DropSideDatabase) => Input::DropSideDatabase(v1::DropSideDatabase {
+            databases: vec![keep_as],
+        }),
+        _ => return None,
+    })
+}
+
+fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) -> v1::RestoreServer {
+    let tenants = whole_server::tenants(state, &server.archive.group);
+    v1::RestoreServer {
+        id: operation.id.digits().to_string(),
+        point_in_time: Some(v1::PointInTime {
+            archive: Some(wal_archive::archive_ref(&server.archive)),
+            time: server.micros.map(time::from_micros),
+            or_end: false,
+        }),
+        tenant_ids: tenants.map(ToString::to_string).collect(),
+    }
+}
+
+fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> Option<Input> {
+    let take = task.current_take();
+    if goal != Goal::TakeBackup {
+        return arrival_input(operation, &take.backup, task.accept_differences, goal);
+    }
+    Some(Input::TakeBackup(v1::TakeBackup {
+        hash_rows: ![&task.from, &task.to]
+            .iter()
+            .all(|group| differences::is_supported(state, group)),
+        slot: match *take == task.take {
+            true => String::new(),
+            false => slot_name(&operation.id),
+        },
+        ..take_backup(state, take)
+    }))
+}
+
+/// For the steps that put a backup in place on one group, and retire the database on another.
+fn arrival_input(
+    operation: &Operation,
+    source: &BackupRef,
+    accept_differences: bool,
+    goal: Goal,
+) -> Option<Input> {
+    let database = backup::staged_database(&operation.tenant, &operation.id);
+    let keep_as = backup::kept_database(&operation.tenant, &operation.id);
+    Some(match goal {
+        Goal::LoadDatabase => Input::LoadDatabase(v1::LoadDatabase {
+            accept_differences,
+            ..load_backup(database, source)
+        }),
+        Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
+        Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
+        Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase {
+            databases: vec![keep_as],
+        }),
+        _ => return None,
+    })
+}
+
+fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
+    let slug = deleted::slug_of(state, former::current_id(state, &take.backup.owner));
+    v1::TakeBackup {
+        backup: Some(backup_ref(&take.backup)),
+        store_has_backups: erasure::erase::has_backups(state, &take.backup.store),
+        store_has_archives: backup::wal_archive::has_archives(state, &take.backup.store),
+        slug: slug.map(ToString::to_string).unwrap_or_default(),
+        ..Default::default()
+    }
+}
+
+fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
+    v1::LoadDatabase {
+        allow_gaps: false,
+        database,
+        source: Some(v1::load_database::Source::Backup(backup_ref(backup))),
+        schema_version: None,
+        accept_differences: false,
+    }
+}
+
+fn backup_ref(from: &BackupRef) -> v1::BackupRef {
+    v1::BackupRef {
+        store: from.store.to_string(),
+        tenant_id: from.owner.to_string(),
+        backup_id: from.id.to_string(),
+    }
+}
+
+fn transfer(operation: &Operation) -> v1::Transfer {
+    v1::Transfer {
+        client: operation.actor.clone(),
+    }
+}
+
+/// Reads a step's result.
+pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadField> {
+    Ok(match wire {
+        v1::step_report::Result::BackupTaken(taken) => {
+            let micros = taken.data_time.as_ref().and_then(time::micros);
+            let micros = micros.ok_or_else(|| BadField::new("backup_taken.data_time", "is required"))?;
+            StepResult::BackupTaken(Taken {
+                data_time: Stamp(micros.unsigned_abs() / 1_000),
+                size_bytes: taken.size_bytes,
+                database_bytes: taken.database_bytes,
+                rows: taken.rows,
+                schema_version: taken.schema_version,
+                slot_lsn: taken.slot_lsn,
+                in_copy: taken.in_copy,
+            })
+        }
+        v1::step_report::Result::InvalidIndexes(invalid) => {
+            if invalid.oids.len() > INVALID_INDEXES_MAX {
+                let why = format!("at most {INVALID_INDEXES_MAX} are allowed");
+                return Err(BadField::new("invalid_indexes.oids", why));
+            }
+            StepResult::InvalidIndexes(invalid.oids)
+        }
+        v1::step_report::Result::MovePlanned(plan) => StepResult::MovePlanned(online::plan_from_wire(&plan)),
+        v1::step_report::Result::ChangesPublished(published) => online::published_from_wire(published)?,
+        v1::step_report::Result::ServerReplaced(replaced) => {
+            let micros = replaced.data_time.as_ref().and_then(time::micros);
+            let micros = micros.ok_or_else(|| BadField::new("server_replaced.data_time", "is required"))?;
+            StepResult::ServerReplaced(Stamp(micros.unsigned_abs() / 1_000))
+        }
+        v1::step_report::Result::SchemaChanged(changed) => {
+            StepResult::SchemaChanged(migration::changed_from_wire(changed)?)
+        }
+        v1::step_report::Result::DriftChecked(checked) => {
+            StepResult::DriftChecked(migration::checked_from_wire(&checked))
+        }
+        v1::step_report::Result::DatabaseLoaded(loaded) => {
+            line(
+                "database_loaded.schema_checksum",
+                &loaded.schema_checksum,
+                CHECKSUM_BYTES_MAX,
+            )?;
+            StepResult::DatabaseLoaded(Loaded {
+                schema_version: loaded.schema_version,
+                schema_checksum: loaded.schema_checksum,
+                rows: loaded.rows,
+                later_versions: loaded
+                    .later_versions
+                    .into_iter()
+                    .take(LATER_VERSIONS_MAX)
+                    .collect(),
+                differences: loaded
+                    .differences
+                    .iter()
+                    .take(differences::KEPT_MAX)
+                    .map(|one| plain(one).chars().take(DIFFERENCE_CHARS_MAX).collect())
+                    .collect(),
+            })
+        }
+    })
+}

@@ -1,0 +1,208 @@
+//! Converts disks, load, quotas, and changes of a tenant's limits.
+
+use std::time::Duration;
+
+use reeve_domain::TenantId;
+use reeve_domain::tenant::Update;
+use reeve_domain::usage::disk::{Disk, Level, Purpose};
+use reeve_domain::usage::limits::{Quota, Set, SetQuota};
+use reeve_domain::usage::top::By;
+use reeve_domain::usage::{Load, Report};
+use reeve_domain::values::Name;
+
+use super::{BadField, class_from_wire, time};
+use reeve_proto::v1;
+
+/// The paths of `UpdateTenantRequest.update_mask` that `limits_from_wire` reads.
+pub const LIMIT_PATHS: [&str; 4] = ["region_policy", "class", "limits", "quota"];
+/// Two of PostgreSQL's, and one for each store that a cluster can have.
+const DISKS_MAX: usize = 2 + reeve_domain::backup::store::STORES_MAX;
+
+/// Adds to an update the limits that the mask names. The size of the database is left unknown.
+pub fn limits_from_wire(update: Update, from: &v1::Tenant, mask: &[String]) -> Result<Set, BadField> {
+    let names = |path: &str| mask.iter().any(|named| named == path);
+    let within = |bad: BadField| BadField::new(format!("tenant.{}", bad.field), bad.why);
+    let regions =
+        names("region_policy").then(|| super::tenant::regions_from_wire(from.region_policy.as_ref()));
+    let class = names("class").then(|| class_from_wire(from.class));
+    Ok(Set {
+        update,
+        regions: regions.transpose().map_err(within)?,
+        class: class.transpose().map_err(within)?,
+        connections: names("limits").then(|| from.limits.unwrap_or_default().connections),
+        quota: names("quota").then(|| SetQuota {
+            quota: from.quota.map(quota_from_wire),
+            size_bytes: None,
+        }),
+    })
+}
+
+pub fn quota(from: Quota) -> v1::Quota {
+    v1::Quota {
+        size_bytes: from.bytes,
+        block_growth: from.blocks_growth,
+    }
+}
+
+pub fn quota_from_wire(wire: v1::Quota) -> Quota {
+    Quota {
+        bytes: wire.size_bytes,
+        blocks_growth: wire.block_growth,
+    }
+}
+
+pub fn disk(from: &Disk) -> v1::Disk {
+    let (kind, store) = match &from.purpose {
+        Purpose::Data => (v1::disk::Kind::Data, String::new()),
+        Purpose::Wal => (v1::disk::Kind::Wal, String::new()),
+        Purpose::Store(name) => (v1::disk::Kind::Store, name.to_string()),
+    };
+    let state = match from.level() {
+        Some(Level::Ok) => v1::disk::State::Ok,
+        Some(Level::Low) => v1::disk::State::Low,
+        Some(Level::Critical) => v1::disk::State::Critical,
+        None => v1::disk::State::NotChecked,
+    };
+    v1::Disk {
+        kind: kind.into(),
+        store,
+        size_bytes: from.size_bytes,
+        free_bytes: from.free_bytes,
+        min_free_bytes: from.min_free_bytes,
+        full_in: from
+            .full_in_s
+            .map(|seconds| time::duration(Duration::from_secs(seconds))),
+        state: state.into(),
+    }
+}
+
+fn disk_from_wire(wire: &v1::Disk) -> Option<Disk> {
+    let purpose = match wire.kind() {
+        v1::disk::Kind::Data => Purpose::Data,
+        v1::disk::Kind::Wal => Purpose::Wal,
+        v1::disk::Kind::Store => Purpose::Store(Name::parse(&wire.store).ok()?),
+        v1::disk::Kind::Unspecified => return None,
+    };
+    Some(Disk {
+        purpose,
+        size_bytes: wire.size_bytes,
+        free_bytes: wire.free_bytes.min(wire.size_bytes),
+        min_free_bytes: wire.min_free_bytes,
+        full_in_s: wire
+            .full_in
+            .as_ref()
+            .and_then(time::length)
+            .map(|length| length.as_secs()),
+    })
+}
+
+pub fn load(from: &Load) -> v1::DatabaseLoad {
+    v1::DatabaseLoad {
+        transactions_per_second: from.transactions,
+        query_seconds_per_second: from.query_seconds,
+        read_bytes_per_second: from.read_bytes,
+        temp_bytes_per_second: from.temp_bytes,
+        rows_written_per_second: from.rows_written,
+        connections: from.connections,
+        lock_waits: from.lock_waits,
+        oldest_transaction_seconds: from.oldest_transaction_s,
+        size_bytes: from.size_bytes,
+        growth_blocked: from.growth_blocked,
+    }
+}
+
+fn load_from_wire(wire: &v1::DatabaseLoad) -> Load {
+    let rate = |rate: f64| if rate.is_finite() { rate.max(0.0) } else { 0.0 };
+    Load {
+        transactions: rate(wire.transactions_per_second),
+        query_seconds: rate(wire.query_seconds_per_second),
+        read_bytes: rate(wire.read_bytes_per_second),
+        temp_bytes: rate(wire.temp_bytes_per_second),
+        rows_written: rate(wire.rows_written_per_second),
+        connections: wire.connections,
+        lock_waits: wire.lock_waits,
+        oldest_transaction_s: wire.oldest_transaction_seconds,
+        size_bytes: wire.size_bytes,
+        growth_blocked: wire.growth_blocked,
+    }
+}
+
+pub fn report(from: &Report) -> v1::UsageReport {
+    let databases = from.databases.iter();
+    v1::UsageReport {
+        disks: from.disks.iter().map(disk).collect(),
+        connections: from.connections,
+        connection_limit: from.connection_limit,
+        databases: databases.map(|(id, one)| (id.to_string(), load(one))).collect(),
+    }
+}
+
+/// Leaves out what it cannot read, which may be from a later release.
+pub fn report_from_wire(wire: &v1::UsageReport) -> Report {
+    let database =
+        |(id, load): (&String, &v1::DatabaseLoad)| Some((TenantId::parse(id).ok()?, load_from_wire(load)));
+    Report {
+        disks: wire
+            .disks
+            .iter()
+            .filter_map(disk_from_wire)
+            .take(DISKS_MAX)
+            .collect(),
+        connections: wire.connections,
+        connection_limit: wire.connection_limit,
+        databases: wire.databases.iter().filter_map(database).collect(),
+    }
+}
+
+pub fn order_from_wire(wire: i32) -> Result<By, BadField> {
+    use v1::list_tenant_load_request::Order;
+    match Order::try_from(wire) {
+        Ok(Order::Unspecified | Order::QueryTime) => Ok(By::QueryTime),
+        Ok(Order::Transactions) => Ok(By::Transactions),
+        Ok(Order::Connections) => Ok(By::Connections),
+        Ok(Order::LockWaits) => Ok(By::LockWaits),
+        Ok(Order::Io) => Ok(By::Io),
+        Ok(Order::Size) => Ok(By::Size),
+        Err(_) => Err(BadField::new("order", "is not a known order")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_keeps_only_what_can_be_true() {
+        let disk = |purpose, size_bytes, free_bytes| Disk {
+            purpose,
+            size_bytes,
+            free_bytes,
+            min_free_bytes: 100,
+            full_in_s: Some(900_000),
+        };
+        let store = Purpose::Store(Name::parse("vn").unwrap());
+        let id = TenantId::from_random(1);
+        let sent = Report {
+            disks: vec![
+                disk(Purpose::Data, 1_000, 500),
+                disk(Purpose::Wal, 1_000, 10),
+                disk(store, 0, 0),
+            ],
+            connections: 3,
+            connection_limit: 290,
+            databases: [(id.clone(), Load::default())].into(),
+        };
+        let mut wire = report(&sent);
+        let states: Vec<_> = wire.disks.iter().map(|disk| disk.state().as_str_name()).collect();
+        assert_eq!(states, ["STATE_OK", "STATE_CRITICAL", "STATE_NOT_CHECKED"]);
+
+        wire.disks.push(v1::Disk::default());
+        let odd = v1::DatabaseLoad {
+            transactions_per_second: f64::NAN,
+            read_bytes_per_second: -1.0,
+            ..Default::default()
+        };
+        wire.databases = [(id.to_string(), odd), ("postgres".to_owned(), odd)].into();
+        assert_eq!(report_from_wire(&wire), sent);
+    }
+}

@@ -1,0 +1,125 @@
+//! Converts WAL archives' names and reports, and a tenant's restore window.
+
+use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
+use reeve_domain::backup::window;
+use reeve_domain::values::Name;
+use reeve_domain::{Epoch, Stamp, State, TenantId, version};
+
+use crate::{BadField, line, text, time};
+use reeve_proto::v1;
+
+const ERROR_CHARS_MAX: usize = 400;
+const SEGMENT_NAME_BYTES: usize = 24;
+
+/// The times to which a tenant can be restored. Parts that touch are joined.
+pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow {
+    let parts = window::including_former(state, tenant, now);
+    let ranges = |is_confirmed: bool| {
+        let chosen = parts.iter().filter(|part| part.is_confirmed == is_confirmed);
+        joined(chosen.map(|part| part.range).collect())
+    };
+    v1::RestoreWindow {
+        ranges: ranges(true),
+        closed_reason: window::why_closed_of(state, tenant, now).unwrap_or_default(),
+        unconfirmed_ranges: ranges(false),
+        accepts_latest_time: state.cluster.version >= version::RELEASE_0_3,
+    }
+}
+
+fn joined(mut parts: Vec<Range>) -> Vec<v1::TimeRange> {
+    parts.sort_by_key(|part| part.from);
+    parts.dedup_by(|later, earlier| {
+        let touches = later.from <= earlier.until;
+        if touches {
+            earlier.until = earlier.until.max(later.until);
+        }
+        touches
+    });
+    parts.iter().map(range).collect()
+}
+
+/// What a listing shows.
+pub fn contents(from: &Contents) -> v1::WalArchiveContents {
+    v1::WalArchiveContents {
+        ranges: from.ranges.iter().map(range).collect(),
+        growing: from.is_growing,
+        missing_segment: from.missing.clone().unwrap_or_default(),
+    }
+}
+
+fn range(from: &Range) -> v1::TimeRange {
+    v1::TimeRange {
+        start_time: Some(time::timestamp(from.from)),
+        end_time: Some(time::timestamp(from.until)),
+    }
+}
+
+/// An archive's name.
+pub fn archive_ref(from: &ArchiveRef) -> v1::WalArchiveRef {
+    v1::WalArchiveRef {
+        store: from.store.to_string(),
+        group: from.group.to_string(),
+        system_identifier: from.system_identifier,
+        epoch: from.epoch.0,
+        wal_key: from.wal_key,
+    }
+}
+
+/// Reads an archive's name.
+pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> Result<ArchiveRef, BadField> {
+    let wire = wire.ok_or_else(|| BadField::new(field, "is required"))?;
+    let name =
+        |part, text| Name::parse(text).map_err(|error| BadField::new(format!("{field}.{part}"), error));
+    Ok(ArchiveRef {
+        store: name("store", &wire.store)?,
+        group: name("group", &wire.group)?,
+        system_identifier: wire.system_identifier,
+        epoch: Epoch(wire.epoch),
+        wal_key: wire.wal_key,
+    })
+}
+
+/// Reads what a primary reports.
+pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRef, News)>, BadField> {
+    let mut all = Vec::new();
+    if let Some(report) = &wire.report {
+        let error: String = text::plain(&report.error).chars().take(ERROR_CHARS_MAX).collect();
+        let news = News::Status {
+            contents: report.contents.as_ref().map(contents_from_wire).transpose()?,
+            error: Some(error).filter(|error| !error.is_empty()),
+        };
+        all.push((
+            archive_ref_from_wire("report.archive", report.archive.as_ref())?,
+            news,
+        ));
+    }
+    if wire.deleted.is_some() {
+        all.push((
+            archive_ref_from_wire("deleted", wire.deleted.as_ref())?,
+            News::Deleted,
+        ));
+    }
+    Ok(all)
+}
+
+fn contents_from_wire(wire: &v1::WalArchiveContents) -> Result<Contents, BadField> {
+    line(
+        "report.contents.missing_segment",
+        &wire.missing_segment,
+        SEGMENT_NAME_BYTES,
+    )?;
+    let stamp = |at: Option<prost_types::Timestamp>| Some(Stamp(time::micros(&at?)?.unsigned_abs() / 1_000));
+    let ranges = wire.ranges.iter().map(|range| {
+        let (from, until) = (stamp(range.start_time)?, stamp(range.end_time)?);
+        (from <= until).then_some(Range { from, until })
+    });
+    let ranges = ranges
+        .collect::<Option<Vec<_>>>()
+        .filter(|all| all.len() <= RANGES_MAX);
+    let why = format!("must be at most {RANGES_MAX}, each with a start and an end that is not before it");
+    Ok(Contents {
+        ranges: ranges.ok_or_else(|| BadField::new("report.contents.ranges", why))?,
+        is_growing: wire.growing,
+        missing: Some(wire.missing_segment.clone()).filter(|name| !name.is_empty()),
+    })
+}

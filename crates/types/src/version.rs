@@ -1,0 +1,58 @@
+//! The cluster versions, and the range of them that this program knows.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The cluster versions that a program knows, both ends included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Versions {
+    pub min: u32,
+    pub max: u32,
+}
+
+impl Versions {
+    /// What this program knows.
+    pub const KNOWN: Versions = Versions {
+        min: OLDEST,
+        max: RELEASE_0_3,
+    };
+
+    /// Whether a cluster at this version may be taken part in.
+    pub fn holds(self, version: u32) -> bool {
+        (self.min..=self.max).contains(&version)
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Versions { min: 0, max: 0 } => write!(f, "none that it told"),
+            Versions { min, max } if min == max => write!(f, "{min}"),
+            Versions { min, max } => write!(f, "{min} to {max}"),
+        }
+    }
+}
+
+/// The oldest version that a release wrote. A node refuses to run a cluster at a lower one.
+pub const OLDEST: u32 = 8;
+/// The version of a `Found` command that names none.
+pub const FIRST: u32 = 1;
+
+// A node's version is 0 until it has applied `Found`, so it can write the layouts from before these three in any cluster.
+/// Since here a node's snapshot holds State in pieces.
+pub const PIECES: u32 = 5;
+/// Since here a node's archive appends its blocks to a file of their own.
+pub const BLOCK_FILE: u32 = 6;
+/// Since here a node's archive keeps the index of audit records in pages.
+pub const INDEX_PAGES: u32 = 7;
+
+/// The version of release 0.1, which added pushed schemas, rollouts, standbys, group settings, tenants' backups and moves.
+pub const RELEASE_0_1: u32 = 9;
+/// The version of release 0.2, which added checked restores, single sign-on, policies, key rotation, the audit store,
+/// masking, webhooks and change streams, among others.
+pub const RELEASE_0_2: u32 = 10;
+/// The version of release 0.3, which added external groups, online moves, maintenance runs and integrity checks, among
+/// others.
+pub const RELEASE_0_3: u32 = 11;

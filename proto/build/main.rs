@@ -1,0 +1,150 @@
+//! Compiles `reeve/**/*.proto` without protoc, and lists every RPC as an enum. Messages with a
+//! secret are printed without it.
+//!
+//! The enum is what policy matches on, so an RPC that nobody thought about fails the build.
+
+mod services;
+
+use std::{env, fmt::Write, fs, path::Path, path::PathBuf};
+
+use prost::Message;
+use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+
+/// Fields that hold a secret. The mark that protobuf has for them, `debug_redact`, is not known to every protoc that callers
+/// compile these files with: Debian 12's refuses it.
+const SECRETS: [&str; 13] = [
+    "bearer_token",
+    "client_key_pem",
+    "mask_key",
+    "nats_credentials",
+    "oidc_token",
+    "previous_signing_secret",
+    "signing_secret",
+    "sink_url",
+    "other_secret_keys",
+    "password",
+    "token",
+    "token_secret",
+    "secret_key",
+];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed=reeve");
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+
+    let mut files = Vec::new();
+    collect(Path::new("reeve"), &mut files)?;
+    files.sort();
+    let set = protox::compile(&files, ["."])?;
+
+    fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
+    fs::write(out.join("rpc.rs"), rpc_enum(&set)?)?;
+    fs::write(out.join("redacted.rs"), redacted(&set)?)?;
+    fs::write(out.join("canonical.rs"), canonical(&set)?)?;
+    let redacted = with_secrets(&set).map(|message| format!(".reeve.v1.{}", message.name()));
+    let redacted: Vec<String> = redacted.collect();
+    prost_build::Config::new()
+        .service_generator(Box::new(services::Generator::new()))
+        .bytes([".reeve.internal"])
+        .skip_debug(redacted)
+        .compile_fds(set)?;
+    Ok(())
+}
+
+fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            collect(&path, files)?;
+        } else if path.extension().is_some_and(|e| e == "proto") {
+            files.push(path);
+        }
+    }
+    Ok(())
+}
+
+fn is_secret(field: &FieldDescriptorProto) -> bool {
+    SECRETS.contains(&field.name())
+}
+
+fn messages(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
+    let files = set.file.iter().filter(|file| file.package() == "reeve.v1");
+    files.flat_map(|file| &file.message_type)
+}
+
+fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProto> {
+    messages(set).filter(|message| message.field.iter().any(is_secret))
+}
+
+/// A `Debug` for each message with a secret, which is `***` there.
+fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut impls = String::new();
+    for message in with_secrets(set) {
+        let mut fields = String::new();
+        for field in &message.field {
+            let name = field.name();
+            match is_secret(field) {
+                true => write!(fields, ".field({name:?}, &\"***\")")?,
+                false => write!(fields, ".field({name:?}, &self.{name})")?,
+            }
+        }
+        let name = message.name();
+        writeln!(
+            impls,
+            "impl std::fmt::Debug for crate::v1::{name} {{\n    \
+             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {{\n        \
+             f.debug_struct({name:?}){fields}.finish()\n    }}\n}}"
+        )?;
+    }
+    Ok(impls)
+}
+
+/// A `CanonicalRequest` for each write request, except the one that `src/canonical.rs` has.
+fn canonical(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut impls = String::new();
+    for message in messages(set) {
+        let name = message.name();
+        let has = |wanted: &str| message.field.iter().any(|field| field.name() == wanted);
+        if !has("request_id") || !has("validate_only") || name == "UpdateTenantRequest" {
+            continue;
+        }
+        writeln!(impls, "impl CanonicalRequest for v1::{name} {{")?;
+        impls += "fn request_id(&self) -> &str { &self.request_id }\n";
+        impls += "fn validate_only(&mut self) -> &mut bool { &mut self.validate_only }\n";
+        if has("etag") {
+            impls += "fn etag(&mut self) -> Option<&mut String> { Some(&mut self.etag) }\n";
+        }
+        if has("labels") {
+            impls += "fn take_unordered(&mut self) -> BTreeMap<String, String> {\n";
+            impls += "std::mem::take(&mut self.labels).into_iter().collect() }\n";
+        }
+        impls += "}\n";
+    }
+    Ok(impls)
+}
+
+/// One variant for each RPC of `reeve.v1`, named service + method.
+fn rpc_enum(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut variants = String::new();
+    let (mut paths, mut from, mut all) = (String::new(), String::new(), String::new());
+    for file in set.file.iter().filter(|f| f.package() == "reeve.v1") {
+        for service in &file.service {
+            for method in &service.method {
+                let variant = format!("{}{}", service.name().trim_end_matches("Service"), method.name());
+                let path = format!("/reeve.v1.{}/{}", service.name(), method.name());
+                writeln!(variants, "    /// `{path}`\n    {variant},")?;
+                writeln!(paths, "            Rpc::{variant} => \"{path}\",")?;
+                writeln!(from, "            \"{path}\" => Rpc::{variant},")?;
+                write!(all, "Rpc::{variant}, ")?;
+            }
+        }
+    }
+    Ok(format!(
+        "/// Every RPC of the public API.\n\
+         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]\n\
+         pub enum Rpc {{\n{variants}}}\n\n\
+         impl Rpc {{\n    /// All of them, in the order of the files.\n    pub const ALL: &[Rpc] = &[{all}];\n\n\
+         /// The HTTP/2 path it is called by.\n    pub fn path(self) -> &'static str {{\n        match self {{\n{paths}        }}\n    }}\n\n\
+         /// Reads an HTTP/2 path.\n    pub fn from_path(path: &str) -> Option<Rpc> {{\n        Some(match path {{\n{from}            _ => return None,\n        }})\n    }}\n}}\n"
+    ))
+}

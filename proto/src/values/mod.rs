@@ -1,0 +1,31 @@
+//! Converts the values of `reeve-types` to and from the wire. `reeve-convert` builds on these.
+
+pub mod claim;
+pub mod text;
+pub mod time;
+
+/// A word that could not be read: which field, and why.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {why}")]
+pub struct BadField {
+    /// The field's path in the request.
+    pub field: String,
+    /// What is wrong and what would be right.
+    pub why: String,
+}
+
+impl BadField {
+    /// Names a field and what is wrong with it.
+    pub fn new(field: impl Into<String>, why: impl ToString) -> BadField {
+        BadField {
+            field: field.into(),
+            why: why.to_string(),
+        }
+    }
+}
+
+impl From<BadField> for tonic::Status {
+    fn from(bad: BadField) -> tonic::Status {
+        crate::error::field(&bad.field, bad.why)
+    }
+}

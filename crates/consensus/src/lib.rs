@@ -36,11 +36,13 @@ pub mod test_support;
 mod tests;
 
 use std::io;
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use reeve_domain::{NodeId, Revision};
@@ -102,8 +104,22 @@ pub enum Unavailable {
 }
 
 /// One node's place in the group. Cheap to clone.
+///
+/// The compiler proves that a future is `Send` by visiting every type that it holds, and a trait object ends that search.
+/// So the fields are behind one, and the most used methods return boxed futures, which are also compiled only once.
 #[derive(Clone)]
-pub struct Consensus(Arc<Inner>);
+pub struct Consensus(Handle);
+
+#[derive(Clone)]
+struct Handle(Arc<dyn std::borrow::Borrow<Inner> + Send + Sync>);
+
+impl Deref for Handle {
+    type Target = Inner;
+
+    fn deref(&self) -> &Inner {
+        <dyn std::borrow::Borrow<Inner>>::borrow(&*self.0)
+    }
+}
 
 struct Inner {
     settings: Settings,
@@ -219,16 +235,18 @@ impl Consensus {
     }
 
     /// Takes part with what was read. A new node waits until somebody makes it a member.
-    pub async fn open(
+    pub fn open(
         settings: Settings,
         LoadedDataDir(opened): LoadedDataDir,
         dialer: Arc<dyn Dialer>,
         sink: Arc<dyn AppliedSink>,
         handlers: Arc<dyn PeerHandlers>,
         fatal: Fatal,
-    ) -> io::Result<Consensus> {
-        opened.log.tell(timer(opened.disk.clone(), sink.timer()));
-        Consensus::begin(settings, opened, dialer, sink, handlers, fatal).await
+    ) -> BoxFuture<'static, io::Result<Consensus>> {
+        Box::pin(async move {
+            opened.log.tell(timer(opened.disk.clone(), sink.timer()));
+            Consensus::begin(settings, opened, dialer, sink, handlers, fatal).await
+        })
     }
 
     /// Takes part with what is on a disk.
@@ -275,7 +293,7 @@ impl Consensus {
         let (reads, rounds) = ReadQueue::new();
         let (lead, leadership) = watch::channel(Leadership::default());
 
-        let consensus = Consensus(Arc::new(Inner {
+        let consensus = Consensus(Handle(Arc::new(Inner {
             settings,
             raft,
             board,
@@ -303,7 +321,7 @@ impl Consensus {
             shutdown: CancellationToken::new(),
             stop: CancellationToken::new(),
             _folder: folder,
-        }));
+        })));
         consensus.spawn(batches.run(consensus.clone()));
         consensus.spawn(rounds.run(consensus.clone()));
         consensus.spawn(consensus.clone().reconcile());
@@ -375,13 +393,15 @@ impl Consensus {
     }
 
     /// Makes a snapshot now.
-    pub async fn snapshot_now(&self) -> Result<(), Unavailable> {
-        self.0
-            .raft
-            .trigger()
-            .snapshot()
-            .await
-            .map_err(|error| Unavailable::Broken(error.to_string()))
+    pub fn snapshot_now(&self) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            self.0
+                .raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(|error| Unavailable::Broken(error.to_string()))
+        })
     }
 
     /// Follows openraft's own metrics, and ends the process when it has stopped.
@@ -390,7 +410,8 @@ impl Consensus {
         loop {
             let now = metrics.borrow_watched().clone();
             if let Err(error) = &now.running_state {
-                if !matches!(error, openraft::errors::Fatal::Stopped) {
+                // openraft also reports a failed state machine as `Stopped`.
+                if !matches!(error, openraft::errors::Fatal::Stopped) || !self.0.stop.is_cancelled() {
                     self.0.fatal.raise(&format!("Raft has stopped: {error}"));
                 }
                 return;

@@ -15,8 +15,6 @@ pub enum Mutant {
     RecoverCommittedOnly,
     /// A restore goes on at the copy's own numbers.
     RestoreWithoutLeap,
-    /// A leader that starts again leads on in its old term.
-    RestoreLeader,
     /// Applying changes something that it should not.
     StrayState,
     /// A vote is given before it was flushed.
@@ -63,16 +61,8 @@ pub enum Mutant {
     RefuseBlindly,
     /// A call keeps its thread to itself while it runs.
     HeavyCalls,
-    /// A snapshot that brings nothing new is answered before the entries in it were flushed.
-    SnapshotBeforeFlush,
-    /// A snapshot is installed although it ends inside the log that a node has.
-    SnapshotInsideLog,
     /// Entries of a later leader than a snapshot's last stay in the log that it replaces.
     KeepLaterTail,
-    /// A leader is believed when it says what a later one has committed.
-    BelieveLaterCommit,
-    /// openraft hears an answer that it takes for that of a later request.
-    EveryAnswer,
     /// A stream's silence counts from its last answer, however late the next request was sent.
     SilenceFromAnswer,
     /// A node that was struck off the roll cannot be elected, although its vote is still needed.
@@ -89,7 +79,6 @@ impl Mutant {
             Mutant::ReadWithoutIndex => "read_without_index",
             Mutant::BelieveWitness => "believe_witness",
             Mutant::RecoverCommittedOnly => "recover_committed_only",
-            Mutant::RestoreLeader => "restore_leader",
             Mutant::RestoreWithoutLeap => "restore_without_leap",
             Mutant::StrayState => "stray_state",
             Mutant::ForgetVote => "forget_vote",
@@ -114,11 +103,7 @@ impl Mutant {
             Mutant::OwnClock => "own_clock",
             Mutant::RefuseBlindly => "refuse_blindly",
             Mutant::HeavyCalls => "heavy_calls",
-            Mutant::SnapshotBeforeFlush => "snapshot_before_flush",
-            Mutant::SnapshotInsideLog => "snapshot_inside_log",
             Mutant::KeepLaterTail => "keep_later_tail",
-            Mutant::BelieveLaterCommit => "believe_later_commit",
-            Mutant::EveryAnswer => "every_answer",
             Mutant::SilenceFromAnswer => "silence_from_answer",
             Mutant::DenyByRoll => "deny_by_roll",
             Mutant::BelieveFolder => "believe_folder",

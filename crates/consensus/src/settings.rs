@@ -6,7 +6,6 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use super::DiskSettings;
-use crate::mutant::Mutant;
 
 /// How a node takes part.
 #[derive(Clone, Debug)]
@@ -71,9 +70,8 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, openraft::ConfigErro
         max_payload_entries: 512,
         broadcast_submitted_on_append: Some(true),
         allow_log_reversion: Some(false),
-        // A restarted leader does not know what it had committed in its term: as its leader again it would serve
-        // linearizable reads without what it acknowledged before.
-        enable_leader_restore: Some(Mutant::RestoreLeader.is_planted()),
+        // A restarted leader waits for an election timeout like any other node.
+        enable_leader_restore: Some(false),
         ..Config::default()
     }
     .validate()

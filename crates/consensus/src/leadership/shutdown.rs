@@ -2,44 +2,51 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use crate::Consensus;
+use crate::membership::voter_sets;
 use crate::runtime::time;
 
-/// A change of the group takes two commits, so this is much.
+/// A membership change takes at most two commits.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 impl Consensus {
     /// Ends what was begun, and hands leadership over when this node leads. It votes and follows on.
-    pub async fn leave(&self) {
-        self.0.shutdown.cancel();
-        self.end_change().await;
-        self.hand_over().await;
+    pub fn leave(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.shutdown.cancel();
+            self.end_change().await;
+            self.hand_over().await;
+        })
     }
 
     /// Leaves, and stops: the streams of other nodes end.
-    pub async fn shutdown(&self) {
-        self.leave().await;
-        self.0.stop.cancel();
-        if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not stop cleanly");
-        }
-        if let Err(error) = (self.0.save_mark)() {
-            tracing::warn!(%error, "the durable watermark was not written");
-        }
-        if let Err(error) = self.others().save() {
-            tracing::warn!(%error, "the log positions of the other nodes were not saved");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.leave().await;
+            self.0.stop.cancel();
+            if let Err(error) = self.0.raft.shutdown().await {
+                tracing::warn!(%error, "Raft did not stop cleanly");
+            }
+            if let Err(error) = (self.0.save_mark)() {
+                tracing::warn!(%error, "the durable watermark was not written");
+            }
+            if let Err(error) = self.others().save() {
+                tracing::warn!(%error, "the log positions of the other nodes were not saved");
+            }
+        })
     }
 
-    /// Between its two steps a change needs a majority of the old voters and of the new ones. Whoever leaves then may
-    /// take one of the two away, and nothing can be written until it is back.
+    /// Until a change is committed, the cluster may need a majority of both the old and the new voters. A node that stops
+    /// then could block all writes until it is back.
     async fn end_change(&self) {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
-        let uniform = wait.metrics(
-            |metrics| metrics.membership_config.membership().get_joint_config().len() <= 1,
+        let finished = wait.metrics(
+            |metrics| voter_sets(metrics).len() <= 1,
             "a membership change to finish",
         );
-        if let Err(error) = uniform.await {
+        if let Err(error) = finished.await {
             tracing::warn!(%error, "a membership change is left unfinished");
         }
     }

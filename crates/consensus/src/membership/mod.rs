@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! on the roll ─► learner ─► caught up, archive whole ─► voter            off the roll ─► no member
-//! a joint configuration that a crash left behind is finished
+//! a joint configuration, which a leader of release 0.3 or earlier may leave behind, is finished
 //! ```
 
 pub(crate) mod archive_status;
@@ -12,6 +12,7 @@ pub(crate) mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Instant as _, ServerState};
 use reeve_domain::{NodeId, State};
@@ -21,6 +22,7 @@ use super::leadership::leader_of;
 use super::runtime::time;
 use super::{Consensus, Unavailable};
 use crate::mutant::Mutant;
+use crate::types::Metrics;
 
 const PERIOD: Duration = Duration::from_millis(300);
 /// Entries that a learner may lack when it becomes a voter.
@@ -160,6 +162,14 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     Some(MembershipChange::AddLearner(new.id.0, new.peer.clone()))
 }
 
+/// The distinct sets of voters in the newest and in the committed membership. There are several during a change.
+pub(crate) fn voter_sets(metrics: &Metrics) -> BTreeSet<&BTreeSet<u64>> {
+    let both = [&metrics.membership_config, &metrics.committed_membership_config];
+    both.into_iter()
+        .flat_map(|stored| stored.membership().get_joint_config())
+        .collect()
+}
+
 impl Consensus {
     /// Makes this node the first one of a new group.
     pub async fn initialize(&self, peer_address: &str) -> Result<(), Unavailable> {
@@ -179,12 +189,14 @@ impl Consensus {
     }
 
     /// Hands leadership to another voter.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), Unavailable> {
-        self.raft()
-            .trigger()
-            .transfer_leader(to)
-            .await
-            .map_err(|error| Unavailable::Broken(error.to_string()))
+    pub fn transfer_leader(&self, to: u64) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            self.raft()
+                .trigger()
+                .transfer_leader(to)
+                .await
+                .map_err(|error| Unavailable::Broken(error.to_string()))
+        })
     }
 
     /// How long ago another node answered this one, while this one leads.
@@ -213,7 +225,7 @@ impl Consensus {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let published = self.published();
         let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-        let halves = metrics.membership_config.membership().get_joint_config();
+        let halves = voter_sets(&metrics);
         let group = self.group();
         let roll = &published.state.nodes;
         let leader = leader_of(&metrics);
@@ -270,7 +282,7 @@ impl Consensus {
         MembershipView {
             configs: membership.get_joint_config().clone(),
             well: well.filter(|id| self.is_well(*id)).collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             matched,
             whole,
             nobody_is_whole: false,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use reeve_domain::NodeId;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -88,27 +89,29 @@ pub struct RemovalPermit {
 impl Consensus {
     /// Waits for the turn to let a node leave. What this leader was asked before is in its State by then, so that two
     /// nodes that are each dispensable do not leave together. Keep it until the answer is there.
-    pub async fn removal_permit(&self, deadline: Instant) -> Result<RemovalPermit, Unavailable> {
-        let permit = async {
-            let _lock = self.exit().clone().lock_owned().await;
-            let term = self.term();
-            // It goes behind whatever was handed in before, which is in the log then, though perhaps nobody waits for it
-            // any more.
-            let index = self.leader_read_index().await?;
-            let last = self.raft().metrics().borrow_watched().last_log_index;
-            self.wait_for_index(index.max(last.unwrap_or_default())).await;
-            Ok(RemovalPermit { term, _lock })
-        };
-        let waited = time::timeout_at(deadline, permit).await;
-        let permit = waited.map_err(|_| Unavailable::NoLeader)??;
-        let before = async {
-            while !self.voters_now().being_removed.is_empty() {
-                time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        // Whether it has ended is looked at again.
-        let _ = time::timeout_at(deadline.min(time::now() + BEFORE_MAX), before).await;
-        Ok(permit)
+    pub fn removal_permit(&self, deadline: Instant) -> BoxFuture<'_, Result<RemovalPermit, Unavailable>> {
+        Box::pin(async move {
+            let permit = async {
+                let _lock = self.exit().clone().lock_owned().await;
+                let term = self.term();
+                // It goes behind whatever was handed in before, which is in the log then, though perhaps nobody waits for it
+                // any more.
+                let index = self.leader_read_index().await?;
+                let last = self.raft().metrics().borrow_watched().last_log_index;
+                self.wait_for_index(index.max(last.unwrap_or_default())).await;
+                Ok(RemovalPermit { term, _lock })
+            };
+            let waited = time::timeout_at(deadline, permit).await;
+            let permit = waited.map_err(|_| Unavailable::NoLeader)??;
+            let before = async {
+                while !self.voters_now().being_removed.is_empty() {
+                    time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            // Whether it has ended is looked at again.
+            let _ = time::timeout_at(deadline.min(time::now() + BEFORE_MAX), before).await;
+            Ok(permit)
+        })
     }
 
     /// Proposes in the term of a turn, or not at all: another leader may have let somebody leave meanwhile.

@@ -13,8 +13,7 @@ use futures::stream::BoxStream;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use reeve_proto::internal::v1 as wire;
@@ -22,6 +21,7 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use super::channels::{ChannelKind, Client, PeerChannels, unpack};
+use super::messages::{AppendResponse, VoteMessage};
 use super::pipeline;
 use crate::runtime;
 use crate::runtime::time;
@@ -33,8 +33,8 @@ type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<C>;
 
 /// A stream that has sent more than it was answered for, and hears nothing for so long, is cut.
 pub(crate) const IDLE_MAX: Duration = Duration::from_millis(500);
-/// A call for a vote goes on for so long, whoever has given up: time enough to dial.
-const BALLOT_MAX: Duration = Duration::from_secs(2);
+/// The timeout of a vote request. It includes the time to connect.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_QUEUE: usize = 4;
 /// How long another node may take to say how much of a snapshot it has.
 const OFFSET_MAX: Duration = Duration::from_secs(5);
@@ -128,13 +128,16 @@ impl RaftNetworkV2<C> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<C>> {
+    ) -> RpcResult<AppendResult<C>> {
         let limit = option.hard_ttl().max(IDLE_MAX);
         self.call(RPCTypes::AppendEntries, limit, async {
             let request = wire::AppendRequest {
                 envelope: self.links.envelope(self.target, &rpc)?,
             };
-            unpack(&self.client().append(request).await?.into_inner().body)
+            let response: AppendResponse = unpack(&self.client().append(request).await?.into_inner().body)?;
+            let result = response.into_result(&rpc);
+            result
+                .ok_or_else(|| tonic::Status::internal("the peer reported a conflict before the first entry"))
         })
         .await
     }
@@ -143,7 +146,7 @@ impl RaftNetworkV2<C> for PeerClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<C>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<C>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + openraft::OptionalSend + Unpin + 'static,
     {
@@ -154,29 +157,22 @@ impl RaftNetworkV2<C> for PeerClient {
         Box::pin(pipeline::open(self.links.clone(), self.target, client, input))
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> RpcResult<VoteResponse<C>> {
-        self.ballot(
-            option,
-            move |envelope, mut client| async move {
-                let request = wire::VoteRequest { envelope };
-                let answer = client.vote(request).await?.into_inner();
-                Ok((answer.body, answer.caller_held))
-            },
-            &rpc,
-        )
+    async fn vote(&mut self, rpc: VoteRequest<C>, _option: RPCOption) -> RpcResult<VoteResponse<C>> {
+        self.request_vote(rpc, |envelope, mut client| async move {
+            let answer = client.vote(wire::VoteRequest { envelope }).await?.into_inner();
+            Ok((answer.body, answer.caller_held))
+        })
         .await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> RpcResult<VoteResponse<C>> {
-        self.ballot(
-            option,
-            move |envelope, mut client| async move {
-                let request = wire::PreVoteRequest { envelope };
-                let answer = client.pre_vote(request).await?.into_inner();
-                Ok((answer.body, answer.caller_held))
-            },
-            &rpc,
-        )
+    async fn pre_vote(&mut self, rpc: VoteRequest<C>, _option: RPCOption) -> RpcResult<VoteResponse<C>> {
+        self.request_vote(rpc, |envelope, mut client| async move {
+            let answer = client
+                .pre_vote(wire::PreVoteRequest { envelope })
+                .await?
+                .into_inner();
+            Ok((answer.body, answer.caller_held))
+        })
         .await
     }
 
@@ -248,30 +244,20 @@ impl RaftNetworkV2<C> for PeerClient {
 }
 
 impl PeerClient {
-    /// Asks for a vote, behind no data. Whoever gives up waits no longer, and the call goes on for a while: its dialling
-    /// would stand still with it, and the next call find it where it stood, and too old. The answer also says how far
-    /// this node was: one that was rolled back must not be elected.
-    async fn ballot<F>(
+    /// Uses the heartbeats' connection, so that no data delays it. The response also says how far this node's log has
+    /// been: a node that was rolled back must not be elected.
+    async fn request_vote<F>(
         &self,
-        option: RPCOption,
+        rpc: VoteRequest<C>,
         ask: impl FnOnce(Option<wire::Envelope>, Client) -> F,
-        rpc: &VoteRequest<C>,
     ) -> RpcResult<VoteResponse<C>>
     where
-        F: Future<Output = Result<(Bytes, u64), tonic::Status>> + Send + 'static,
+        F: Future<Output = Result<(Bytes, u64), tonic::Status>>,
     {
-        let envelope = self
-            .links
-            .envelope(self.target, rpc)
-            .map_err(|status| failed(&status))?;
-        let client = self.links.client(self.target, &self.address, ChannelKind::Beat);
-        let call = runtime::spawn(time::timeout(BALLOT_MAX, ask(envelope, client)));
-        self.call(RPCTypes::Vote, option.hard_ttl(), async {
-            let gone = |_| tonic::Status::deadline_exceeded("a vote request timed out");
-            let answered = call
-                .await
-                .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-            let (body, held) = answered.map_err(gone)??;
+        self.call(RPCTypes::Vote, VOTE_TIMEOUT, async {
+            let envelope = self.links.envelope(self.target, &VoteMessage::of(rpc))?;
+            let client = self.links.client(self.target, &self.address, ChannelKind::Beat);
+            let (body, held) = ask(envelope, client).await?;
             self.links.others.remind(held)?;
             unpack(&body)
         })

@@ -2,6 +2,7 @@
 
 pub(crate) mod channels;
 pub(crate) mod client;
+pub(crate) mod messages;
 pub(crate) mod peer_rpc;
 pub(crate) mod pipeline;
 pub(crate) mod server;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use reeve_proto::internal::v1 as wire;
 
 use super::channels::ChannelKind;
@@ -13,49 +14,53 @@ use crate::{Consensus, Unavailable};
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 impl Consensus {
     /// Asks the leader's own memory; on the leader, this node's.
-    pub async fn ask(&self, question: Bytes) -> Result<Bytes, Unavailable> {
-        if self.is_leader() {
-            return self.0.handlers.ask(question).await.map_err(Unavailable::Broken);
-        }
-        let mut leadership = self.leadership();
-        let leader = leadership
-            .borrow_and_update()
-            .leader
-            .ok_or(Unavailable::NoLeader)?;
-        let address = self.address_of(leader).ok_or(Unavailable::NoLeader)?;
-        let mut client = self.0.links.client(leader, &address, ChannelKind::Forward);
-        let envelope = Some(self.0.links.envelope_of(leader, question));
-        let answer = tokio::select! {
-            biased;
-            answer = client.ask(wire::AskRequest { envelope }) => answer,
-            // One that is frozen does not answer, and another may lead by now.
-            _ = leadership.wait_for(|now| now.leader != Some(leader)) => return Err(Unavailable::NoLeader),
-            () = time::sleep(ASK_LIMIT) => return Err(Unavailable::NoLeader),
-        };
-        let answer = answer.map_err(|status| match status.code() {
-            tonic::Code::Unavailable => Unavailable::NoLeader,
-            _ => Unavailable::Broken(status.message().to_owned()),
-        })?;
-        Ok(answer.into_inner().body)
+    pub fn ask(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes, Unavailable>> {
+        Box::pin(async move {
+            if self.is_leader() {
+                return self.0.handlers.ask(question).await.map_err(Unavailable::Broken);
+            }
+            let mut leadership = self.leadership();
+            let leader = leadership
+                .borrow_and_update()
+                .leader
+                .ok_or(Unavailable::NoLeader)?;
+            let address = self.address_of(leader).ok_or(Unavailable::NoLeader)?;
+            let mut client = self.0.links.client(leader, &address, ChannelKind::Forward);
+            let envelope = Some(self.0.links.envelope_of(leader, question));
+            let answer = tokio::select! {
+                biased;
+                answer = client.ask(wire::AskRequest { envelope }) => answer,
+                // One that is frozen does not answer, and another may lead by now.
+                _ = leadership.wait_for(|now| now.leader != Some(leader)) => return Err(Unavailable::NoLeader),
+                () = time::sleep(ASK_LIMIT) => return Err(Unavailable::NoLeader),
+            };
+            let answer = answer.map_err(|status| match status.code() {
+                tonic::Code::Unavailable => Unavailable::NoLeader,
+                _ => Unavailable::Broken(status.message().to_owned()),
+            })?;
+            Ok(answer.into_inner().body)
+        })
     }
 
     /// Fetches a range of another node's archive.
-    pub async fn fetch_archive(&self, from: u64, range: Bytes) -> Result<Vec<Bytes>, Unavailable> {
-        let address = self.address_of(from).ok_or(Unavailable::NoLeader)?;
-        let mut client = self.0.links.client(from, &address, ChannelKind::Snapshot);
-        let envelope = Some(self.0.links.envelope_of(from, range));
-        let broken = |status: tonic::Status| Unavailable::Broken(status.message().to_owned());
-        let silent = |_| Unavailable::Broken(format!("node {from} stopped responding"));
-        let call = client.fetch_archive(wire::FetchArchiveRequest { envelope });
-        let answer = time::timeout(ASK_LIMIT, call).await.map_err(silent)?;
-        let mut stream = answer.map_err(broken)?.into_inner();
-        let mut found = Vec::new();
-        loop {
-            let next = time::timeout(ASK_LIMIT, stream.message());
-            match next.await.map_err(silent)?.map_err(broken)? {
-                Some(item) => found.push(item.body),
-                None => return Ok(found),
+    pub fn fetch_archive(&self, from: u64, range: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, Unavailable>> {
+        Box::pin(async move {
+            let address = self.address_of(from).ok_or(Unavailable::NoLeader)?;
+            let mut client = self.0.links.client(from, &address, ChannelKind::Snapshot);
+            let envelope = Some(self.0.links.envelope_of(from, range));
+            let broken = |status: tonic::Status| Unavailable::Broken(status.message().to_owned());
+            let silent = |_| Unavailable::Broken(format!("node {from} stopped responding"));
+            let call = client.fetch_archive(wire::FetchArchiveRequest { envelope });
+            let answer = time::timeout(ASK_LIMIT, call).await.map_err(silent)?;
+            let mut stream = answer.map_err(broken)?.into_inner();
+            let mut found = Vec::new();
+            loop {
+                let next = time::timeout(ASK_LIMIT, stream.message());
+                match next.await.map_err(silent)?.map_err(broken)? {
+                    Some(item) => found.push(item.body),
+                    None => return Ok(found),
+                }
             }
-        }
+        })
     }
 }

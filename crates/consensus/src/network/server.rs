@@ -2,9 +2,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use reeve_codec::proposal;
 use reeve_domain::NodeId;
 use reeve_pki::{Kind, Peer};
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::channels::{pack, unpack};
+use super::messages::{AppendResponse, VoteMessage};
 use super::workarounds;
 use crate::mutant::Mutant;
 use crate::propose::LeaderDecision;
@@ -23,6 +25,9 @@ use crate::types::{C, Vote};
 use crate::{Consensus, runtime, types};
 
 type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// A node whose log flush has taken this long fails its heartbeats, so that the leader does not count it as healthy.
+const STALLED_FLUSH: Duration = Duration::from_secs(1);
 
 /// Whose word it must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,11 +68,16 @@ impl PeerServer {
 
     /// A full disk takes no entries: what cannot be kept is not begun. The leader's beats are heard.
     fn admit(&self, body: &bytes::Bytes) -> Result<AppendEntriesRequest<C>, Status> {
-        let request = workarounds::without_later_commit(unpack(body)?);
+        let request: AppendEntriesRequest<C> = unpack(body)?;
         match !request.entries.is_empty() && self.consensus.disk().health().full {
             true => Err(Status::resource_exhausted("the disk of this node is full")),
             false => Ok(request),
         }
+    }
+
+    async fn vote_request(&self, body: &[u8]) -> Result<VoteRequest<C>, Status> {
+        let message: VoteMessage = unpack(body)?;
+        Ok(message.into_request(self.consensus.vote().await))
     }
 
     /// Which snapshot it is about. An old leader may not disturb what a newer one sends.
@@ -147,7 +157,11 @@ impl PeerService for PeerServer {
             .append_entries(entries)
             .await
             .map_err(fatal)?;
-        Ok(Response::new(wire::AppendResponse { body: pack(&answer)? }))
+        if answer.is_ok() && (self.consensus.0.flushing_for)().is_some_and(|age| age > STALLED_FLUSH) {
+            return Err(Status::unavailable("the disk of this node has stalled"));
+        }
+        let body = pack(&AppendResponse::of(answer))?;
+        Ok(Response::new(wire::AppendResponse { body }))
     }
 
     type AppendStreamStream = Boxed<wire::AppendStreamResponse>;
@@ -173,7 +187,8 @@ impl PeerService for PeerServer {
             }
         });
         let answers = self.consensus.raft().stream_append(entries).map(|answer| {
-            let body = pack(&answer.map_err(fatal)?)?;
+            let answer: StreamAppendResult<C> = answer.map_err(fatal)?.map_err(Into::into);
+            let body = pack(&answer)?;
             Ok(wire::AppendStreamResponse { body })
         });
         // Left open, it would keep the door of a node that stops.
@@ -191,7 +206,8 @@ impl PeerService for PeerServer {
             RequiredCaller::Member,
         )?;
         let caller_held = self.held_by(request.get_ref().envelope.as_ref());
-        let answer = self.consensus.raft().vote(unpack(&body)?).await.map_err(fatal)?;
+        let request = self.vote_request(&body).await?;
+        let answer = self.consensus.raft().vote(request).await.map_err(fatal)?;
         let body = pack(&answer)?;
         Ok(Response::new(wire::VoteResponse { body, caller_held }))
     }
@@ -209,7 +225,7 @@ impl PeerService for PeerServer {
         let answer = self
             .consensus
             .raft()
-            .pre_vote(unpack(&body)?)
+            .pre_vote(unpack::<VoteMessage>(&body)?.into_request(None))
             .await
             .map_err(fatal)?;
         let body = pack(&answer)?;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use reeve_codec::proposal;
 pub use reeve_codec::proposal::ForwardedProposal;
@@ -148,29 +149,31 @@ async fn call(consensus: &Consensus, leader: u64, entries: Vec<Bytes>) -> Option
 
 impl Consensus {
     /// Proposes an entry and waits until it is applied, here or at the leader.
-    pub async fn propose(
+    pub fn propose(
         &self,
         proposal: ForwardedProposal,
         deadline: Instant,
-    ) -> Result<Committed, Unavailable> {
-        if let Err(refusal) = self.check_version(&self.published().state, &proposal.entry.command) {
-            // Here already: a leader of an older release could not even read it.
-            return Ok(self.refused(refusal));
-        }
-        let mut packed = None;
-        let attempt = async {
-            loop {
-                match self.try_propose(&proposal, &mut packed).await? {
-                    Some(LeaderDecision::Committed(committed)) => return Ok(committed),
-                    Some(LeaderDecision::Refused(refusal)) => return Ok(self.refused(refusal)),
-                    Some(LeaderDecision::Again) | None => self.wait_for_leader().await,
-                }
+    ) -> BoxFuture<'_, Result<Committed, Unavailable>> {
+        Box::pin(async move {
+            if let Err(refusal) = self.check_version(&self.published().state, &proposal.entry.command) {
+                // Here already: a leader of an older release could not even read it.
+                return Ok(self.refused(refusal));
             }
-        };
-        match time::timeout_at(deadline, attempt).await {
-            Ok(result) => result,
-            Err(_) => Err(Unavailable::NoLeader),
-        }
+            let mut packed = None;
+            let attempt = async {
+                loop {
+                    match self.try_propose(&proposal, &mut packed).await? {
+                        Some(LeaderDecision::Committed(committed)) => return Ok(committed),
+                        Some(LeaderDecision::Refused(refusal)) => return Ok(self.refused(refusal)),
+                        Some(LeaderDecision::Again) | None => self.wait_for_leader().await,
+                    }
+                }
+            };
+            match time::timeout_at(deadline, attempt).await {
+                Ok(result) => result,
+                Err(_) => Err(Unavailable::NoLeader),
+            }
+        })
     }
 
     /// How far each voter's clock is from the one in the middle, in milliseconds; nothing on a node that does not lead.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use reeve_domain::Revision;
 use reeve_proto::internal::v1 as wire;
@@ -112,31 +113,37 @@ impl ReadIndexTask {
 
 impl Consensus {
     /// A view that is as fresh as asked, or says that it is not.
-    pub async fn read(&self, level: ReadConsistency, deadline: Instant) -> Result<ReadView, Unavailable> {
-        match level {
-            ReadConsistency::Stale => Ok(self.view(None)),
-            ReadConsistency::Bounded(max) => Ok(self.view(Some(max))),
-            ReadConsistency::AtLeast(revision) => {
-                let wait = self.wait_for_revision(revision);
-                match time::timeout_at(deadline, wait).await {
-                    Ok(()) => Ok(self.view(None)),
-                    Err(_) => Err(Unavailable::NotCaughtUp { requested: revision }),
+    pub fn read(
+        &self,
+        level: ReadConsistency,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ReadView, Unavailable>> {
+        Box::pin(async move {
+            match level {
+                ReadConsistency::Stale => Ok(self.view(None)),
+                ReadConsistency::Bounded(max) => Ok(self.view(Some(max))),
+                ReadConsistency::AtLeast(revision) => {
+                    let wait = self.wait_for_revision(revision);
+                    match time::timeout_at(deadline, wait).await {
+                        Ok(()) => Ok(self.view(None)),
+                        Err(_) => Err(Unavailable::NotCaughtUp { requested: revision }),
+                    }
+                }
+                ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_planted() => Ok(self.view(None)),
+                ReadConsistency::Linearizable => {
+                    let linearize = self.linearize();
+                    time::timeout_at(deadline, linearize)
+                        .await
+                        .map_err(|_| Unavailable::NoLeader)?;
+                    let published = self.published();
+                    Ok(ReadView {
+                        published,
+                        staleness: Some(Duration::ZERO),
+                        stale: false,
+                    })
                 }
             }
-            ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_planted() => Ok(self.view(None)),
-            ReadConsistency::Linearizable => {
-                let linearize = self.linearize();
-                time::timeout_at(deadline, linearize)
-                    .await
-                    .map_err(|_| Unavailable::NoLeader)?;
-                let published = self.published();
-                Ok(ReadView {
-                    published,
-                    staleness: Some(Duration::ZERO),
-                    stale: false,
-                })
-            }
-        }
+        })
     }
 
     /// How often this node asked how far the group has come, for however many who waited.

@@ -252,8 +252,9 @@ impl RaftStateMachine<C> for StateMachine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
-        if self.disk.as_ref().is_some_and(|disk| disk.health().full) {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        // openraft forces one at startup, and panics without a builder. A failed write is retried later.
+        if !force && self.disk.as_ref().is_some_and(|disk| disk.health().full) {
             self.store.owe();
             return None;
         }

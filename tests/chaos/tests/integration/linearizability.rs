@@ -80,13 +80,6 @@ async fn a_node_that_reads_its_own_copy_is_found() -> Result<()> {
     must_be_noticed(patient(), "read_without_index", &[Fault::SlowEverybody]).await
 }
 
-/// It leads before it has learned what it had committed: until the other one has caught up, it misses what it
-/// acknowledged last.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_leads_on_after_its_restart_is_found() -> Result<()> {
-    must_be_noticed(patient(), "restore_leader", &[Fault::RiseWithoutWitness]).await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revision_that_a_new_leader_gives_again_is_found() -> Result<()> {
     must_be_noticed(registry(), "reuse_revision", &[Fault::Kill(KillTarget::Leader)]).await

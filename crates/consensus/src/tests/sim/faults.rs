@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
+
 use super::cluster::{SimCluster, aside, chance, drawn, pick};
 use super::environment::executor::here;
 use super::environment::runtime::time::sleep;
 use super::history::tell;
 use super::membership;
+use crate::membership::voter_sets;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,13 +129,15 @@ async fn play(world: SimCluster, kind: Fault) {
         }
         CrashAll => crash(&world, world.nodes(), long).await,
         CrashInChange => {
-            // Between the two steps of a change of the group.
             let in_change = || {
                 let leader = world.leader().and_then(|leader| world.consensus(leader));
-                leader.is_some_and(|leader| leader.group().configs.len() > 1)
+                leader.is_some_and(|leader| voter_sets(&leader.raft().metrics().borrow_watched()).len() > 1)
             };
-            let joins = world.clone();
-            aside(async move { membership::join(&joins).await });
+            let changes = world.clone();
+            match drawn(0..2) {
+                0 => aside(async move { membership::join(&changes).await }),
+                _ => aside(async move { membership::enter_joint(&changes).await }),
+            }
             if world.until_often(Duration::from_secs(4), in_change).await {
                 tell("a change of the group is half done");
                 crash(&world, world.leader().into_iter().collect(), long).await;

@@ -1,7 +1,11 @@
 //! Bootstraps a simulated cluster, and adds and removes nodes, with the real commands.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::Precondition;
+use openraft::{EntryPayload, Membership};
 use reeve_domain::access::{JoinKind, MintToken, NodeAddresses, RedeemToken};
 use reeve_domain::ids::TokenId;
 use reeve_domain::{Answer, Command, NodeId};
@@ -102,6 +106,32 @@ pub async fn join(world: &SimCluster) {
         // A clock that jumped may have let the token expire.
         other => tell(format!("nobody joins: {other:?}")),
     }
+}
+
+/// Writes a joint configuration, as a leader of release 0.3 does while it promotes the last voter.
+pub async fn enter_joint(world: &SimCluster) {
+    let Some(leader) = world.leader() else { return };
+    let write = |leader: Consensus| async move {
+        let stored = leader.raft().metrics().borrow_watched().membership_config.clone();
+        let [voters] = &stored.membership().get_joint_config()[..] else {
+            return;
+        };
+        let mut former = voters.clone();
+        former.pop_last();
+        let nodes: BTreeMap<_, _> = stored.nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let Ok(joint) = Membership::new(vec![former, voters.clone()], nodes) else {
+            return;
+        };
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *stored.log_id(),
+        };
+        let written = leader
+            .raft()
+            .append_membership(joint, EntryPayload::Blank, [unchanged])
+            .await;
+        tell(format!("a joint configuration is written: {}", written.is_ok()));
+    };
+    world.at(leader, write).await;
 }
 
 /// Takes a node off the roll; a while later somebody switches it off, unless the others need its vote.

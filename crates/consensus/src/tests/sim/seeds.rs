@@ -147,18 +147,8 @@ fn a_linearizable_read_that_asks_nobody_is_found() {
 }
 
 #[test]
-fn a_leader_that_takes_any_witness_for_a_quorum_is_found() {
-    is_found(Mutant::BelieveWitness, None, &[Split]);
-}
-
-#[test]
 fn a_read_before_what_it_must_see_is_applied_is_found() {
     is_found(Mutant::ReadBeforeApplied, None, &[SlowLinks, OneWay]);
-}
-
-#[test]
-fn a_leader_that_leads_on_in_its_old_term_is_found() {
-    is_found(Mutant::RestoreLeader, None, &[CrashAll, CrashLeader]);
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    VoteResponse,
 };
 use openraft::storage::RaftLogStorage;
 use openraft::{BasicNode, EntryPayload, Membership, RaftLogReader};
@@ -24,6 +24,7 @@ use crate::decode::decode;
 use crate::gold;
 use crate::log::LogStore;
 use crate::log::wal;
+use crate::network::messages::{AppendResponse, VoteMessage};
 use crate::propose::{ForwardedProposal, LeaderDecision};
 use crate::snapshot::SnapshotStore;
 use crate::tests::cluster::name;
@@ -34,7 +35,7 @@ const STATE: &str = include_str!("../../../../domain/tests/golden/state.v1/busy.
 
 fn state() -> State {
     let text: String = STATE.split_whitespace().collect();
-    rmp_serde::from_slice(&hex::decode(text).unwrap()).unwrap()
+    reeve_codec::state::decode(&hex::decode(text).unwrap()).unwrap()
 }
 
 fn vote() -> Vote {
@@ -188,10 +189,10 @@ fn every_message_between_nodes_is_read_as_it_was_written() {
     };
     gold::kept("message.v1/append_request", &append);
     let responses = [
-        ("success", AppendEntriesResponse::<C>::Success),
-        ("partial", AppendEntriesResponse::PartialSuccess(last)),
-        ("conflict", AppendEntriesResponse::Conflict),
-        ("higher_vote", AppendEntriesResponse::HigherVote(vote())),
+        ("success", AppendResponse::Success),
+        ("partial", AppendResponse::PartialSuccess(last)),
+        ("conflict", AppendResponse::Conflict),
+        ("higher_vote", AppendResponse::HigherVote(vote())),
     ];
     for (kind, response) in responses {
         gold::kept(&format!("message.v1/append_response_{kind}"), &response);
@@ -204,9 +205,15 @@ fn every_message_between_nodes_is_read_as_it_was_written() {
     for (kind, result) in streamed {
         gold::check(&format!("message.v1/stream_result_{kind}"), &result);
     }
-    let mut ask = VoteRequest::<C>::new(vote(), last);
-    ask.leadership_transfer = true;
+    let mut ask = VoteMessage {
+        vote: vote(),
+        last_log_id: last,
+        leadership_transfer: true,
+        leadership_transfer_from: None,
+    };
     gold::check("message.v1/vote_request", &ask);
+    ask.leadership_transfer_from = Some(vote());
+    gold::check("message.v3/vote_request", &ask);
     gold::check(
         "message.v1/vote_response",
         &VoteResponse::<C>::new(vote(), last, true),

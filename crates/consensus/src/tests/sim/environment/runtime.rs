@@ -265,6 +265,14 @@ impl openraft_rt::Instant for SimInstant {
     fn now() -> SimInstant {
         SimInstant(time::now())
     }
+
+    fn checked_add(&self, long: Duration) -> Option<SimInstant> {
+        self.0.checked_add(long).map(SimInstant)
+    }
+
+    fn checked_sub(&self, long: Duration) -> Option<SimInstant> {
+        self.0.checked_sub(long).map(SimInstant)
+    }
 }
 
 impl Add<Duration> for SimInstant {

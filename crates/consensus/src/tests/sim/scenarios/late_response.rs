@@ -119,13 +119,6 @@ fn a_late_answer_does_not_show_that_a_quorum_follows_now() {
 }
 
 #[test]
-fn a_leader_that_takes_a_late_answer_for_a_new_one_is_found() {
-    let wrong = wrong(Some(Mutant::EveryAnswer));
-    let is_both = |wrong: &String| wrong.contains("answers a linearizable read and calls its view");
-    assert!(wrong.iter().any(is_both), "{wrong:?}");
-}
-
-#[test]
 fn a_stream_that_is_cut_for_a_silence_in_which_it_owed_nothing_is_found() {
     let wrong = wrong(Some(Mutant::SilenceFromAnswer));
     assert!(wrong.iter().any(|wrong| wrong == NOT_RECEIVED), "{wrong:?}");

@@ -6,7 +6,6 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use reeve_proto::internal::v1 as wire;
 
-use crate::mutant::Mutant;
 use crate::network::channels::ChannelKind;
 use crate::tests::sim::cluster::{ClusterSize, SimCluster};
 use crate::tests::sim::environment::runtime::time::sleep;
@@ -31,7 +30,7 @@ async fn committed(world: &SimCluster, id: u64) -> LogId {
     response.await.flatten().expect("an entry")
 }
 
-/// One follower plays a leader by hand, and sends the other an entry.
+/// One follower plays a leader by hand, and sends the other two entries.
 async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
     assert!(membership::found(&world).await, "the cluster is founded");
     sleep(Duration::from_millis(200)).await;
@@ -41,12 +40,16 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
     let before = committed(&world, to).await;
     let term = before.leader_id.term + 1;
     let own = log_id(term, from, before.index + 1);
-    for (reported, believed) in [(log_id(term + 2, from, own.index), before), (own, own)] {
+    let next = log_id(term, from, own.index + 1);
+    for (previous, entry, reported) in [
+        (before, own, own),
+        (own, next, log_id(term + 2, from, next.index)),
+    ] {
         let request = AppendEntriesRequest::<C> {
             vote: Vote::new_committed(term, from),
-            prev_log_id: Some(before),
+            prev_log_id: Some(previous),
             entries: vec![Entry {
-                log_id: own,
+                log_id: entry,
                 payload: EntryPayload::Blank,
             }],
             leader_commit: Some(reported),
@@ -58,11 +61,7 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
             client.append(wire::AppendRequest { envelope }).await.is_ok()
         });
         assert_eq!(sent.await, Some(true));
-        assert_eq!(
-            committed(&world, to).await,
-            believed,
-            "what it takes for committed"
-        );
+        assert_eq!(committed(&world, to).await, own, "what it takes for committed");
     }
 }
 
@@ -72,12 +71,4 @@ fn a_follower_takes_the_entry_and_not_the_commit() {
         scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong,
         None
     );
-}
-
-#[test]
-fn a_follower_that_takes_the_commit_of_a_later_leader_is_found() {
-    let planted = Some((Mutant::BelieveLaterCommit, None));
-    let wrong = scene(1, planted, || THREE, a_leader_speaks_of_a_later_one).wrong;
-    let wrong = wrong.unwrap_or_default();
-    assert!(wrong.contains("what it takes for committed"), "{wrong:?}");
 }

@@ -1,0 +1,102 @@
+//! The messages between nodes whose bytes differ from those of openraft's own types. Every release reads them.
+
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
+use serde::{Deserialize, Serialize};
+
+use crate::types::{C, LogId, Vote};
+
+/// The response to a single append request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    /// No release sends it.
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    pub(crate) fn of(result: AppendResult<C>) -> AppendResponse {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+
+    /// `None` for a conflict with a request that names no previous entry, which cannot happen.
+    pub(crate) fn into_result(self, request: &AppendEntriesRequest<C>) -> Option<AppendResult<C>> {
+        Some(match self {
+            AppendResponse::Success => Ok(request.last_log_id()),
+            AppendResponse::PartialSuccess(last) => Ok(last),
+            AppendResponse::Conflict => Err(AppendError::Conflict {
+                log_id: request.prev_log_id?,
+                hint: None,
+            }),
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoteMessage {
+    pub(crate) vote: Vote,
+    pub(crate) last_log_id: Option<LogId>,
+    /// Releases up to 0.3 send and read only this. Without it, they would wait for the leader's lease to expire.
+    #[serde(default)]
+    pub(crate) leadership_transfer: bool,
+    /// The vote of the leader that ordered the transfer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leadership_transfer_from: Option<Vote>,
+}
+
+impl VoteMessage {
+    pub(crate) fn of(request: VoteRequest<C>) -> VoteMessage {
+        VoteMessage {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
+            leadership_transfer_from: request.leadership_transfer_from,
+        }
+    }
+
+    /// A transfer that names no leader counts as ordered by the one in `own_vote`, as it does on an older node.
+    pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
+        let assumed = own_vote.filter(|_| self.leadership_transfer);
+        VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: self.leadership_transfer_from.or(assumed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_transfer_is_recognized_between_releases() {
+        let (own, other) = (Vote::new_committed(3, 1), Vote::new_committed(2, 3));
+        let sent = |from| {
+            VoteMessage::of(VoteRequest {
+                vote: Vote::new(4, 2),
+                last_log_id: None,
+                leadership_transfer_from: from,
+            })
+        };
+        assert!(sent(Some(own)).leadership_transfer && !sent(None).leadership_transfer);
+        let of_older_node = VoteMessage {
+            leadership_transfer: true,
+            ..sent(None)
+        };
+        for (message, from) in [
+            (of_older_node, Some(own)),
+            (sent(Some(other)), Some(other)),
+            (sent(None), None),
+        ] {
+            assert_eq!(message.into_request(Some(own)).leadership_transfer_from, from);
+        }
+    }
+}

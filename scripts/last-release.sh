@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=a5b9de59
+commit=36594f30
 programs=${REEVE_LAST_RELEASE_BIN_DIR:-$HOME/.cache/reeve/release-$commit}
 if [ -z "${REEVE_LAST_RELEASE_BIN_DIR:-}" ] && [ ! -d "$programs" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then

@@ -28,6 +28,8 @@ mod panics;
 mod plans;
 pub mod program;
 pub mod records;
+#[cfg(test)]
+mod release_data;
 pub mod repair;
 mod software;
 pub mod steps;

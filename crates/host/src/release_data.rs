@@ -5,8 +5,9 @@ use std::process::Command;
 use tempfile::TempDir;
 
 pub(crate) const RELEASE_0_2: &str = "a5b9de59";
+pub(crate) const RELEASE_0_3: &str = "36594f30";
 /// The releases whose archives have a group with standbys.
-pub(crate) const RELEASES: [&str; 2] = ["32243215", RELEASE_0_2];
+pub(crate) const RELEASES: [&str; 3] = ["32243215", RELEASE_0_2, RELEASE_0_3];
 
 pub(crate) fn agent_folder(release: &str, member: &str) -> TempDir {
     let archive = format!(

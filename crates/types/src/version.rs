@@ -16,7 +16,7 @@ impl Versions {
     /// What this program knows.
     pub const KNOWN: Versions = Versions {
         min: OLDEST,
-        max: RELEASE_0_3,
+        max: RELEASE_0_4,
     };
 
     /// Whether a cluster at this version may be taken part in.
@@ -56,3 +56,5 @@ pub const RELEASE_0_2: u32 = 10;
 /// The version of release 0.3, which added external groups, online moves, maintenance runs and integrity checks, among
 /// others.
 pub const RELEASE_0_3: u32 = 11;
+/// The version of release 0.4. Its formats may change until it is released.
+pub const RELEASE_0_4: u32 = 12;

@@ -1,4 +1,4 @@
-//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave, and those of release 0.2.
+//! A move's freeze and a quota's block on a real PostgreSQL: what they refuse, what they leave, and those of releases.
 
 use std::io::{Seek, Write};
 
@@ -13,6 +13,8 @@ use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, undo};
 
 const FREEZE_0_2: &str = include_str!("../../../../tests/releases/a5b9de59-freeze.sql");
 const QUOTA_0_2: &str = include_str!("../../../../tests/releases/a5b9de59-quota.sql");
+const FREEZE_0_3: &str = include_str!("../../../../tests/releases/36594f30-freeze.sql");
+const QUOTA_0_3: &str = include_str!("../../../../tests/releases/36594f30-quota.sql");
 const READ_ONLY: &str = "25006";
 const OVER_QUOTA: &str = "53400";
 
@@ -175,43 +177,51 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_that_release_0_2_began_is_confirmed_or_undone() {
+async fn a_move_that_a_release_began_is_confirmed_or_undone() {
     let rig = Rig::new().await;
-    rig.as_superuser(FREEZE_0_2).await;
-    assert_eq!(rig.write(NEXTVAL).await, READ_ONLY);
-    rig.unfreeze().await;
-    assert_eq!((rig.count(TRIGGERS).await, rig.count(IN_CATALOG).await), (0, 0));
-    rig.expect_inserts("").await;
+    for (freeze, refused, late) in [
+        (FREEZE_0_2, NEXTVAL, "late"),
+        (FREEZE_0_3, "DELETE FROM note", "later"),
+    ] {
+        rig.as_superuser(freeze).await;
+        assert_eq!(rig.write(refused).await, READ_ONLY);
+        rig.unfreeze().await;
+        assert_eq!((rig.count(TRIGGERS).await, rig.count(IN_CATALOG).await), (0, 0));
+        rig.expect_inserts("").await;
 
-    rig.as_superuser(FREEZE_0_2).await;
-    rig.case.forward("confirm_freeze").await.unwrap();
-    assert_eq!(rig.count(IN_CATALOG).await, 0);
-    assert_eq!(rig.write("DELETE FROM note").await, READ_ONLY);
-    assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
-    rig.unfreeze().await;
+        rig.as_superuser(freeze).await;
+        rig.case.forward("confirm_freeze").await.unwrap();
+        assert_eq!(rig.count(IN_CATALOG).await, 0);
+        assert_eq!(rig.write("DELETE FROM note").await, READ_ONLY);
+        assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
+        rig.unfreeze().await;
 
-    // The list of tables from before the upgrade still counts.
-    rig.as_superuser(FREEZE_0_2).await;
-    rig.case.as_owner("CREATE TABLE late ()").await;
-    rig.expect_failed_move("a function created public.late").await;
-    rig.unfreeze().await;
-    rig.expect_inserts("").await;
+        // The list of tables from before the upgrade still counts.
+        rig.as_superuser(freeze).await;
+        rig.case.as_owner(&format!("CREATE TABLE {late} ()")).await;
+        rig.expect_failed_move(&format!("a function created public.{late}"))
+            .await;
+        rig.unfreeze().await;
+        rig.expect_inserts("").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_of_release_0_2_is_converted_or_removed() {
+async fn a_block_of_a_release_is_converted_or_removed() {
     let rig = Rig::new().await;
     let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
     // With `was_blocked`, an agent of 0.2 has become the primary after this release blocked the tenant.
-    for (was_blocked, change, code) in [
-        (false, Change::Allow, ""),
-        (false, Change::Block, OVER_QUOTA),
-        (true, Change::Allow, ""),
+    for (block, was_blocked, change, code) in [
+        (QUOTA_0_2, false, Change::Allow, ""),
+        (QUOTA_0_2, false, Change::Block, OVER_QUOTA),
+        (QUOTA_0_2, true, Change::Allow, ""),
+        (QUOTA_0_3, false, Change::Allow, ""),
+        (QUOTA_0_3, false, Change::Block, OVER_QUOTA),
     ] {
         if was_blocked {
             rig.limit(Change::Block).await;
         }
-        rig.as_superuser(QUOTA_0_2).await;
+        rig.as_superuser(block).await;
         rig.expect_inserts(OVER_QUOTA).await;
         rig.limit(change).await;
         assert_eq!(rig.count(IN_CATALOG).await, 0, "{change:?}");
@@ -220,11 +230,13 @@ async fn a_block_of_release_0_2_is_converted_or_removed() {
         assert_eq!(rig.count(TRIGGERS).await, 0, "{change:?}");
     }
 
-    rig.as_superuser(QUOTA_0_2).await;
-    assert!(limits::has_triggers(server, tenant).await.unwrap());
-    limits::drop_triggers(server, tenant).await.unwrap();
-    assert!(!limits::has_triggers(server, tenant).await.unwrap());
-    assert_eq!(rig.count(TRIGGERS).await, 0);
+    for block in [QUOTA_0_2, QUOTA_0_3] {
+        rig.as_superuser(block).await;
+        assert!(limits::has_triggers(server, tenant).await.unwrap());
+        limits::drop_triggers(server, tenant).await.unwrap();
+        assert!(!limits::has_triggers(server, tenant).await.unwrap());
+        assert_eq!(rig.count(TRIGGERS).await, 0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

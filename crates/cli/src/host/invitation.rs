@@ -87,19 +87,20 @@ impl Invitation {
 mod tests {
     use super::*;
 
+    fn stored(commit: &str, file: &str) -> Invitation {
+        let archive = format!(
+            "{}/../../tests/releases/{commit}.tar.gz",
+            env!("CARGO_MANIFEST_DIR")
+        );
+        let mut tar = std::process::Command::new("tar");
+        let output = tar.args(["-xzOf", &archive, file]).output().unwrap();
+        Invitation::parse(&output.stdout).unwrap()
+    }
+
     #[test]
     fn the_invitations_of_releases_are_read() {
-        for commit in ["32243215", "a5b9de59"] {
-            let archive = format!(
-                "{}/../../tests/releases/{commit}.tar.gz",
-                env!("CARGO_MANIFEST_DIR")
-            );
-            let mut tar = std::process::Command::new("tar");
-            let file = tar
-                .args(["-xzOf", &archive, "./agent.invitation"])
-                .output()
-                .unwrap();
-            let invitation = Invitation::parse(&file.stdout).unwrap();
+        for commit in ["32243215", "a5b9de59", "36594f30"] {
+            let invitation = stored(commit, "./agent.invitation");
             assert_eq!(invitation.settings["name"].as_str(), Some("db4"));
             assert!(matches!(
                 invitation.role,
@@ -109,6 +110,12 @@ mod tests {
                 }
             ));
         }
+        let external = stored("36594f30", "./external.invitation");
+        assert_eq!(external.settings["external"]["user"].as_str(), Some("admin"));
+        assert!(matches!(
+            external.role,
+            Role::ExternalAgent { server_ca, .. } if server_ca.contains("BEGIN CERTIFICATE")
+        ));
     }
 
     #[test]

@@ -315,14 +315,16 @@ fn segments(records: Vec<Record>) -> Vec<Vec<Record>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::release_data::{RELEASE_0_2, agent_folder};
+    use crate::release_data::{RELEASE_0_2, RELEASE_0_3, agent_folder};
 
     #[test]
-    fn the_chain_of_release_0_2_is_continued() {
-        let saved = Saved::read(&agent_folder(RELEASE_0_2, "vn-1").path().join("audit")).unwrap();
-        assert_eq!(
-            (saved.sequence, saved.hash.len(), saved.was_lost),
-            (12, 32, false)
-        );
+    fn the_chains_of_releases_are_continued() {
+        for (release, sequence) in [(RELEASE_0_2, 12), (RELEASE_0_3, 23)] {
+            let saved = Saved::read(&agent_folder(release, "vn-1").path().join("audit")).unwrap();
+            assert_eq!(
+                (saved.sequence, saved.hash.len(), saved.was_lost),
+                (sequence, 32, false)
+            );
+        }
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::fixture::service::{Service, postmaster};
 use crate::fixture::{from_script, list, repo, run, three_voters, wait};
 
-const OLD_VERSION: u64 = 10;
+const OLD_VERSION: u64 = 11;
 
 #[test]
 fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() -> Result<()> {

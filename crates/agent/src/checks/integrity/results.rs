@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use reeve_convert::time::duration;
 use reeve_domain::integrity::SERVER;
 use reeve_host::integrity::Outcome;
-use reeve_convert::time::duration;
 use reeve_proto::v1;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -392,6 +392,17 @@ mod tests {
             inconsistent: ["index a".to_owned()].into(),
             ..clean(true)
         }
+    }
+
+    #[test]
+    fn the_file_of_release_0_3_opens() {
+        let folder = crate::release_data::agent_folder("vn-1");
+        let results = Fixture::load(&folder.path().join("integrity.json")).0;
+        assert_eq!((results.is_incomplete(), results.databases.len()), (false, 4));
+        assert_eq!(
+            results.databases["t_5371d00fbb73"].checked,
+            Some(1_798_893_985_699)
+        );
     }
 
     #[test]

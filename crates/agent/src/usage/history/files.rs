@@ -71,3 +71,28 @@ fn path(folder: &Path, number: u64) -> PathBuf {
 fn number_of(name: &str) -> Option<u64> {
     name.strip_suffix(SUFFIX)?.parse().ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::release_data;
+
+    #[test]
+    fn the_files_of_release_0_3_open() {
+        let mut ring = load(&release_data::agent_folder("vn-1").path().join("history"));
+        assert!(ring.changed().is_empty(), "a file cannot be read");
+        let interval = ring.take(5_996_312);
+        let points: Vec<_> = interval
+            .iter()
+            .map(|(tenant, point)| (tenant.is_some(), point.samples, point.size_bytes))
+            .collect();
+        assert_eq!(
+            points,
+            [
+                (false, 9, Some(23_353_397)),
+                (true, 6, Some(7_847_271)),
+                (true, 4, Some(7_847_271))
+            ]
+        );
+    }
+}

@@ -14,6 +14,7 @@ const SCHEMA: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text);
     INSERT INTO visits SELECT n, repeat('x', 1000) FROM generate_series(1, 3000) n;
     CREATE TABLE bills (id serial PRIMARY KEY, payer text); INSERT INTO bills (payer) VALUES ('first')";
 const OBJECTS_0_2: &str = include_str!("../../../../../tests/releases/a5b9de59-streams.sql");
+const OBJECTS_0_3: &str = include_str!("../../../../../tests/releases/36594f30-streams.sql");
 
 async fn run(session: &mut PgConnection, sql: &str) {
     let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
@@ -260,23 +261,14 @@ async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_objects_of_release_0_2_are_replaced_without_a_gap() {
+async fn a_stream_continues_with_the_objects_of_releases_without_a_gap() {
     let mut rig = Rig::new(&format!(
         "{SCHEMA}; CREATE TABLE lines (no int PRIMARY KEY DEFERRABLE); ALTER TABLE lines REPLICA IDENTITY FULL;
          INSERT INTO lines VALUES (1), (2)"
     ))
     .await;
     rig.converge("the snapshot").await;
-    rig.order.paused = true;
-    rig.until("the pause", |_, report| report.state() == StreamState::Paused)
-        .await;
-    let mut session = rig.connect().await;
-    let remove = "DO $$ DECLARE one text; BEGIN
-        FOR one IN SELECT type || ' ' || identity FROM pg_depend, pg_identify_object(classid, objid, 0)
-            WHERE deptype = 'e' AND identity ~ '_reeve_agent|reeve_cdc' AND type <> 'type'
-        LOOP EXECUTE 'ALTER EXTENSION plpgsql DROP ' || one; END LOOP;
-    END $$; DROP EVENT TRIGGER reeve_cdc_drop, reeve_cdc_end; DROP SCHEMA _reeve_agent CASCADE";
-    run(&mut session, &format!("{remove}; {OBJECTS_0_2}")).await;
+    pause_with_objects(&mut rig, OBJECTS_0_2).await;
     rig.sql(
         "ALTER TABLE bills ADD fee int; UPDATE bills SET fee = 1; ALTER TABLE bills RENAME payer TO insurer",
     )
@@ -290,8 +282,35 @@ async fn the_objects_of_release_0_2_are_replaced_without_a_gap() {
     let read = ["visits", "bills", "lines"].map(|table| read_rows(&replica, table));
     assert_eq!((read, replica.announced("gap").len()), ([3000, 2, 4], 0));
     let left = sqlx::query_scalar("SELECT count(*) FROM pg_proc WHERE proname ~ '^reeve_cdc'");
+    let mut session = rig.connect().await;
     let left: i64 = left.fetch_one(&mut session).await.unwrap();
     assert_eq!(left, 0);
+
+    pause_with_objects(&mut rig, OBJECTS_0_3).await;
+    rig.sql(
+        "ALTER TABLE bills ADD tax int; UPDATE bills SET tax = 1; ALTER TABLE bills RENAME insurer TO payer",
+    )
+    .await;
+    rig.order.paused = false;
+    let replica = rig.converge("the objects of release 0.3").await;
+    assert_eq!(
+        (read_rows(&replica, "visits"), replica.announced("gap").len()),
+        (3000, 0)
+    );
+}
+
+/// Pauses the stream, and replaces the agent's objects in the database with those of a release.
+async fn pause_with_objects(rig: &mut Rig, objects: &str) {
+    rig.order.paused = true;
+    rig.until("the pause", |_, report| report.state() == StreamState::Paused)
+        .await;
+    let mut session = rig.connect().await;
+    let remove = "DO $$ DECLARE one text; BEGIN
+        FOR one IN SELECT type || ' ' || identity FROM pg_depend, pg_identify_object(classid, objid, 0)
+            WHERE deptype = 'e' AND identity ~ '_reeve_agent|reeve_cdc' AND type <> 'type'
+        LOOP EXECUTE 'ALTER EXTENSION plpgsql DROP ' || one; END LOOP;
+    END $$; DROP EVENT TRIGGER reeve_cdc_drop, reeve_cdc_end; DROP SCHEMA _reeve_agent CASCADE";
+    run(&mut session, &format!("{remove}; {objects}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

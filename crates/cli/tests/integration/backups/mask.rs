@@ -10,6 +10,7 @@ use super::fixture::{GROUP, run, small_fleet};
 use crate::fixtures::leak_scan;
 use crate::migrations::fixture::Channel;
 
+const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
 /// Each is a part of values that the rules mask.
 const PLANTED: [&str; 4] = ["Zebulon", "zebulon", "Quỳnh Xyzzy", "0917355501"];
@@ -124,9 +125,9 @@ async fn no_planted_value_reaches_a_masked_copy_or_a_log() -> Result<()> {
         .context("a copy and an export")?;
     clinic.a_draft_works().await.context("a draft")?;
     clinic
-        .the_rules_of_release_0_2_give_the_same_values(&fleet)
+        .the_rules_of_releases_give_the_same_values(&fleet)
         .await
-        .context("release 0.2")?;
+        .context("releases")?;
     nothing_leaked(&fleet).await?;
     clinic.a_copy_expires().await.context("expiry")?;
     drop(clinic);
@@ -272,43 +273,38 @@ impl Clinic<'_> {
             .await
     }
 
-    async fn the_rules_of_release_0_2_give_the_same_values(&self, fleet: &Fleet) -> Result<()> {
-        let archive = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../tests/releases/a5b9de59.tar.gz"
-        );
-        let mut tar = Command::new("tar");
-        tar.args(["-xzf", archive, "./mask.toml", "./mask.key", "./masked.dump"]);
-        ensure!(tar.current_dir(&self.files).status()?.success());
+    async fn the_rules_of_releases_give_the_same_values(&self, fleet: &Fleet) -> Result<()> {
+        // The archive of 0.2 has no migration file, so this one stays.
+        fs::create_dir(self.path("notes"))?;
         let schema = "CREATE TABLE note (id bigint PRIMARY KEY, body text);";
-        let files = [
-            ("001_note.up.sql", schema),
-            ("001_note.down.sql", "DROP TABLE note;"),
-        ];
-        let notes = Channel::new(fleet, "notes", &files).await?;
-        notes.onboard("vn", &["one"]).await?;
-        let rows = "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(1, 170) n";
-        notes.sql("one", rows).await?;
-        let [rules, key, old, new] =
-            ["mask.toml", "mask.key", "masked.dump", "again.dump"].map(|name| self.path(name));
-        self.expect(
-            &format!("tenant export one {new} --mask {rules} --mask-key-file {key}"),
-            0,
-            &[],
-        )?;
-        let masked_rows = |dump: &str| -> Result<Vec<String>> {
-            let output = Command::new("pg_restore")
-                .args(["--file=-", "--table=note", dump])
-                .output()?;
-            let sql = String::from_utf8(output.stdout)?;
-            Ok(sql
-                .lines()
-                .filter(|line| line.contains('\t'))
-                .map(str::to_owned)
-                .collect())
-        };
-        let (old, new) = (masked_rows(&old)?, masked_rows(&new)?);
-        ensure!(old.len() == 170 && old == new, "{old:?} {new:?}");
+        let migration = self.file("notes/001_note.up.sql", schema)?;
+        for (name, commit, more_files, rows) in [
+            ("release-2", "a5b9de59", None, 170),
+            ("release-3", "36594f30", Some("./notes"), 180),
+        ] {
+            let archive = format!("{RELEASES}/{commit}.tar.gz");
+            let mut tar = Command::new("tar");
+            tar.args(["-xzf", &archive, "./mask.toml", "./mask.key", "./masked.dump"]);
+            ensure!(tar.args(more_files).current_dir(&self.files).status()?.success());
+            let schema = fs::read_to_string(&migration)?;
+            let files = [
+                ("001_note.up.sql", schema.as_str()),
+                ("001_note.down.sql", "DROP TABLE note;"),
+            ];
+            let notes = Channel::new(fleet, name, &files).await?;
+            notes.onboard("vn", &[name]).await?;
+            let insert = "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(1, 170) n";
+            notes.sql(name, insert).await?;
+            let [rules, key, old] = ["mask.toml", "mask.key", "masked.dump"].map(|file| self.path(file));
+            let new = self.path(&format!("{name}.dump"));
+            self.expect(
+                &format!("tenant export {name} {new} --mask {rules} --mask-key-file {key}"),
+                0,
+                &[],
+            )?;
+            let (old, new) = (rows_in_dump(&old)?, rows_in_dump(&new)?);
+            ensure!(old.len() == rows && old == new, "{name}: {old:?} {new:?}");
+        }
         Ok(())
     }
 
@@ -360,4 +356,13 @@ async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
         "the target has no log to search"
     );
     Ok(())
+}
+
+/// The rows of the tables in the schema `public`.
+fn rows_in_dump(dump: &str) -> Result<Vec<String>> {
+    let mut pg_restore = Command::new("pg_restore");
+    pg_restore.args(["--file=-", "--data-only", "--schema=public", dump]);
+    let sql = String::from_utf8(pg_restore.output()?.stdout)?;
+    let rows = sql.lines().filter(|line| line.contains('\t'));
+    Ok(rows.map(str::to_owned).collect())
 }

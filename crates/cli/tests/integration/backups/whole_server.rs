@@ -173,6 +173,11 @@ fn the_wal_archive_of_release_0_2_is_restored() -> Result<()> {
     restore_release("a5b9de59", "recovery.key", "t_8a147446969a")
 }
 
+#[test]
+fn the_wal_archive_of_release_0_3_is_restored() -> Result<()> {
+    restore_release("36594f30", "recovery.key", "t_5371d00fbb73")
+}
+
 fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     let folder = open_folder()?;
     let run = |program: &str, args: &[&str]| {

@@ -25,6 +25,10 @@ pub(super) const RELEASE_0_2: Release = Release {
     commit: "a5b9de59",
     stopped_at: None,
 };
+pub(super) const RELEASE_0_3: Release = Release {
+    commit: "36594f30",
+    stopped_at: None,
+};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
@@ -38,13 +42,13 @@ pub(super) struct ReleaseData {
     pub dir: TempDir,
     libfaketime: PathBuf,
     clock_offset: String,
-    api_address: String,
+    pub api_address: String,
 }
 
-/// A registry process that is killed when dropped.
-pub(super) struct Node(Child);
+/// A node or an agent that is killed when dropped.
+pub(super) struct Process(pub Child);
 
-impl Drop for Node {
+impl Drop for Process {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -283,9 +287,9 @@ impl ReleaseData {
     }
 
     /// Starts the node and waits until it has raised the cluster to the newest version.
-    pub async fn start_node(&self) -> Result<Node> {
+    pub async fn start_node(&self) -> Result<Process> {
         let mut command = self.command(&registry_program()?);
-        let node = Node(command.args(["--config", "registry.toml"]).spawn()?);
+        let node = Process(command.args(["--config", "registry.toml"]).spawn()?);
         until("the node to serve at the newest version", TIMEOUT, async || {
             // A backup names the version too, and `cluster status` would dial the node's stored address.
             self.ask("cluster snapshot save new.snapshot")?;
@@ -309,8 +313,12 @@ impl ReleaseData {
         Ok(rows.into())
     }
 
+    pub fn read(&self, file: &str) -> Result<String> {
+        Ok(fs::read_to_string(self.dir.path().join(file))?)
+    }
+
     pub fn audit_records(&self, file: &str) -> Result<Vec<String>> {
-        let export = fs::read_to_string(self.dir.path().join(file))?;
+        let export = self.read(file)?;
         let records = export.lines().filter(|line| line.contains("\"canonical\""));
         Ok(records.map(str::to_owned).collect())
     }
@@ -331,7 +339,7 @@ impl ReleaseData {
         serde_json::from_slice(&output.stdout).with_context(|| format!("the output of reeve {args}"))
     }
 
-    fn command(&self, program: &Path) -> Command {
+    pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command
             .current_dir(self.dir.path())

@@ -3,5 +3,6 @@
 pub(crate) mod agent_records;
 pub(crate) mod last_release;
 mod release_0_2;
+mod release_0_3;
 pub(crate) mod standbys;
 pub(crate) mod total_loss;

@@ -1,43 +1,67 @@
 //! Today's programs open what release 0.2 added to the stored data: keys, the audit store, policies, streams and events.
 
-use std::fs;
 use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use axum::Router;
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
 use axum::routing::post;
 use parking_lot::Mutex;
 use reeve_local::until;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::last_release::{RELEASE_0_2, ReleaseData, TIMEOUT};
+use super::last_release::{RELEASE_0_2, RELEASE_0_3, Release, ReleaseData, TIMEOUT};
 
-/// Where `scripts/record-release.sh` received the webhook's events.
-const WEBHOOK_ADDRESS: &str = "127.0.0.77:9477";
+/// Receives events at the address where `scripts/record-release.sh` did.
+#[derive(Clone, Default)]
+pub(super) struct Sink(Arc<Mutex<Vec<String>>>);
+
+impl Sink {
+    /// It ignores requests that do not have exactly this `Authorization` header.
+    pub async fn listen(address: &str, authorization: Option<&'static str>) -> Result<Sink> {
+        let sink = Sink::default();
+        let bodies = sink.0.clone();
+        let receive = move |headers: HeaderMap, body: String| async move {
+            if headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()) == authorization {
+                bodies.lock().push(body);
+            }
+        };
+        let receiver = Router::new().route("/{file}", post(receive));
+        tokio::spawn(axum::serve(TcpListener::bind(address).await?, receiver).into_future());
+        Ok(sink)
+    }
+
+    pub async fn wait_for(&self, what: &str, matches: impl Fn(&str) -> bool) -> Result<()> {
+        until(what, TIMEOUT, async || {
+            Ok(self.0.lock().iter().any(|body| matches(body)).then_some(()))
+        })
+        .await
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_keeps_its_keys_policies_streams_and_events() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_2)?;
-    let received = Arc::new(Mutex::new(Vec::<Value>::new()));
-    let events = received.clone();
-    let receive =
-        move |body: String| async move { events.lock().extend(serde_json::from_str::<Value>(&body)) };
-    let receiver = Router::new().route("/webhook-events.jsonl", post(receive));
-    tokio::spawn(axum::serve(TcpListener::bind(WEBHOOK_ADDRESS).await?, receiver).into_future());
-
+    let sink = Sink::listen("127.0.0.77:9477", None).await?;
     let _node = stored.start_node().await?;
     assert_eq!(
         stored.list("tenant ls", "tenants", &["slug", "state"])?,
         json!([["one", "active"], ["one-earlier", "active"], ["two", "suspended"]])
     );
+    check_keys_policies_streams_and_events(&stored, &sink).await
+}
+
+/// Checks a running node for what the archives of 0.2 and later have in common.
+pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData, sink: &Sink) -> Result<()> {
     for (listing, expected) in [
         ("group config get vn-1", "8MB"),
         ("schema show notes 1", "CREATE TABLE note"),
         ("policy ls", "erasure"),
         ("token ls", "reports"),
-        ("cdc ls", "127.0.0.77"),
+        ("cdc ls", ":9477"),
         ("key check recovery.key", "recovery"),
     ] {
         let shown = stored.ask(listing)?.to_string();
@@ -47,14 +71,12 @@ async fn a_node_keeps_its_keys_policies_streams_and_events() -> Result<()> {
     stored.ask("ca renew")?;
 
     stored.ask("webhook replay billing --since 2020-01-01T00:00:00Z")?;
-    let sent = fs::read_to_string(stored.dir.path().join("webhook-events.jsonl"))?;
+    let sent = stored.read("webhook-events.jsonl")?;
     ensure!(sent.contains("reeve.tenant.created"), "{sent}");
     for line in sent.lines() {
         let event: Value = serde_json::from_str(line)?;
-        until(line, TIMEOUT, async || {
-            Ok(received.lock().contains(&event).then_some(()))
-        })
-        .await?;
+        let is_same = |body: &str| serde_json::from_str::<Value>(body).is_ok_and(|body| body == event);
+        sink.wait_for(line, is_same).await?;
     }
 
     stored.ask("audit export new.jsonl")?;
@@ -72,16 +94,21 @@ async fn a_node_keeps_its_keys_policies_streams_and_events() -> Result<()> {
 
 #[test]
 fn the_stores_are_read_with_the_recovery_key_and_without_a_registry() -> Result<()> {
-    let stored = ReleaseData::unpack(&RELEASE_0_2)?;
+    read_stores(&RELEASE_0_2, 10, 3).context("release 0.2")?;
+    read_stores(&RELEASE_0_3, 11, 5).context("release 0.3")
+}
+
+fn read_stores(release: &Release, cluster_version: u32, tenants: u32) -> Result<()> {
+    let stored = ReleaseData::unpack(release)?;
     let report = stored.reeve("cluster snapshot verify backup.snapshot --root-key recovery.key")?;
-    for (field, expected) in [("cluster_version", 10), ("tenants", 3)] {
+    for (field, expected) in [("cluster_version", cluster_version), ("tenants", tenants)] {
         assert_eq!(report["inside"][field], expected, "{field}");
     }
     stored.reeve("audit verify store --public-key audit.pub --checkpoint audit.checkpoint")?;
 
     // The first is from before the tenant's backup key was replaced.
     for (name, rows) in [("first", 100), ("last", 170)] {
-        let backup = fs::read_to_string(stored.dir.path().join(format!("{name}-backup.json")))?;
+        let backup = stored.read(&format!("{name}-backup.json"))?;
         let id = backup.split('"').find(|word| word.starts_with("b_"));
         let id = id.context("no backup id")?;
         stored.reeve(&format!(

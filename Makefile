@@ -45,7 +45,7 @@ endif
 dev: build ## run a fleet on this machine, until Ctrl-C; SCHEMA=DIR uses your migrations, POSTGRES=URL your server
 	@$(reeve) dev $${POSTGRES:+--postgres "$$POSTGRES"} $${SCHEMA:+--schema "$$SCHEMA"} $(ARGS)
 
-lint: ## check the format, and clippy's lints on all Rust
+lint: ## check the format, and clippy's lints on all Rust, the benchmarks too
 	@scripts/setup.sh test
 	@scripts/test.sh --lint
 

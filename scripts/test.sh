@@ -68,8 +68,11 @@ export REEVE_LEAK_REPORT=$scratch/leaks.txt
 
 # Cargo repeats the warnings of crates that it need not compile again.
 build_and_lint() {
-    scripts/cargo.sh build --all-targets
-    scripts/cargo.sh build --all-targets --message-format=json 2>/dev/null >"$scratch/build.json"
+    local targets=(--all-targets --features reeve-bench/programs)
+    # No test runs the benchmarks, so the quick tier does not build them.
+    [ "$tier" != quick ] || targets=(--bins --tests --examples)
+    scripts/cargo.sh build "${targets[@]}"
+    scripts/cargo.sh build "${targets[@]}" --message-format=json 2>/dev/null >"$scratch/build.json"
     if grep -q '^{"reason":"compiler-message"' "$scratch/build.json"; then
         echo "== failed: lints; see the warnings above"
         exit 1
@@ -235,7 +238,8 @@ choose_node
 if ! is_selection; then
     phase format cargo fmt --all --check
     phase "build and lints" build_and_lint
-    [ "$tier" != lint ] || exit 0
+    [ "$tier" = quick ] || check client-without-features lint_minimal_client
+    [ "$tier" != lint ] || exit ${#failed[@]}
     phase "libraries of the Python and Node clients" scripts/interop.sh
     phase "Vault and moto" install_key_services
     if $has_node; then phase "the Node package, and the web tests' libraries" install_node_libraries; fi
@@ -245,7 +249,6 @@ if ! is_selection; then
         phase "programs of the last release" build_last_release
     fi
 fi
-check client-without-features lint_minimal_client
 take_oldest
 phase tests run_tests
 check doc-tests scripts/cargo.sh test --no-fail-fast --doc

@@ -2,6 +2,7 @@
 # Prints the path of a tool that packaging or the deployment tests need, and installs it in ~/.cache/reeve on first use.
 #   scripts/tool.sh cargo-deb|cargo-mutants                     built from crates.io
 #   scripts/tool.sh actionlint|docker-compose|kustomize|weed    from PATH, or else from conda-forge with micromamba
+#   scripts/tool.sh cargo-deny                                  the same, or else built from crates.io
 #   scripts/tool.sh vault|moto_server                           the same, for the tests of key providers
 #   scripts/tool.sh node                                        the same, for Node 20.19 or later; Debian 12 has 18
 # Exit 3: it is not available.
@@ -49,6 +50,7 @@ from_conda() {
 case $tool in
 cargo-deb) from_crates 3.8.0 ;;
 cargo-mutants) from_crates 27.1.0 ;;
+cargo-deny) if command -v micromamba >/dev/null; then from_conda cargo-deny=0.19.0; else from_crates 0.19.0; fi ;;
 actionlint) from_conda actionlint=1.7.12 ;;
 docker-compose) from_conda docker-compose=5.5.1 ;;
 kustomize) from_conda kustomize=5.8.1 ;;

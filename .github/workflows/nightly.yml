@@ -17,13 +17,13 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The upgrade test builds the last release.
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: make test-all COVERAGE=1
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() }}
         with:
           name: test-all
@@ -36,13 +36,13 @@ jobs:
     timeout-minutes: 180
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: make check-install
       - run: make package
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: /tmp/target/packages
@@ -64,8 +64,9 @@ jobs:
           - { target: policy, parts: 2, part: 0 }
           - { target: policy, parts: 2, part: 1 }
           - { target: storage, parts: 1, part: 0 }
+          - { target: types, parts: 1, part: 0 }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
       # The registry's tests need nextest.
       - if: matrix.target == 'policy'
@@ -80,7 +81,7 @@ jobs:
           scripts/mutants.py "$MUTATE" "$(($(date +%w) * PARTS + PART))/$((7 * PARTS))" || status=$?
           [ ! -e mutants.out/report.md ] || cat mutants.out/report.md >>"$GITHUB_STEP_SUMMARY"
           exit "$status"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() }}
         with:
           name: mutants-${{ matrix.target }}-${{ matrix.part }}
@@ -99,15 +100,15 @@ jobs:
     env:
       RUN_URL: ${{ github.server_url }}/${{ github.repository }}/actions/runs/${{ github.run_id }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         continue-on-error: true
         with:
           name: test-all
           path: results/test-all
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         continue-on-error: true
         with:
           pattern: mutants-*

@@ -23,7 +23,7 @@ jobs:
       BASE: ${{ github.event.repository.default_branch }}
       HEAD: ${{ github.event.workflow_run.head_repository.owner.login }}:${{ github.event.workflow_run.head_branch }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Compare and comment

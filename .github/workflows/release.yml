@@ -22,14 +22,14 @@ jobs:
     timeout-minutes: 180
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       # In a container the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv
       - run: scripts/check_release.py "$TAG"
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: "20"
       - run: make package
@@ -38,7 +38,7 @@ jobs:
       # `make package` only warns if it lacks the tools for a client package.
       - name: Require the client packages
         run: ls "$CARGO_TARGET_DIR"/packages/{reeve-client-*.tgz,reeve_client-*.whl}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: /tmp/target/packages
@@ -49,10 +49,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: packages
           path: ${{ runner.temp }}/packages
@@ -74,7 +74,7 @@ jobs:
           done
       - name: Save the image
         run: docker save "reeve:${TAG#v}" | gzip >"container-image-${TAG#v}-amd64.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image
           path: container-image-*.tar.gz
@@ -99,7 +99,7 @@ jobs:
             echo "$TAG already has a release. Publish a new version, or delete the release if it is a draft." >&2
             exit 1
           fi
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: files
           merge-multiple: true

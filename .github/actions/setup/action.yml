@@ -6,7 +6,7 @@ runs:
     # In a container the checkout belongs to another user.
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       shell: bash
-    - uses: actions/cache@v4
+    - uses: actions/cache@v5
       with:
         path: |
           /usr/local/cargo/registry
@@ -16,6 +16,6 @@ runs:
           ~/.cache/reeve/release-*
         key: ${{ github.job }}-${{ hashFiles('Cargo.lock', '.config/nextest.toml', 'scripts/*.sh') }}
         restore-keys: ${{ github.job }}-
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none

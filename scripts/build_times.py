@@ -49,8 +49,8 @@ def report(log: str, total: float, elapsed: float) -> None:
     seconds: dict[str, float] = defaultdict(float)
     peak_kib: dict[str, int] = defaultdict(int)
     for line in log.splitlines():
-        unit, cpu, memory = line.split("\t")
-        seconds[unit] += float(cpu)
+        unit, used, memory = line.split("\t")
+        seconds[unit] += float(used)
         peak_kib[unit] = max(peak_kib[unit], int(memory))
     compiler = sum(seconds.values())
     own = sum(cpu for unit, cpu in seconds.items() if unit.startswith("reeve"))

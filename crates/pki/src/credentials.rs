@@ -164,7 +164,8 @@ impl Credentials {
         Ok((signer.sign(message)?, chain))
     }
 
-    /// Verifies certificate chains against the roots that are trusted now.
+    /// Verifies certificate chains against the roots that are trusted now. It is not part of the client's API.
+    #[doc(hidden)]
     pub fn chain_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         self.0.load().clients.clone()
     }

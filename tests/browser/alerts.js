@@ -5,8 +5,10 @@ await run(async (page) => {
   await page.goto("/alerts");
   await check(page, "alerts");
   await page.getByRole("link", { name: "QuotaReached" }).click();
-  await heading(page, "QuotaReached");
+  await heading(page, "A disk or a quota is filling up");
   await check(page, "runbook");
+  await page.getByRole("link", { name: "QuotaReached" }).first().click();
+  await page.locator("h2:target", { hasText: "A tenant reaches its quota" }).waitFor();
 
   await page.setViewportSize(PHONE);
   await page.emulateMedia({ colorScheme: "dark" });

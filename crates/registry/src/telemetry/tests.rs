@@ -50,15 +50,21 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     // Prometheus' and the registry's own; some things both look at.
     let own = Kind::ALL.iter().map(|kind| kind.name().to_owned());
     let alerts: BTreeSet<String> = ruled.iter().cloned().chain(own).collect();
+    let index = read("docs/runbooks/README.md");
+    let mut expected = alerts.clone();
     for alert in &alerts {
-        let page = read(&format!("docs/runbooks/{alert}.md"));
-        assert!(
-            page.starts_with(&format!("# {alert}\n")),
-            "docs/runbooks/{alert}.md"
-        );
-        for part in ["## Meaning", "## Diagnosis", "## Fix", "## Resolved when"] {
-            assert!(page.contains(part), "docs/runbooks/{alert}.md lacks {part:?}");
+        let (symptom, anchor) = runbook_of(alert);
+        let page = read(&format!("docs/runbooks/{symptom}.md"));
+        // The console's tests check that the anchor is a heading.
+        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == alert.as_str());
+        let severity = kind.map_or("", |kind| kind.severity().as_str());
+        let row = format!("\n| [{alert}](#{anchor}) | {severity}");
+        for part in [row.as_str(), "## Diagnosis", "## Resolved when"] {
+            assert!(page.contains(part), "docs/runbooks/{symptom}.md lacks {part:?}");
         }
+        let entry = format!("[{alert}]({symptom}.md#{anchor})");
+        assert!(index.contains(&entry), "docs/runbooks/README.md lacks {entry}");
+        expected.insert(symptom);
     }
     let urls: BTreeSet<String> = after(&rules, "runbook_url: ");
     let wanted = ruled.iter().map(|alert| format!("docs/runbooks/{alert}.md"));
@@ -67,13 +73,19 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     let pages: BTreeSet<String> = names("docs/runbooks", ".md")
         .filter(|name| name != "README")
         .collect();
-    assert_eq!(pages, alerts, "pages and alerts");
-    let index = read("docs/runbooks/README.md");
-    let unlisted: Vec<_> = alerts
-        .iter()
-        .filter(|alert| !index.contains(&format!("[{alert}]({alert}.md)")))
-        .collect();
-    assert!(unlisted.is_empty(), "docs/runbooks/README.md lacks {unlisted:?}");
+    assert_eq!(pages, expected, "pages, and alerts with their symptoms");
+}
+
+/// The runbook and the anchor to which the page at an alert's public address links.
+fn runbook_of(alert: &str) -> (String, String) {
+    let page = read(&format!("docs/runbooks/{alert}.md"));
+    let (symptom, anchor) = page
+        .strip_prefix(&format!("# {alert}\nSee ["))
+        .and_then(|rest| rest.strip_suffix(").\n"))
+        .and_then(|rest| rest.split_once("]("))
+        .and_then(|(_, target)| target.split_once(".md#"))
+        .unwrap_or_else(|| panic!("docs/runbooks/{alert}.md must be a title and one link"));
+    (symptom.to_owned(), anchor.to_owned())
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! The runbooks of `docs/runbooks`. They are part of the program, so they open on a network without internet.
+//!
+//! A runbook covers one symptom. Each alert has a page that only links to its section of a runbook.
 
 use tonic::Status;
 
@@ -17,27 +19,54 @@ pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
         "" => INDEX,
         name => name,
     };
-    let found = RUNBOOKS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(wanted));
-    let (name, document) = found.ok_or_else(|| Status::not_found(visit.t("No runbook has this name.")))?;
-    let (title, parent) = match *name {
+    let (name, document, subtitle) =
+        resolve(wanted).ok_or_else(|| Status::not_found(visit.t("No runbook has this name.")))?;
+    let heading = document.lines().next().unwrap_or(name).trim_start_matches("# ");
+    let (title, parent) = match name {
         INDEX => (visit.t("Runbooks"), link("/", visit.t("Overview"))),
-        name => (name.to_owned(), link("/runbooks", visit.t("Runbooks"))),
+        _ => (heading.to_owned(), link("/runbooks", visit.t("Runbooks"))),
     };
     Ok(Page {
         title,
         parent,
-        body: vec![markup::block(
-            "card runbook",
-            markdown::render(document, &reference),
-        )],
+        subtitle,
+        body: vec![markup::block("card runbook", render(name, document))],
         ..Page::default()
     })
 }
 
-/// A link to another runbook. The console does not have the rest of the manual, so those pages are named by their path.
-fn reference(target: &str, label: &str) -> Markup {
+/// The name and text of the page to show. An alert's name gives its symptom's runbook, and a link to its section.
+fn resolve(wanted: &str) -> Option<(&'static str, &'static str, Markup)> {
+    let (name, document) = find(wanted)?;
+    let Some(target) = forwards_to(document) else {
+        return Some((name, document, markup::nothing()));
+    };
+    let (symptom, runbook) = find(target.split_once(".md")?.0)?;
+    Some((symptom, runbook, reference(symptom, target, name)))
+}
+
+fn find(wanted: &str) -> Option<(&'static str, &'static str)> {
+    RUNBOOKS
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
+        .copied()
+}
+
+/// The link's target, if the page is only a title and `See [label](target).`
+fn forwards_to(document: &str) -> Option<&str> {
+    let (_, body) = document.split_once('\n')?;
+    let (_, rest) = body.strip_prefix("See [")?.split_once("](")?;
+    let (target, end) = rest.split_once(')')?;
+    (end.trim_end() == ".").then_some(target)
+}
+
+fn render(name: &str, document: &str) -> Markup {
+    let linker = |target: &str, label: &str| reference(name, target, label);
+    markdown::render(document, &linker)
+}
+
+/// A link in the runbook `from`. The console does not have the rest of the manual, so those pages are named by their path.
+fn reference(from: &str, target: &str, label: &str) -> Markup {
     let (file, _) = target.split_once('#').unwrap_or((target, ""));
     let plain = label.replace('`', "");
     let shown = match label.starts_with('`') && label.ends_with('`') {
@@ -45,7 +74,7 @@ fn reference(target: &str, label: &str) -> Markup {
         false => text(&plain),
     };
     match file.strip_prefix("../") {
-        _ if file.is_empty() => shown,
+        _ if file.is_empty() => link(format!("/runbooks/{from}{target}"), plain),
         None if !file.contains('/') => link(format!("/runbooks/{}", target.replacen(".md", "", 1)), plain),
         None => join([shown, muted(format!("({target})"))]),
         Some(path) => {
@@ -59,24 +88,45 @@ fn reference(target: &str, label: &str) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use reeve_domain::alert::Kind;
 
     use super::*;
 
     #[test]
-    fn every_kind_has_a_runbook_without_raw_markdown_or_a_dead_link() {
-        let exists = |wanted: &str| RUNBOOKS.iter().any(|(name, _)| *name == wanted);
-        for kind in Kind::ALL {
-            assert!(exists(kind.name()), "{kind:?}");
+    fn every_alerts_address_shows_a_runbook_that_covers_it() {
+        // The registry's tests check that each Prometheus rule has such a page.
+        let pages = RUNBOOKS.iter().map(|(name, _)| *name);
+        let alerts = pages.filter(|name| *name != INDEX && name.starts_with(char::is_uppercase));
+        for alert in alerts.chain(Kind::ALL.map(Kind::name)) {
+            let (name, document, section) = resolve(alert).expect(alert);
+            let section = section.to_string();
+            assert!(section.contains(&format!("/runbooks/{name}#")), "{alert}");
+            // The runbook's table of alerts has the same link.
+            let html = render(name, document).to_string();
+            assert!(html.contains(&section), "{name} lacks {section}");
         }
-        for (name, document) in RUNBOOKS {
-            let html = markdown::render(document, &reference).to_string();
+    }
+
+    #[test]
+    fn no_runbook_has_raw_markdown_or_a_dead_link() {
+        let pages: BTreeMap<&str, String> = RUNBOOKS
+            .iter()
+            .map(|&(name, document)| (name, render(name, document).to_string()))
+            .collect();
+        for (name, html) in &pages {
             for raw in ["```", "](", "**", "|---", "<p>#"] {
                 assert!(!html.contains(raw), "{name} shows {raw}: {html}");
             }
             for rest in html.split("href=\"/runbooks/").skip(1) {
-                let target = rest.split(['"', '#']).next().unwrap();
-                assert!(exists(target), "{name} links to {target}");
+                let (target, _) = rest.split_once('"').unwrap();
+                let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+                let id = format!(" id=\"{anchor}\"");
+                let exists = pages
+                    .get(file)
+                    .is_some_and(|linked| anchor.is_empty() || linked.contains(&id));
+                assert!(exists, "{name} links to {target}");
             }
         }
     }
@@ -84,12 +134,13 @@ mod tests {
     #[test]
     fn other_pages_of_the_manual_are_named_by_their_path() {
         for (target, expected) in [
-            ("Test.md#fix", "href=\"/runbooks/Test#fix\""),
+            ("other.md#fix", "href=\"/runbooks/other#fix\""),
+            ("#fix", "href=\"/runbooks/this#fix\""),
             ("../guides/usage.md#disks", "(docs/guides/usage.md)"),
             ("../../README.md", "(README.md)"),
             ("https://example.org/a", "(https://example.org/a)"),
         ] {
-            let html = reference(target, "label").to_string();
+            let html = reference("this", target, "label").to_string();
             assert!(html.contains(expected), "{html}");
         }
     }

@@ -1,7 +1,7 @@
 """Sphinx's configuration. It reads the Markdown as GitHub does, and derives the navigation from the pages' own lists.
 
-Each row of the README's table "Documentation" is a section of the navigation. The README.md of a folder in docs/ adds
-the other pages of its folder that it links to. Sphinx reports every page that is in neither.
+Each `##` heading of docs/README.md is a section of the navigation. The pages of a folder that has a README.md of its
+own appear below that README, which must link to them. Sphinx reports every page that is in no list.
 """
 
 import os
@@ -9,7 +9,7 @@ import posixpath
 import re
 import subprocess
 import zipfile
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 from sphinx.application import Sphinx
@@ -38,7 +38,8 @@ html_css_files = ["reeve.css"]
 
 PAGE_LINK = re.compile(r"\]\(([^):#]+)\.md[)#]")
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=\))")
-TABLE_ROW = re.compile(r"^\| (.+?) \| (.+) \|$", re.MULTILINE)
+INDEX = "docs/README"
+ALERT_POINTER = re.compile(r"docs/runbooks/(?!README$)[A-Z]\w*")
 
 
 def linked_pages(text: str, folder: str) -> list[str]:
@@ -46,13 +47,29 @@ def linked_pages(text: str, folder: str) -> list[str]:
     return list(dict.fromkeys(posixpath.normpath(posixpath.join(folder, link)) for link in PAGE_LINK.findall(text)))
 
 
-def sections(readme: str) -> dict[str, list[str]]:
-    """The pages of each row of the README's table. A page that is in several rows belongs to the first."""
-    table = readme.partition("\n## Documentation\n")[2].partition("\n## ")[0]
+def parent(page: str, pages: set[str]) -> str:
+    """The README that lists a page: the nearest one above it in docs/, or else the index."""
+    readmes = (f"{folder}/README" for folder in PurePosixPath(page).parents)
+    return next((readme for readme in readmes if readme != page and readme in pages), INDEX)
+
+
+def children(readme: str, text: str, pages: set[str]) -> list[str]:
+    """The pages that `text` links to, and that belong directly below `readme` in the navigation."""
+    return [
+        page
+        for page in linked_pages(text, posixpath.dirname(readme))
+        if page not in (root_doc, INDEX) and not ALERT_POINTER.fullmatch(page) and parent(page, pages) == readme
+    ]
+
+
+def sections(index: str, pages: set[str]) -> dict[str, list[str]]:
+    """The pages under each heading of the index. A page that is under several headings belongs to the first."""
     found: dict[str, list[str]] = {}
-    for topic, links in TABLE_ROW.findall(table):
-        if pages := [page for page in linked_pages(links, "") if not any(page in row for row in found.values())]:
-            found[topic] = pages
+    for section in index.split("\n## ")[1:]:
+        heading, _, text = section.partition("\n")
+        listed = {page for earlier in found.values() for page in earlier}
+        if own := [page for page in children(INDEX, text, pages) if page not in listed]:
+            found[heading] = own
     return found
 
 
@@ -62,16 +79,20 @@ def toctree(pages: list[str], caption: str = "") -> str:
 
 
 def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
-    folder, base = posixpath.split(name)
-    if base != "README":
-        return
-    rows = sections(Path(app.srcdir, "README.md").read_text(encoding="utf-8"))
-    if not folder:
-        source[0] += "".join(toctree(pages, topic) for topic, pages in rows.items())
-        return
-    listed = {page for pages in rows.values() for page in pages}
-    own = [page for page in linked_pages(source[0], folder) if posixpath.dirname(page) == folder]
-    source[0] += toctree([page for page in own if page not in listed])
+    pages = app.env.found_docs
+    if name == root_doc:
+        index = Path(app.srcdir, f"{INDEX}.md").read_text(encoding="utf-8")
+        source[0] += toctree([INDEX])
+        source[0] += "".join(toctree(own, heading) for heading, own in sections(index, pages).items())
+    elif name != INDEX and name.endswith("/README"):
+        source[0] += toctree(children(name, source[0], pages))
+
+
+def hide_alert_pointer(_app: Sphinx, name: str, source: list[str]) -> None:
+    """Alerts link to runbooks/AlertName, which only points to a runbook. Keep it out of navigation and search."""
+    if ALERT_POINTER.fullmatch(name):
+        title = "" if source[0].startswith("# ") else f"# {posixpath.basename(name)}\n"
+        source[0] = f"---\norphan: true\nno-search: true\n---\n{title}{source[0]}"
 
 
 def link_folders_as_archives(app: Sphinx, name: str, source: list[str]) -> None:
@@ -102,6 +123,7 @@ def collapse_navigation(_app: Sphinx, _name: str, _template: str, context: dict[
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
+    app.connect("source-read", hide_alert_pointer)
     app.connect("source-read", link_folders_as_archives)
     # Before the theme's handler, which has the default priority of 500.
     app.connect("html-page-context", collapse_navigation, priority=400)

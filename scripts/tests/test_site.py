@@ -9,18 +9,23 @@ from pathlib import Path
 
 SCRIPT = Path(__file__).resolve().parents[1] / "site.sh"
 PAGES = {
-    "README.md": """# Reeve
-## Documentation
-| Topic | Pages |
-|---|---|
-| Operate | [Backups](docs/backups.md), [runbooks](docs/runbooks/README.md) |
+    "README.md": "# Reeve\n[The manual](docs/README.md)\n",
+    "docs/README.md": """# Manual
+## Operate
+[Backups](backups.md), [runbooks](runbooks/README.md), [a full disk](runbooks/full.md)
+## Develop
+[Contributing](contributing/README.md), [backups again](backups.md)
 """,
+    "docs/contributing/README.md": "# Contributing\n[Decisions](decisions/README.md)\n",
+    "docs/contributing/decisions/README.md": "# Decisions\n[Raft](raft.md)\n",
+    "docs/contributing/decisions/raft.md": "# Raft\n",
     "docs/backups.md": """# Backups
-See [the error](runbooks/Full.md#disk_full), [the code](../src/main.rs) and [its folder](../src).
+See [the error](runbooks/full.md#disk_full), [the code](../src/main.rs) and [its folder](../src).
 - A list may follow a line directly.
 """,
-    "docs/runbooks/README.md": "# Runbooks\n[Full](Full.md)\n",
-    "docs/runbooks/Full.md": "# Full\n## DISK_FULL\nRun vacuum.\n",
+    "docs/runbooks/README.md": "# Runbooks\n[Full](full.md)\n",
+    "docs/runbooks/full.md": "# Full\n## DISK_FULL\nRun vacuum.\n",
+    "docs/runbooks/DiskLow.md": "A signpost to [the runbook](full.md).\n",
     "src/main.rs": "fn main() {}\n",
 }
 
@@ -53,7 +58,7 @@ class SiteTest(unittest.TestCase):
         self.assertEqual(result.returncode, 0, result.stderr)
 
         self.assertRegex(self.read("index.html"), r'(?s)caption-text">Operate<.*href="docs/runbooks/README.html"')
-        self.assertRegex(self.read("docs/runbooks/README.html"), r'toctree-l2"><a [^>]*href="Full.html"')
+        self.assertRegex(self.read("docs/runbooks/README.html"), r'toctree-l2"><a [^>]*href="full.html"')
         self.assertIn('"vacuum"', self.read("searchindex.js"))
         page = self.read("docs/backups.html")
         self.assertIn("<li><p>A list may", page)
@@ -63,8 +68,15 @@ class SiteTest(unittest.TestCase):
         with zipfile.ZipFile(self.site / folder) as archive:
             self.assertEqual(archive.namelist(), ["src/main.rs"])
 
+    def test_an_alerts_address_is_served_but_is_not_in_navigation_or_search(self) -> None:
+        result = self.build()
+        self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertRegex(self.read("docs/runbooks/DiskLow.html"), r'signpost to <a [^>]*href="full.html"')
+        self.assertNotIn("DiskLow", self.read("docs/runbooks/README.html"))
+        self.assertNotIn("signpost", self.read("searchindex.js"))
+
     def test_broken_links_and_unlisted_pages_fail_the_build(self) -> None:
-        links = "[a](gone.md) [b](runbooks/Full.md#no-heading) [c](#not-here) [d](../src/gone.rs) ![e](gone.png)"
+        links = "[a](gone.md) [b](runbooks/full.md#no-heading) [c](#not-here) [d](../src/gone.rs) ![e](gone.png)"
         self.write({"docs/backups.md": f"# Backups\n{links}\n", "docs/unlisted.md": "# Unlisted\n"})
         result = self.build()
         self.assertEqual(result.returncode, 1, result.stderr)

@@ -47,7 +47,14 @@ can_restore_now() {
 
 FIRST_STEPS = (
     Page("README.md", section="A five-minute tour"),
-    Page("docs/quickstart.md"),
+    Page(
+        "docs/quickstart.md",
+        # What `make dev SCHEMA=DIR` does.
+        prepare=(
+            "migration 20260101000000_init 'CREATE TABLE orders (item text);' 'DROP TABLE orders;'",
+            "reeve schema push app prisma/migrations",
+        ),
+    ),
     Page("docs/isolation.md"),
     Page("docs/guides/monitoring.md"),
     Page("docs/guides/usage.md"),
@@ -60,21 +67,17 @@ FIRST_STEPS = (
 
 TENANT_IN_USE = (
     Page(
-        "docs/guides/schemas.md",
+        "docs/guides/schema-changes.md",
         has_shell_blocks=True,
         prepare=(
             "migration 20260101000000_init 'CREATE TABLE patient (name text);' 'DROP TABLE patient;'",
             "echo \"INSERT INTO patient VALUES ('An');\" >prisma/seed.sql",
         ),
-    ),
-    # `export` would hide the command's exit status.
-    Page("docs/guides/prisma.md", has_shell_blocks=True, values={"export DATABASE_URL": "DATABASE_URL"}),
-    Page(
-        "docs/guides/schema-changes.md",
-        has_shell_blocks=True,
-        prepare=("reeve tenant create staging --region vn --channel app", "add_column 20260102000000 born"),
+        # `export` would hide the command's exit status.
+        values={"export DATABASE_URL": "DATABASE_URL"},
         before={
-            "prisma/migrations --dry-run": "add_column 20260103000000 phone",
+            "reeve psql": "reeve tenant create staging --region vn --channel app",
+            "prisma/migrations --dry-run": "add_column 20260102000000 born; add_column 20260103000000 phone",
             "migrate cho-ray --dry-run": "add_column 20260104000000 email && reeve schema push app prisma/migrations",
         },
         left_out=("npx prisma",),

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the programs into `dist` below the target folder, the registry with profile-guided optimization: an instrumented
-# build runs the benchmark's loads, and its profile guides a second build (docs/decisions/0027).
+# build runs the benchmark's loads, and its profile guides a second build (docs/contributing/decisions/0027).
 #   scripts/release-pgo.sh                  reeve, reeve-agent and reeve-registry
 #   scripts/release-pgo.sh reeve-registry   only those that are named
 set -euo pipefail

@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use crate::pairing::{Comparison, Rounds};
 
-/// Every row, in the order of the table. docs/reference/benchmarks.md says what each means.
+/// Every row, in the order of the table. docs/contributing/benchmarks.md says what each means.
 pub const KEYS: [&str; 45] = [
     "resolve_bounded_vs_empty",
     "resolve_linearizable_vs_empty",

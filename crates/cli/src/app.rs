@@ -124,7 +124,7 @@ enum TopCommand {
     Context(context::ContextArgs),
     /// Run a whole fleet on this machine until Ctrl-C
     #[command(
-        after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev\n  reeve dev --external\n  reeve dev --postgres postgres://postgres@localhost:5432 --schema db/migrations"
+        after_help = "Examples:\n  reeve dev\n  reeve dev --schema shop=prisma/migrations\n  reeve dev --nodes 5 --regions vn,eu --tenants 8\n  reeve dev --persist ~/reeve-dev\n  reeve dev --external\n  reeve dev --postgres postgres://reeve@localhost:5432 --schema db/migrations"
     )]
     Dev(dev::Args),
     /// Run a demo: eight hospitals, with injected failures

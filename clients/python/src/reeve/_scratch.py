@@ -19,7 +19,7 @@ def server_url() -> str:
     if not url:
         raise ConfigError(
             f"tests never use a tenant's real database; set {VARIABLE} to a PostgreSQL where they may create "
-            "databases, such as postgresql://postgres@localhost/postgres"
+            "databases, such as postgresql://USER:PASSWORD@localhost/postgres"
         )
     return url
 

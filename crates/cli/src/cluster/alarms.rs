@@ -333,7 +333,8 @@ impl AlarmList {
         }
         let p99 = stats.fsync_p99.map(ago_ms).unwrap_or_default();
         if p99 >= FSYNC_MAX_MS {
-            let what = format!("takes {p99} ms to flush its log (p99); the limit is {FSYNC_MAX_MS} ms");
+            let what =
+                format!("takes {p99} ms to flush its log (p99); under {FSYNC_MAX_MS} ms is recommended");
             let fix = "give its data folder a disk of its own; docs/runbooks/RegistrySlowFsync.md";
             self.add(Level::Warning, "fsync_slow", id, what, fix);
         }

@@ -38,9 +38,9 @@ const URL_HELP: &str = "Examples:
   reeve url cho-ray --read-only --reason 'nightly report' --for 2h
   export DATABASE_URL=\"$(reeve url cho-ray --format prisma)\"
 
-The URL holds the password and works until the next `reeve secret rotate`. It names a CA file
-next to the context file. Outside `reeve dev` this needs a service identity; the error explains
-how to get one. Reading the password is audited.
+The URL holds the password and works until the next password rotation, manual or scheduled. It
+names a CA file next to the context file. Outside `reeve dev` this needs a service identity; the
+error explains how to get one. Reading the password is audited.
 
 With --read-only or --read-write it holds a new login of your own, and works until that ends.";
 

@@ -1,4 +1,4 @@
-//! Truncates a log that openraft would leave in the way of a snapshot. See docs/decisions/0001.
+//! Truncates a log that openraft would leave in the way of a snapshot. See docs/contributing/decisions/0001.
 
 use openraft::alias::SnapshotOf;
 use openraft::errors::RaftError;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! before the cluster is founded:  State
-//! after:                          head | (length | piece)*          see docs/decisions/0022
+//! after:                          head | (length | piece)*          see docs/contributing/decisions/0022
 //! ```
 //! The head reads as a State of a later release, so a program of before says what to install, and takes it for no damage.
 

@@ -1,4 +1,5 @@
-//! Limits on a node's connections, calls and rates. docs/reference/limits.md explains each.
+//! Limits on a node's connections, calls and rates.
+//! docs/reference/limits.md says what to do when one is reached.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

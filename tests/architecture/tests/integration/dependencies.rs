@@ -104,7 +104,7 @@ fn every_crate_is_listed() {
         let folder = format!("crates/{}", entry.unwrap().file_name().display());
         assert!(
             CRATES.iter().any(|(known, _)| *known == folder),
-            "add {folder} to this test and to docs/architecture.md"
+            "add {folder} to this test and to docs/contributing/architecture.md"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Checks that crates and modules depend on each other only as docs/architecture.md says, and that docs name real tests.
+//! Checks that crates and modules depend on each other only as docs/contributing/architecture.md says,
+//! and that docs name real tests.
 
 mod build;
 mod catalogs;

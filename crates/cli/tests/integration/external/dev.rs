@@ -16,7 +16,6 @@ use super::{PATIENT, TIMEOUT};
 use crate::fixtures::pty::Terminal;
 
 const READY: &str = "Press Ctrl-C to stop.";
-const README_SECTION: &str = "\n## Use a PostgreSQL that you already have\n";
 const CREATE: &str = "reeve tenant create acme --region vn --channel app";
 const INSERT: &str = r#"reeve psql acme -- -c "INSERT INTO patient (name) VALUES ('Lan')""#;
 const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
@@ -24,7 +23,8 @@ const SELECT: &str = "reeve psql acme -- -At -c 'SELECT name FROM patient'";
 const PASSWORD: &str = r"p@ss:w/o#rd $x'\ %41";
 
 #[tokio::test]
-async fn the_readme_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_removes_everything() -> Result<()> {
+async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_removes_everything() -> Result<()>
+{
     let server = laptop(Options::default()).await?;
     let before = server.objects().await?;
     let user = User::new()?;
@@ -34,20 +34,19 @@ async fn the_readme_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_removes
     );
     user.write(".pgpass", &format!("localhost:{port}:*:admin:{escaped}\n"))?;
 
-    let readme = include_str!("../../../../../README.md");
-    let section = readme.split_once(README_SECTION).context("no such section")?.1;
-    let lines = section.lines().take_while(|line| !line.starts_with("## "));
+    let lines = include_str!("../../../../../docs/quickstart.md").lines();
     let commands = lines.filter(|line| line.starts_with("$ ") || line.starts_with("make "));
     let commands: Vec<&str> = commands.map(|line| line.trim_start_matches("$ ")).collect();
     let [
-        "make dev POSTGRES=postgres://postgres@localhost:5432 SCHEMA=~/shop/migrations",
+        "make dev SCHEMA=~/shop/migrations",
         path,
         create,
         tables,
         url,
+        "make dev POSTGRES=postgres://reeve@localhost:5432 SCHEMA=~/shop/migrations",
     ] = commands[..]
     else {
-        anyhow::bail!("the README has other commands: {commands:?}");
+        anyhow::bail!("the quickstart has other commands: {commands:?}");
     };
     ensure!(path.starts_with("export PATH="), "{path}");
     let dev = user.start(&format!(

@@ -180,7 +180,10 @@ async fn a_flip_that_no_mark_tells_from_a_crash_costs_the_last_record_alone() {
             Err(error) => assert!(error.to_string().contains("at byte"), "byte {at}: {error}"),
         }
     }
-    assert!(torn > 0, "each was found: docs/decisions/0008 says less");
+    assert!(
+        torn > 0,
+        "each was found: docs/contributing/decisions/0008 says less"
+    );
 }
 
 /// Every bit of a small file. `open` says whether what it reads is what was written.

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Checks the relative links and anchors of every Markdown file in the repository. It makes no network requests."""
+"""Checks the relative links and anchors in Markdown, and the pages that other files cite by a path from `docs/`.
+
+It makes no network requests.
+"""
 
 import re
 import subprocess
@@ -16,6 +19,8 @@ HEADING = re.compile(r"#{1,6}\s+(.*?)[\s#]*$")
 CODE_SPAN = re.compile(r"(`+).*?\1")
 # `[text](target "title")`, or the definition `[name]: target`.
 LINK = re.compile(r"\]\(<?([^)\s>]+)[^)]*\)|^\s*\[[^\]^]+\]:\s+<?([^\s>]+)")
+CITATION = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
+PLACEHOLDERS = ("/KIND.md", "/NAME.md")
 
 
 def prose(page: Path) -> Iterator[tuple[int, str]]:
@@ -57,6 +62,17 @@ def problem(page: Path, link: str) -> str | None:
     return None
 
 
+def citations() -> Iterator[tuple[str, str]]:
+    """Each page that a message, comment or script cites, after the file and line that cite it."""
+    # The site's tests make up pages of their own.
+    search = ["git", "grep", "-Inz", "--untracked", "docs/", "--", ":!*.md", ":!scripts/tests/test_site.py"]
+    for found in subprocess.check_output(search, cwd=ROOT, encoding="utf-8").splitlines():
+        name, number, line = found.split("\0", 2)
+        for link in CITATION.findall(line):
+            if not link.endswith(PLACEHOLDERS):
+                yield f"{name}:{number}", link
+
+
 def main() -> int:
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.md"]
     names = subprocess.check_output(listing, cwd=ROOT, encoding="utf-8").split("\0")
@@ -69,7 +85,12 @@ def main() -> int:
                 if reason := problem(page, inline or definition):
                     broken += 1
                     print(f"{page.relative_to(ROOT)}:{number}: {inline or definition}: {reason}")
-    print(f"{links} links in {len(pages)} pages, {broken} broken")
+    cited = list(citations())
+    for place, link in cited:
+        if reason := problem(ROOT / "README.md", link):
+            broken += 1
+            print(f"{place}: {link}: {reason}")
+    print(f"{links} links in {len(pages)} pages and {len(cited)} in other files, {broken} broken")
     return 1 if broken else 0
 
 

@@ -90,7 +90,7 @@ pub(crate) struct Bucket {
 pub struct Remove {
     /// The store's name
     store: String,
-    /// Remove it even if it holds backups, which only `reeve backup extract` can read afterwards; its copy takes its place
+    /// Remove it even if it holds backups. Its copy takes its place; only `reeve backup extract` can read backups that were not copied
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -55,7 +55,7 @@ pub struct Failover {
 struct Promotion {
     /// The group's name
     group: String,
-    /// The standby to promote; by default the most current one in the primary's region
+    /// The standby to promote; by default one in the primary's region, by priority and then lag in a switchover, or with the most WAL in a failover
     #[arg(long, value_name = "MEMBER")]
     to: Option<String>,
     /// The group's name, to confirm data loss or a change of region; prompted for on a terminal

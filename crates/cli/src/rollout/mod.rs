@@ -72,7 +72,7 @@ enum Verb {
     Abort(Target),
     /// Return a rollout's tenants to their previous versions, using the down scripts
     #[command(
-        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nIt lists the down scripts and what they drop, and on a terminal asks first. New tenants then get the earlier version, until the next push or rollout."
+        after_help = "Examples:\n  reeve rollout rollback shop --dry-run\n  reeve rollout rollback shop --wait\n\nIt lists the down scripts and what they drop, and on a terminal asks first. New tenants then get the earlier version, even after a push, until a rollout finishes with most tenants at a later one."
     )]
     Rollback {
         #[command(flatten)]

@@ -207,7 +207,8 @@ test("a tenant sees a repeatable job of Bull under the id that it gave", async (
   const add = () => digests.add({}, { jobId: "user-7", repeat: { every: 100 } });
   await reeve.runAs("a", async () => {
     const job = await add();
-    const jobs = [job, await digests.getJob(job.id), ...(await digests.getDelayed())];
+    // Bull does not delay a job that becomes due while it is being added.
+    const jobs = [job, await digests.getJob(job.id), ...(await digests.getJobs(["delayed", "waiting"]))];
     assert.deepEqual(jobs.map(idOf), ["user-7", "user-7", "user-7"]);
   });
   const seen: unknown[] = [];

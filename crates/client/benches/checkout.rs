@@ -1,8 +1,7 @@
 //! What a session costs a caller, from a fleet's pool and from one of sqlx alone, of one real PostgreSQL over TLS.
 //!
 //! ```text
-//! cargo bench -p reeve-client --bench checkout                 # means by criterion, then percentiles in turns
-//! cargo bench -p reeve-client --bench checkout -- percentiles  # the latter alone
+//! cargo bench -p reeve-client --bench checkout
 //! ```
 //! A call is a session taken, and given back; with a statement in between or none. A session that comes back to a fleet's
 //! pool is made as new, in one round trip that its caller does not wait for; `sqlx, reset` does the same by hand, so that
@@ -16,7 +15,6 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-use criterion::Criterion;
 use hdrhistogram::Histogram;
 use reeve_client::{Access, Fleet, Limits, Selector, stand};
 use sqlx::{
@@ -149,20 +147,6 @@ async fn percentiles(sources: &[Source; 3], rounds: usize, calls: usize) {
     }
 }
 
-fn means(runtime: &Runtime, sources: &[Source; 3]) {
-    let mut criterion = Criterion::default().configure_from_args();
-    for (work, named) in WORKS {
-        let mut group = criterion.benchmark_group(named);
-        for (source, name) in sources.iter().zip(NAMES) {
-            group.bench_function(name, |bencher| {
-                bencher.iter(|| runtime.block_on(source.call(work)));
-            });
-        }
-        group.finish();
-    }
-    criterion.final_summary();
-}
-
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let says = |word: &str| arguments.iter().any(|argument| argument == word);
@@ -188,9 +172,6 @@ fn main() {
         }
         (server, sources)
     });
-    if !says("percentiles") && !is_test {
-        means(&runtime, &sources);
-    }
     let (rounds, calls) = if is_test { (1, 10) } else { (9, 2_000) };
     runtime.block_on(percentiles(&sources, rounds, calls));
     drop(server);

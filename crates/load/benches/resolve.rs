@@ -1,8 +1,8 @@
 //! What a cached resolve costs a service while the watch brings changes, beside a cache of moka and a map behind a lock.
 //!
 //! ```text
-//! cargo bench -p reeve-client --bench resolve                 # means by criterion, then percentiles of single calls
-//! cargo bench -p reeve-client --bench resolve -- percentiles  # the latter alone
+//! cargo bench -p reeve-load --bench resolve                 # means by criterion, then percentiles of single calls
+//! cargo bench -p reeve-load --bench resolve -- percentiles  # the latter alone
 //! ```
 //! Each selector is made right before its call, outside of what is timed: a service has just read it from its request.
 //! A single call is timed by clock overhead; what the two cost without a call between them is in the table,

@@ -47,7 +47,7 @@ impl TestFleet {
         let builder = Fleet::builder()
             .cluster("hospital")
             .regions(["vn", "eu"])
-            .schema("ehr", reeve_local::examples_dir()?.join("ehr"))
+            .schema("ehr", concat!(env!("CARGO_MANIFEST_DIR"), "/small-ehr"))
             .agent_settings(frequent_checks)
             .direct();
         let fleet = adjust(builder).start().await?;

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use reeve_client::v1::manage_replication_request::{Action, Switchover};
 use reeve_client::v1::{ManageReplicationRequest, Role};
 use reeve_client::{Access, Fleet, Limits, Selector, commit, request_id};
-use reeve_local::{examples_dir, tenants, until};
+use reeve_local::{tenants, until};
 use sqlx::{Executor, PgPool, Row};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -39,7 +39,10 @@ async fn standby(service: &Fleet) -> Result<u16> {
 async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     let builder = reeve_local::Fleet::builder().nodes(1).regions(["vn"]).members(2);
     let fleet = builder
-        .schema("ehr", examples_dir()?.join("ehr"))
+        .schema(
+            "ehr",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"),
+        )
         .direct()
         .start()
         .await?;

@@ -4,18 +4,19 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use reeve_chaos::cluster::{CHANNEL, schema};
 use reeve_local::{Fleet, tenants, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_fails_a_step_or_ends_the_agent() -> Result<()> {
-    let builder = Fleet::builder().nodes(1).direct().builtin_examples();
+    let builder = Fleet::builder().nodes(1).direct().schema(CHANNEL, schema());
     let fleet = builder.agent_env("REEVE_MUTANT", "panic_in_step").start().await?;
     let agent = fleet.primary("vn-1").await?;
     let pid = agent.pid();
 
-    let operation = tenants::create(fleet.api(), tenants::order("hue", "hue.example", "vn", "ehr")).await?;
+    let operation = tenants::create(fleet.api(), tenants::order("hue", "hue.example", "vn", CHANNEL)).await?;
     let operation = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(operation.steps[0].attempt == 2, "{operation:?}");
     ensure!(agent.is_running() && agent.pid() == pid);

@@ -7,6 +7,7 @@ use reeve_client::v1::operation::State;
 use reeve_local::{Fleet, until};
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::webhook;
 
@@ -31,10 +32,9 @@ async fn alert(admin: &Admin<'_>, what: &str, kind: &str, holds: impl Fn(&Value)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<()> {
     let (url, received) = webhook::listen().await?;
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         // A new leader restarts each alert's quiet period, so elections on a busy machine would delay the test.
         .node_settings(toml::from_str(&format!(
             "[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"

@@ -15,6 +15,7 @@ use reeve_pki::{Authority, Issuer, SpiffeId, Usage, ca};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::onboard;
 use crate::fixtures::faketime::Clock;
 use crate::fixtures::guide_steps::{self, Step};
@@ -29,8 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
-    let builder = Fleet::builder().cluster("hospital").schema("ehr", examples);
+    let builder = Fleet::builder().cluster("hospital").schema("ehr", SMALL_EHR);
     let fleet = builder.direct().start().await?;
     let agent = fleet.agent("vn-1")?;
     let mut site = Site::of(&fleet)?;

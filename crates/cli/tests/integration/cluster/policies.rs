@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_client::v1::Role;
 use reeve_local::{Fleet, until};
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const RULE: &str = "\u{feff}forbid (principal, action in Action::\"destroy\", resource)\r\n\
@@ -14,10 +15,9 @@ const RULE: &str = "\u{feff}forbid (principal, action in Action::\"destroy\", re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_production_tenant_takes_two_people() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .start()
         .await?;
     let (admin, home) = (Admin::of(&fleet)?, tempfile::tempdir()?);

@@ -12,6 +12,7 @@ use reeve_client::v1::operation::State;
 use reeve_local::{Fleet, free_ports, until};
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -280,10 +281,9 @@ fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .start()
         .await?;
     let admin = Admin::of(&fleet)?;

@@ -7,6 +7,7 @@ use reeve_client::{Access, Fleet as Service};
 use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,11 +32,10 @@ async fn write(service: &Service, domain: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .start()
         .await?;
     let admin = Admin::of(&fleet)?;
@@ -108,13 +108,12 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_schedule_changes_what_is_old_and_services_follow() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let settings: toml::Table =
         toml::from_str("[rotation]\nevery_ms = 10000\ngrace_ms = 60000\nat_once = 1")?;
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .node_settings(settings)
         .start()
         .await?;

@@ -12,6 +12,7 @@ use reeve_client::v1::{ErrorReason, Role};
 use reeve_client::{Access, Credentials, Selector};
 use reeve_local::{FaultProxy, Fleet, ProxyMode, free_ports, until};
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -75,11 +76,10 @@ fn text(ran: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .start()
         .await?;
     let made = onboard(&fleet, "cho-ray").await?;

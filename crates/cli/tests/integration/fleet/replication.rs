@@ -6,8 +6,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use reeve_local::{Fleet, examples_dir, until};
+use reeve_local::{Fleet, until};
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,11 +44,7 @@ pub(super) fn as_service(fleet: &Fleet, home: &Path, words: &str) -> Result<Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_manage_standbys_and_psql_follows_the_primary() -> Result<()> {
     let builder = Fleet::builder().nodes(1).regions(["vn"]).members(3);
-    let fleet = builder
-        .schema("ehr", examples_dir()?.join("ehr"))
-        .direct()
-        .start()
-        .await?;
+    let fleet = builder.schema("ehr", SMALL_EHR).direct().start().await?;
     let admin = Admin::of(&fleet)?;
     onboard(&fleet, "cho-ray").await?;
     status(&admin).await?;

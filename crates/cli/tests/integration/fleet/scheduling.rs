@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const CONFLICT: i32 = 4;
@@ -20,11 +21,10 @@ fn begun(operation: &Value) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let fleet = Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .start()
         .await?;
     let admin = Admin::of(&fleet)?;

@@ -9,6 +9,7 @@ use reeve_local::{Fleet, tenants, until};
 use reeve_proto::error::Reason;
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,12 +48,11 @@ async fn resolve(fleet: &Fleet, require_ready: bool) -> Result<Vec<Result<v1::Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> Result<()> {
-    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/ehr");
     let settings: toml::Table = toml::from_str("[health]\nevery_s = 1\n[isolation]\nevery_s = 1\n")?;
     let fleet = Fleet::builder()
         .nodes(3)
         .regions(["vn"])
-        .schema("ehr", examples)
+        .schema("ehr", SMALL_EHR)
         .agent_settings(settings)
         .start()
         .await?;

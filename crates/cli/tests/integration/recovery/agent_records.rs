@@ -9,9 +9,10 @@ use reeve_client::{Access, v1};
 use reeve_convert::signed_record::{RecordExport, read};
 use reeve_domain::agent_record::StatementBody;
 use reeve_domain::tenant::Status;
-use reeve_local::{Fleet, examples_dir, tenants, until};
+use reeve_local::{Fleet, tenants, until};
 use serde_json::Value;
 
+use crate::fixtures::SMALL_EHR;
 use crate::fixtures::recovery::{self, RecoveryFixture, TIMEOUT, reeve, reeve_owned};
 
 const KEPT: [&str; 2] = ["before", "behind"];
@@ -20,7 +21,7 @@ const KEPT: [&str; 2] = ["before", "behind"];
 async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("ehr", examples_dir()?.join("ehr"))
+        .schema("ehr", SMALL_EHR)
         .direct()
         .start()
         .await?;
@@ -123,7 +124,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
 async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder()
         .regions(["vn"])
-        .schema("ehr", examples_dir()?.join("ehr"))
+        .schema("ehr", SMALL_EHR)
         .direct()
         .start()
         .await?;

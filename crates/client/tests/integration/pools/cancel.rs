@@ -14,7 +14,7 @@ use reeve_client::{
     Access, Error, Fleet, Limits, Selector,
     v1::{GetCredentialRequest, Role, operation},
 };
-use reeve_local::{examples_dir, tenants};
+use reeve_local::tenants;
 use sqlx::{Acquire, Executor, PgConnection, PgPool, Row, postgres::PgListener};
 
 use crate::support::polls::{awaits, cancelled_after, verifier};
@@ -171,7 +171,10 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     let fleet = reeve_local::Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema("ehr", examples_dir()?.join("ehr"))
+        .schema(
+            "ehr",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"),
+        )
         .start()
         .await?;
     try_join_all(HOSPITALS.map(|hospital| onboard(&fleet, hospital))).await?;

@@ -131,8 +131,8 @@ fn within() -> [Case; 2] {
 }
 
 /// A fleet with one tenant.
-async fn hospital() -> Result<PausableFleet> {
-    let held = PausableFleet::start().await?;
+async fn hospital(nodes: u64) -> Result<PausableFleet> {
+    let held = PausableFleet::in_fleet(reeve_local::Fleet::builder().nodes(nodes)).await?;
     let made = held.create(SLUG, "ehr").await?;
     let made = held.ended(&made.id).await?;
     ensure!(made.state() == State::Done, "{made:?}");
@@ -247,7 +247,7 @@ async fn one_is_left(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> Result<()> {
-    let held = hospital().await?;
+    let held = hospital(1).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     let load = Load::begin(&held).await?;
     load.goes_on().await?;
@@ -292,7 +292,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
-    let held = hospital().await?;
+    let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     let (database, others): (Vec<Case>, Vec<Case>) = Case::forth(Kind::Rotate)
         .into_iter()
@@ -333,7 +333,7 @@ async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
 /// The steps between the agent's are the registry's own: the new one is published with the report before, and this one waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Result<()> {
-    let held = hospital().await?;
+    let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     for victim in [Victim::Agent, Victim::Postgres, Victim::Leader] {
         let former = read(&looking).await?;
@@ -375,7 +375,7 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
 /// Who is inside loses its session at once: nobody is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leaked_one_is_changed_without_waiting_for_anybody_whoever_dies() -> Result<()> {
-    let held = hospital().await?;
+    let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     for case in Case::forth(Kind::Rotate) {
         if case.victim != Victim::Postgres {

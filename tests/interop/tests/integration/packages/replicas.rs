@@ -24,9 +24,10 @@ const SUBJECT: &str = "system:serviceaccount:prod:ehr";
 pub(super) async fn run() -> Result<()> {
     let visits = root().join("tests/interop/visits");
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("visits", visits)
-        .builtin_examples()
+        .schema("ehr", root().join("tests/interop/small-ehr"))
         .start()
         .await?;
     let issuer = Issuer::start().await?;

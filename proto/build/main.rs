@@ -5,7 +5,7 @@
 
 mod services;
 
-use std::{env, fmt::Write, fs, path::Path, path::PathBuf};
+use std::{collections::HashMap, env, fmt::Write, fs, path::Path, path::PathBuf};
 
 use prost::Message;
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
@@ -37,8 +37,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     files.sort();
     let set = protox::compile(&files, ["."])?;
 
-    fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
-    fs::write(out.join("rpc.rs"), rpc_enum(&set)?)?;
+    fs::write(
+        out.join("descriptors.bin"),
+        without_bare_locations(set.clone()).encode_to_vec(),
+    )?;
+    fs::write(out.join("rpc.rs"), rpc_enum(&set)? + &signatures(&set)?)?;
     fs::write(out.join("redacted.rs"), redacted(&set)?)?;
     fs::write(out.join("canonical.rs"), canonical(&set)?)?;
     let redacted = with_secrets(&set).map(|message| format!(".reeve.v1.{}", message.name()));
@@ -61,6 +64,19 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Keeps only the source locations that have a comment. The others take most of the time to decode, and have no use
+/// without the source files.
+fn without_bare_locations(mut set: FileDescriptorSet) -> FileDescriptorSet {
+    for info in set.file.iter_mut().flat_map(|file| &mut file.source_code_info) {
+        info.location.retain(|location| {
+            location.leading_comments.is_some()
+                || location.trailing_comments.is_some()
+                || !location.leading_detached_comments.is_empty()
+        });
+    }
+    set
 }
 
 fn is_secret(field: &FieldDescriptorProto) -> bool {
@@ -146,5 +162,37 @@ fn rpc_enum(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
          impl Rpc {{\n    /// All of them, in the order of the files.\n    pub const ALL: &[Rpc] = &[{all}];\n\n\
          /// The HTTP/2 path it is called by.\n    pub fn path(self) -> &'static str {{\n        match self {{\n{paths}        }}\n    }}\n\n\
          /// Reads an HTTP/2 path.\n    pub fn from_path(path: &str) -> Option<Rpc> {{\n        Some(match path {{\n{from}            _ => return None,\n        }})\n    }}\n}}\n"
+    ))
+}
+
+/// A `Signature` for each RPC of every package.
+fn signatures(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut request_ids = HashMap::new();
+    for file in &set.file {
+        for message in &file.message_type {
+            if let Some(field) = message.field.iter().find(|field| field.name() == "request_id") {
+                request_ids.insert(format!(".{}.{}", file.package(), message.name()), field.number());
+            }
+        }
+    }
+    let mut list = String::new();
+    for file in &set.file {
+        for service in &file.service {
+            for method in &service.method {
+                let name = method.name();
+                let path = format!("/{}.{}/{name}", file.package(), service.name());
+                writeln!(
+                    list,
+                    "Signature {{ path: {path:?}, name: {name:?}, client_streaming: {}, server_streaming: {}, \
+                     request_id_field: {:?} }},",
+                    method.client_streaming(),
+                    method.server_streaming(),
+                    request_ids.get(method.input_type()),
+                )?;
+            }
+        }
+    }
+    Ok(format!(
+        "impl Signature {{\n/// Every RPC, the internal ones too.\npub const ALL: &[Signature] = &[{list}];\n}}\n"
     ))
 }

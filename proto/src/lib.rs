@@ -13,7 +13,7 @@ mod unary;
 pub mod values;
 
 pub use canonical::CanonicalRequest;
-pub use rpc::Rpc;
+pub use rpc::{Rpc, Signature};
 pub use step_label::step_label;
 
 /// The public API, one file per service.

@@ -1,13 +1,12 @@
-//! Reads from the proto descriptors whether each RPC may be retried or hedged.
+//! Decides from its signature whether an RPC may be retried or hedged.
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
 use prost::{
-    Message,
     bytes::Buf,
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
 };
-use prost_types::{FileDescriptorSet, MethodDescriptorProto};
+use reeve_proto::Signature;
 
 /// One RPC's shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,11 +43,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_HEAD_BYTES: usize = 5;
 
-static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
-    // Our own build wrote these bytes; were they unreadable, every call would count as unknown.
-    FileDescriptorSet::decode(reeve_proto::DESCRIPTORS)
-        .map(|set| table(&set))
-        .unwrap_or_default()
+static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
+    Signature::ALL
+        .iter()
+        .map(|rpc| (rpc.path, describe(rpc)))
+        .collect()
 });
 
 impl Method {
@@ -74,36 +73,8 @@ impl Method {
     }
 }
 
-fn table(set: &FileDescriptorSet) -> HashMap<String, Method> {
-    let request_ids: HashMap<String, u32> = set
-        .file
-        .iter()
-        .flat_map(|file| file.message_type.iter().map(move |message| (file, message)))
-        .filter_map(|(file, message)| {
-            let field = message.field.iter().find(|field| field.name() == "request_id")?;
-            Some((
-                format!(".{}.{}", file.package(), message.name()),
-                u32::try_from(field.number()).ok()?,
-            ))
-        })
-        .collect();
-    let mut methods = HashMap::new();
-    for file in &set.file {
-        for service in &file.service {
-            for method in &service.method {
-                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                methods.insert(
-                    path,
-                    describe(method, request_ids.get(method.input_type()).copied()),
-                );
-            }
-        }
-    }
-    methods
-}
-
-fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
-    let name = method.name();
+fn describe(rpc: &Signature) -> Method {
+    let name = rpc.name;
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     // Joining is idempotent on the CSR; renewing twice costs one more certificate; an acknowledgement only grows.
     let harmless = begins(&[
@@ -122,12 +93,12 @@ fn describe(method: &MethodDescriptorProto, request_id: Option<u32>) -> Method {
         "Enroll",
         "Renew",
     ]);
-    let repeat = match request_id {
+    let repeat = match rpc.request_id_field {
         Some(field) => RetryPolicy::WithRequestId(field),
         None if harmless => RetryPolicy::Always,
         None => RetryPolicy::Never,
     };
-    let shape = match (method.client_streaming(), method.server_streaming()) {
+    let shape = match (rpc.client_streaming, rpc.server_streaming) {
         (true, _) => StreamKind::ClientStream,
         (false, true) => StreamKind::ServerStream,
         (false, false) => StreamKind::Unary,
@@ -187,6 +158,8 @@ fn has_text(frame: &[u8], wanted: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use prost::Message;
+    use prost_types::FileDescriptorSet;
     use reeve_proto::v1;
 
     fn frame(message: &impl Message) -> Vec<u8> {
@@ -235,10 +208,10 @@ mod tests {
 
     #[test]
     fn the_question_that_a_request_waits_for_is_the_one_that_may_be_asked_of_two() {
-        let hedged: Vec<&String> = METHODS
+        let hedged: Vec<&str> = METHODS
             .iter()
             .filter(|(_, method)| method.is_hedged)
-            .map(|(path, _)| path)
+            .map(|(path, _)| *path)
             .collect();
         assert_eq!(hedged, ["/reeve.v1.ResolverService/Resolve"]);
     }

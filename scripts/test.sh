@@ -56,7 +56,9 @@ reports=$CARGO_TARGET_DIR/junit
 # One file for each check that failed when it last ran. For nextest, the file lists the tests.
 failures=$CARGO_TARGET_DIR/failures
 scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
+# Unlike the scratch folder, PostgreSQL's user can read this one.
+postgres=$(mktemp -d)
+trap 'rm -rf "$scratch" "$postgres"' EXIT
 trap 'exit 130' INT
 is_interrupted=false
 failed=()
@@ -108,6 +110,15 @@ take_oldest() {
     export REEVE_TEST_PG_BIN=$bin REEVE_AGENT_POSTGRES__BIN_DIR=$bin
     # Debian's /usr/bin/psql is a Perl wrapper, which takes longer to start than most queries run.
     PATH=$bin:$PATH
+}
+# with_cached_initdb COMMAND: the quickstart's check and the long tier run the real initdb each time.
+with_cached_initdb() {
+    if [ -z "${REEVE_TEST_PG_BIN-}" ]; then
+        "$@"
+        return
+    fi
+    scripts/cached-initdb.sh --install "$REEVE_TEST_PG_BIN" "$postgres"
+    REEVE_TEST_PG_BIN=$postgres/bin REEVE_AGENT_POSTGRES__BIN_DIR=$postgres/bin "$@"
 }
 # The quick tier keeps its files in memory, where fsync is free. It needs room for several fleets, and runs scripts from there.
 memory_or_disk() {
@@ -162,7 +173,7 @@ run_tests() {
         nextest tests tests "$filter"
         return
     fi
-    [ "$tier" = long ] || TMPDIR=$(memory_or_disk) nextest tests tests "default() & $filter" $if_empty
+    [ "$tier" = long ] || TMPDIR=$(memory_or_disk) with_cached_initdb nextest tests tests "default() & $filter" $if_empty
     [ "$tier" = quick ] || nextest tests-long tests "not default() & $filter" $if_empty
 }
 # The workspace build turns on every feature of the client, so it misses code that only compiles with one of them.

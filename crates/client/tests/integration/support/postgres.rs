@@ -275,6 +275,7 @@ fn as_owner(program: &str) -> Result<Command> {
         .filter(|path| path.is_file())
         .collect();
     found.sort();
+    found.extend(std::env::var_os("REEVE_TEST_PG_BIN").map(|bin| Path::new(&bin).join(program)));
     let program = found.pop().with_context(|| format!("there is no {program}"))?;
     let mut command = match is_root() {
         false => Command::new(program),

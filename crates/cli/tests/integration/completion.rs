@@ -200,15 +200,13 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     let words: Vec<&str> = above.iter().map(String::as_str).chain(["--help"]).collect();
     let help = String::from_utf8(reeve(&words)?.stdout)?;
     let mut found = Vec::new();
-    let nouns = reeve_cli::app::command();
-    let nouns: String = nouns
-        .get_subcommands()
-        .map(|noun| format!("  {}\n", noun.get_name()))
-        .collect();
     let listed = match help.split_once("\nCommands:\n") {
-        Some((_, listed)) => listed,
+        Some((_, listed)) => listed.to_owned(),
         // The first page groups the nouns in columns. A unit test checks that it has them all.
-        None if above.is_empty() => &nouns,
+        None if above.is_empty() => reeve_cli::app::command()
+            .get_subcommands()
+            .map(|noun| format!("  {}\n", noun.get_name()))
+            .collect(),
         None => return Ok(found),
     };
     for line in listed.lines().take_while(|line| !line.is_empty()) {

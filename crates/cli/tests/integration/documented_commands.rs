@@ -41,7 +41,7 @@ fn shell_code(page: &str) -> Vec<(&str, bool)> {
 }
 
 /// The parser's errors for the commands of a page.
-fn errors(page: &str, pattern: &Regex, cli: &clap::Command) -> Result<Vec<String>> {
+fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<String>> {
     // After `-n` and `-u`, `reeve` is a Kubernetes namespace or a user.
     let page = page
         .replace("\\\n", " ")
@@ -52,7 +52,7 @@ fn errors(page: &str, pattern: &Regex, cli: &clap::Command) -> Result<Vec<String
         for found in pattern.captures_iter(code) {
             let line = &found[1];
             let words = shlex::split(line).with_context(|| format!("cannot split `{line}`"))?;
-            let Err(error) = cli.clone().try_get_matches_from(words) else {
+            let Err(error) = cli.try_get_matches_from_mut(words) else {
                 continue;
             };
             // A sentence may name a command or a flag without its arguments.
@@ -70,7 +70,7 @@ fn errors(page: &str, pattern: &Regex, cli: &clap::Command) -> Result<Vec<String
 
 #[test]
 fn every_documented_command_parses() -> Result<()> {
-    let (pattern, cli) = (Regex::new(COMMAND)?, reeve_cli::app::command());
+    let (pattern, mut cli) = (Regex::new(COMMAND)?, reeve_cli::app::command());
     for (page, expected) in [
         ("Run `reeve tenant get`.", 0),
         ("Run `reeve tenant ls --no-such-flag`.", 1),
@@ -80,7 +80,7 @@ fn every_documented_command_parses() -> Result<()> {
             1,
         ),
     ] {
-        let found = errors(page, &pattern, &cli)?;
+        let found = errors(page, &pattern, &mut cli)?;
         ensure!(found.len() == expected, "{page}: {found:?}");
     }
 
@@ -89,7 +89,7 @@ fn every_documented_command_parses() -> Result<()> {
     paths.push(root.join("README.md"));
     let mut report = Vec::new();
     for path in paths {
-        for error in errors(&fs::read_to_string(&path)?, &pattern, &cli)? {
+        for error in errors(&fs::read_to_string(&path)?, &pattern, &mut cli)? {
             report.push(format!("{}: {error}", path.display()));
         }
     }

@@ -47,6 +47,7 @@ Writes one database per tenant, named by its slug. Put this in pgbouncer.ini, wi
   auth_type = hba
   auth_hba_file = /etc/pgbouncer/reeve.ini.hba
   auth_file = /etc/pgbouncer/userlist.txt
+  server_login_retry = 1
   server_tls_sslmode = verify-full
   server_tls_ca_file = /etc/pgbouncer/reeve.ini.crt
   %include /etc/pgbouncer/reeve.ini

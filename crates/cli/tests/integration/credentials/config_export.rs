@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::v1::operation::State;
 use reeve_local::{Fleet, free_ports, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::fixtures::SMALL_EHR;
@@ -133,6 +134,37 @@ impl ExportFixture<'_> {
         format!("host=127.0.0.1 port={port} dbname={slug} user={user} password={user}-secret")
     }
 
+    /// Runs a command in PgBouncer's admin console.
+    fn console(&self, command: &str) -> Result<String> {
+        let console = self.through_pgbouncer("pgbouncer");
+        let ran = Command::new("psql")
+            .args(["--no-psqlrc", &console, "-Atc", command])
+            .output()?;
+        ensure!(ran.status.success(), "{command}: {}", text(&ran));
+        Ok(text(&ran))
+    }
+
+    /// A tenant's first client gets in, although PgBouncer aborts its own login to PostgreSQL, as it does at a reload.
+    fn survives_an_aborted_login(&self, slug: &str) -> Result<()> {
+        let postmaster = self.fleet.postgres("vn-1")?.pid().and_then(Pid::from_raw);
+        let postmaster = postmaster.context("PostgreSQL is down")?;
+        kill_process(postmaster, Signal::STOP)?;
+        std::thread::scope(|threads| {
+            let client = threads.spawn(|| self.psql(&self.through_pgbouncer(slug)));
+            let abort_login = || {
+                while !self.console("SHOW SERVERS")?.contains(&format!("|{slug}|")) {
+                    ensure!(!client.is_finished(), "PgBouncer began no login");
+                }
+                self.console(&format!("RECONNECT \"{slug}\""))
+            };
+            let aborted = abort_login();
+            kill_process(postmaster, Signal::CONT)?;
+            aborted?;
+            client.join().ok().context("the client's thread panicked")??;
+            Ok(())
+        })
+    }
+
     /// Of the users with fewer rights than `app`, only these can open these tenants through pgbouncer.
     fn opens_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
         for user in ["lab", "all", "cho-ray", "other"] {
@@ -205,8 +237,14 @@ impl ExportFixture<'_> {
                 .map(|name| format!("\"{name}\" \"{name}-secret\"\n"))
                 .concat(),
         )?;
+        let help = text(&self.reeve("pgbouncer-ini --help").output()?);
+        let retry = help.lines().find(|line| line.contains("server_login_retry ="));
+        let retry = retry.context("the help sets no server_login_retry")?.trim();
+        // With one server connection, no login is in progress at the rotation's reload. PgBouncer would abort it,
+        // and refuse new clients until its next try.
         let settings = format!(
-            "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = hba\nauth_hba_file = {}\n\
+            "[pgbouncer]\n{retry}\ndefault_pool_size = 1\n\
+             listen_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = hba\nauth_hba_file = {}\n\
              auth_file = {}\nserver_tls_sslmode = verify-full\nserver_tls_ca_file = {}\npool_mode = transaction\nadmin_users = app\npidfile = {}\nlogfile = {}\n%include {}\n",
             self.bouncer_port,
             self.path("reeve.ini.hba").display(),
@@ -380,6 +418,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         ensure!(house.query_with(by, way)? == first, "{by:?}, {way}");
     }
     ensure!(house.psql("service=bach-mai")?.contains(" by TLS"));
+    house.survives_an_aborted_login("bach-mai")?;
     house.opens_only(&[("lab", "cho-ray"), ("all", "bach-mai")])?;
 
     // While the leader dies and the password changes, everybody who comes comes in.
@@ -463,11 +502,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         .arg(house.path("reeve.ini"))
         .output()?;
     ensure!(rewritten.status.success(), "{}", text(&rewritten));
-    let console = house.through_pgbouncer("pgbouncer");
-    let reloaded = Command::new("psql")
-        .args(["--no-psqlrc", &console, "-c", "RELOAD"])
-        .output()?;
-    ensure!(reloaded.status.success(), "{}", text(&reloaded));
+    house.console("RELOAD")?;
     house.opens_only(&[("cho-ray", "cho-ray")])?;
     house.keeps_what_was_added()?;
     fleet.shutdown().await

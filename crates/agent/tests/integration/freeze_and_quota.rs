@@ -32,15 +32,14 @@ const IN_CATALOG: &str = "SELECT count(*) FROM pg_proc \
     WHERE pronamespace = 'pg_catalog'::regnamespace AND (oid >= 16384 OR prosrc ~ 'reeve')";
 const TRIGGERS: &str = "SELECT count(*) FROM pg_trigger WHERE tgname ~ '^reeve_'";
 
-struct Rig {
+struct Rig<'a> {
     case: TestTenant,
-    bench: TestInstance,
+    bench: &'a TestInstance,
 }
 
-impl Rig {
-    async fn new() -> Rig {
-        let bench = TestInstance::new().await;
-        let case = TestTenant::new(&bench, "ehr");
+impl<'a> Rig<'a> {
+    async fn new(bench: &'a TestInstance) -> Self {
+        let case = TestTenant::new(bench, "ehr");
         for step in ["create_roles", "create_database", "open_doors"] {
             case.forward(step).await.unwrap();
         }
@@ -126,9 +125,17 @@ impl Rig {
     }
 }
 
+/// The cases share an instance, and each has its own database.
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers() {
-    let rig = Rig::new().await;
+async fn a_freeze_stops_writes_and_can_be_undone() {
+    let bench = TestInstance::new().await;
+    Box::pin(copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(&bench)).await;
+    Box::pin(a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(&bench)).await;
+    Box::pin(a_move_that_a_release_began_is_confirmed_or_undone(&bench)).await;
+}
+
+async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(bench: &TestInstance) {
+    let rig = Rig::new(bench).await;
     let before = rig.copy().await;
     assert!(
         before
@@ -147,9 +154,8 @@ async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(
     assert_eq!(rig.copy().await, before);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check() {
-    let rig = Rig::new().await;
+async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(bench: &TestInstance) {
+    let rig = Rig::new(bench).await;
     // As after a migration.
     let grant = format!("GRANT UPDATE ON SEQUENCE note_id_seq TO {}", rig.database());
     rig.case.as_owner(&grant).await;
@@ -176,9 +182,8 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
     assert_eq!(rig.count(TRIGGERS).await, 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_move_that_a_release_began_is_confirmed_or_undone() {
-    let rig = Rig::new().await;
+async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance) {
+    let rig = Rig::new(bench).await;
     for (freeze, refused, late) in [
         (FREEZE_0_2, NEXTVAL, "late"),
         (FREEZE_0_3, "DELETE FROM note", "later"),
@@ -206,9 +211,20 @@ async fn a_move_that_a_release_began_is_confirmed_or_undone() {
     }
 }
 
+/// The cases share an instance, and each has its own database.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_of_a_release_is_converted_or_removed() {
-    let rig = Rig::new().await;
+async fn a_block_stops_growth_through_upgrades_and_migrations() {
+    let bench = TestInstance::new().await;
+    Box::pin(a_block_of_a_release_is_converted_or_removed(&bench)).await;
+    Box::pin(a_block_is_repaired_after_a_migration_has_changed_its_triggers(
+        &bench,
+    ))
+    .await;
+    Box::pin(a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(&bench)).await;
+}
+
+async fn a_block_of_a_release_is_converted_or_removed(bench: &TestInstance) {
+    let rig = Rig::new(bench).await;
     let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
     // With `was_blocked`, an agent of 0.2 has become the primary after this release blocked the tenant.
     for (block, was_blocked, change, code) in [
@@ -239,9 +255,8 @@ async fn a_block_of_a_release_is_converted_or_removed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_block_is_repaired_after_a_migration_has_changed_its_triggers() {
-    let rig = Rig::new().await;
+async fn a_block_is_repaired_after_a_migration_has_changed_its_triggers(bench: &TestInstance) {
+    let rig = Rig::new(bench).await;
     rig.limit(Change::Block).await;
     let migration = "ALTER TABLE note DISABLE TRIGGER USER; DROP TRIGGER reeve_quota_refuse_growth ON visit;
         CREATE OR REPLACE TRIGGER reeve_quota_refuse_growth BEFORE UPDATE ON visit_rest
@@ -253,9 +268,10 @@ async fn a_block_is_repaired_after_a_migration_has_changed_its_triggers() {
     assert_eq!(rig.write("DELETE FROM note").await, "");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block() {
-    let rig = Rig::new().await;
+async fn a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(
+    bench: &TestInstance,
+) {
+    let rig = Rig::new(bench).await;
     rig.case.as_owner("CREATE SCHEMA _reeve_agent").await;
     rig.as_superuser(QUOTA_0_2).await;
     let blocked = limits::apply(rig.case.host.server(), &rig.case.tenant.id, Change::Block).await;

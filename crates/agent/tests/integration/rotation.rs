@@ -68,10 +68,22 @@ async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
     usable
 }
 
+/// The cases share an instance, and each has its own tenant.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_logins_alternate_and_both_work_until_the_former_is_retired() {
+async fn rotations_can_be_repeated_repaired_and_undone() {
     let bench = TestInstance::new().await;
-    let mut case = TestTenant::onboarded(&bench).await;
+    Box::pin(the_logins_alternate_and_both_work_until_the_former_is_retired(
+        &bench,
+    ))
+    .await;
+    Box::pin(a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(&bench)).await;
+    Box::pin(a_changed_password_is_reset_and_only_the_blocking_session_is_ended(&bench)).await;
+    Box::pin(a_logins_own_settings_are_reset_before_it_is_used_again(&bench)).await;
+    Box::pin(undoing_a_rotation_leaves_only_the_active_login(&bench)).await;
+}
+
+async fn the_logins_alternate_and_both_work_until_the_former_is_retired(bench: &TestInstance) {
+    let mut case = TestTenant::onboarded(bench).await;
     for _ in 0..3 {
         let former = prepare(&mut case).await;
         assert!(lets_in(&case, &former).await && lets_in(&case, &case.login).await);
@@ -100,10 +112,8 @@ async fn the_logins_alternate_and_both_work_until_the_former_is_retired() {
     case.undo_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn undoing_a_rotation_leaves_only_the_active_login() {
-    let bench = TestInstance::new().await;
-    let mut case = TestTenant::onboarded(&bench).await;
+async fn undoing_a_rotation_leaves_only_the_active_login(bench: &TestInstance) {
+    let mut case = TestTenant::onboarded(bench).await;
     let former = prepare(&mut case).await;
     let mut early = log_in(&case, &case.login).await.unwrap();
     undo("prepare_login", &case.context()).await.unwrap();
@@ -125,10 +135,8 @@ async fn undoing_a_rotation_leaves_only_the_active_login() {
     assert!(refused.is_permanent(), "the login in use was prepared: {refused}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_logins_own_settings_are_reset_before_it_is_used_again() {
-    let bench = TestInstance::new().await;
-    let mut case = TestTenant::onboarded(&bench).await;
+async fn a_logins_own_settings_are_reset_before_it_is_used_again(bench: &TestInstance) {
+    let mut case = TestTenant::onboarded(bench).await;
     let mut session = log_in(&case, &case.login).await.unwrap();
     for sql in [
         "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
@@ -376,10 +384,8 @@ async fn the_former_login_is_retired_while_the_new_one_is_at_its_connection_limi
     assert_eq!(usable(&bench.host, &case).await, [Slot::B]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended() {
-    let bench = TestInstance::new().await;
-    let mut case = TestTenant::onboarded(&bench).await;
+async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended(bench: &TestInstance) {
+    let mut case = TestTenant::onboarded(bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let mut serves = log_in(&case, &case.login).await.unwrap();
@@ -397,10 +403,8 @@ async fn a_changed_password_is_reset_and_only_the_blocking_session_is_ended() {
     case.forward("audit").await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt() {
-    let bench = TestInstance::new().await;
-    let mut case = TestTenant::onboarded(&bench).await;
+async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(bench: &TestInstance) {
+    let mut case = TestTenant::onboarded(bench).await;
     prepare(&mut case).await;
     for step in ["prepare_login", "retire_login"] {
         // As if the agent was killed after saving the checksum and before setting the password.

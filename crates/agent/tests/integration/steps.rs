@@ -10,10 +10,28 @@ use sha2::{Digest, Sha256};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
 
+/// The cases share an instance, so each removes its tenants.
 #[tokio::test(flavor = "multi_thread")]
-async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing() {
+async fn steps_succeed_or_fail_cleanly_and_leave_nothing() {
     let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
+    Box::pin(onboarding_and_offboarding_can_be_repeated_and_leave_nothing(
+        &bench,
+    ))
+    .await;
+    Box::pin(a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed(&bench)).await;
+    Box::pin(a_broken_migration_is_final_and_its_undoing_leaves_nothing(&bench)).await;
+    Box::pin(anything_left_over_is_named(&bench)).await;
+    Box::pin(hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(&bench)).await;
+    Box::pin(a_version_changed_missing_or_twice_is_refused_and_nothing_runs(
+        &bench,
+    ))
+    .await;
+    Box::pin(a_tenant_that_locks_its_own_role_is_still_disconnected(&bench)).await;
+    Box::pin(hba_rules_that_cannot_be_written_are_rolled_back(&bench)).await;
+}
+
+async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing(bench: &TestInstance) {
+    let case = TestTenant::new(bench, "ehr");
     for step in FORWARD {
         assert!(
             matches!(case.forward(step).await.unwrap(), Outcome::Done(_)),
@@ -50,10 +68,8 @@ async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing() {
-    let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr-broken");
+async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing(bench: &TestInstance) {
+    let case = TestTenant::new(bench, "ehr-broken");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -70,10 +86,8 @@ async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing() {
     case.undo_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn anything_left_over_is_named() {
-    let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
+async fn anything_left_over_is_named(bench: &TestInstance) {
+    let case = TestTenant::new(bench, "ehr");
     case.forward("prove_absence").await.unwrap();
     case.host
         .server()
@@ -94,10 +108,8 @@ async fn anything_left_over_is_named() {
     case.undo_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases() {
-    let bench = TestInstance::new().await;
-    let (a, b) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
+async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(bench: &TestInstance) {
+    let (a, b) = (TestTenant::new(bench, "ehr"), TestTenant::new(bench, "ehr"));
     for case in [&a, &b] {
         for step in ["create_roles", "create_database", "open_doors"] {
             case.forward(step).await.unwrap();
@@ -289,14 +301,12 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     assert_eq!(privileged, ["ctl_agent"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs() {
-    let bench = TestInstance::new().await;
+async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs(bench: &TestInstance) {
     let good: &[(&str, &str)] = &[
         ("V001__a.sql", "CREATE TABLE a ();"),
         ("V002__b.sql", "CREATE TABLE b ();"),
     ];
-    let case = TestTenant::new(&bench, "ehr").with_files(&bench, "own", good);
+    let case = TestTenant::new(bench, "ehr").with_files(bench, "own", good);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         case.forward(step).await.unwrap();
     }
@@ -432,10 +442,8 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     assert!(!second.is_up().await, "a stopped one was started again");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn hba_rules_that_cannot_be_written_are_rolled_back() {
-    let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
+async fn hba_rules_that_cannot_be_written_are_rolled_back(bench: &TestInstance) {
+    let case = TestTenant::new(bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -443,7 +451,7 @@ async fn hba_rules_that_cannot_be_written_are_rolled_back() {
     let draft = bench.settings.data_dir.join("pg_hba.conf.draft");
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
-    let other = TestTenant::new(&bench, "ehr");
+    let other = TestTenant::new(bench, "ehr");
     let error = other
         .host
         .hba()
@@ -498,11 +506,9 @@ async fn hba_rules_that_postgresql_rejects_are_rolled_back() {
     assert!(std::fs::read_to_string(&hba).unwrap().contains("10.2.0.0/16"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_locks_its_own_role_is_still_disconnected() {
+async fn a_tenant_that_locks_its_own_role_is_still_disconnected(bench: &TestInstance) {
     use reeve_database::identifiers::RoleSuffix;
-    let bench = TestInstance::new().await;
-    let case = TestTenant::new(&bench, "ehr");
+    let case = TestTenant::new(bench, "ehr");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
@@ -565,10 +571,8 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     neighbour.undo_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed() {
-    let bench = TestInstance::new().await;
-    let mut case = TestTenant::new(&bench, "ehr");
+async fn a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed(bench: &TestInstance) {
+    let mut case = TestTenant::new(bench, "ehr");
     case.tenant.allowlist = vec![Cidr::parse("10.9.0.0/16").unwrap()];
     case.onboard().await;
     case.undo_all().await;

@@ -29,6 +29,7 @@ async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -
     let primary = group.recover().await?;
     primary.agent.postgres().freeze();
     group.wait_failover(&primary).await?;
+    ensure!(!primary.is_running(), "the frozen PostgreSQL was not killed");
     primary.agent.postgres().thaw();
 
     // Now with its agent and its guard.

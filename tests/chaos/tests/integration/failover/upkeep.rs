@@ -11,7 +11,7 @@ use reeve_local::{Agent, until};
 use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_stops_crashes_or_hangs_is_replaced() -> Result<()> {
+async fn a_primary_that_stops_or_crashes_is_replaced() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
 
     let primary = group.recover().await?;
@@ -32,11 +32,6 @@ async fn a_primary_that_stops_crashes_or_hangs_is_replaced() -> Result<()> {
     let crash = "COPY (SELECT) TO PROGRAM 'kill -9 $PPID'";
     ensure!(primary.agent.postgres().ask("postgres", crash).await.is_err());
     group.wait_failover(&primary).await.context("backend crashed")?;
-
-    let primary = group.recover().await?;
-    primary.agent.postgres().freeze();
-    group.wait_failover(&primary).await.context("PostgreSQL frozen")?;
-    ensure!(!primary.is_running(), "the frozen PostgreSQL was not killed");
     group.finish().await
 }
 

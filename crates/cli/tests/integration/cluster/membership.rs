@@ -164,7 +164,7 @@ fn say(command: &Value) -> Result<Child> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_added_votes_after_the_two_commands_that_were_printed() -> Result<()> {
+async fn one_node_is_shown_and_a_second_votes_after_the_two_commands_that_were_printed() -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder()
         .nodes(1)
@@ -175,6 +175,8 @@ async fn a_node_that_was_added_votes_after_the_two_commands_that_were_printed() 
     let home = tempfile::tempdir()?;
     let dir = home.path().join("n2");
     let admin = Admin { fleet: &fleet, home };
+    status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(&admin).context("one node")?;
+
     let ports = free_ports(3)?;
     let at = |port: usize| format!("127.0.0.1:{}", ports[port]);
     let add = format!(
@@ -309,17 +311,8 @@ async fn cluster_at(node: &reeve_local::Node) -> Result<v1::GetClusterResponse> 
     Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts() -> Result<()> {
-    let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(no_regions)
-        .direct()
-        .start()
-        .await?;
-    let home = tempfile::tempdir()?;
-    let admin = Admin { fleet: &fleet, home };
+/// Expects a cluster of one node.
+fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(admin: &Admin<'_>) -> Result<()> {
     let (code, out, err) = Admin::end(admin.command("members").args(["-o", "name"]))?;
     ensure!((code, out.as_str()) == (Some(0), "1\n"), "{code:?}\n{out}\n{err}");
     let (code, _, err) = Admin::end(admin.command("check").args(["-o", "name"]))?;

@@ -1,4 +1,4 @@
-//! A tenant's life on an external server: admission, migrations, rotation, personal logins and removal.
+//! A tenant's life on an external server: maintenance, admission, migrations, rotation, personal logins and removal.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -63,6 +63,7 @@ pub(super) async fn expect_names(app: &Channel<'_>, slug: &str, expected: &str) 
 async fn a_tenant_is_created_suspended_migrated_deleted_and_erased() -> Result<()> {
     let external = External::start(Options::default()).await?;
     let app = external.app(&["hue", "vinh"]).await?;
+    is_maintained_without_a_superuser(&app).context("maintenance")?;
     write(&app, "hue", "An").await?;
     is_blocked_and_admitted_again(&external, &app)
         .await
@@ -86,6 +87,17 @@ async fn a_tenant_is_created_suspended_migrated_deleted_and_erased() -> Result<(
     external.expect_foreign_unchanged().await?;
     drop(app);
     external.fleet.shutdown().await
+}
+
+fn is_maintained_without_a_superuser(app: &Channel<'_>) -> Result<()> {
+    app.expect(
+        "maintain vacuum vinh --freeze --analyze",
+        0,
+        &["vacuumed", "left to autovacuum"],
+    )?;
+    app.expect("maintain reindex vinh --table patient", 0, &["rebuilt 1 of 1"])?;
+    app.expect("maintain check vinh", 2, &["external group"])?;
+    Ok(())
 }
 
 async fn is_blocked_and_admitted_again(external: &External, app: &Channel<'_>) -> Result<()> {

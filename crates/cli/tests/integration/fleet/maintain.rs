@@ -9,7 +9,6 @@ use sqlx::PgConnection;
 
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
 use crate::console::person::{Person, find};
-use crate::external::{External, Options};
 use crate::migrations::fixture::Channel;
 
 const INVALID: &str = "SELECT coalesce(string_agg(indexrelid::regclass::text, ' ' ORDER BY indexrelid), '') \
@@ -449,20 +448,4 @@ async fn building(app: &Channel<'_>, former: &str) -> Result<String> {
         Ok((!oid.is_empty() && oid != former).then_some(oid))
     })
     .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maintain_works_on_an_external_group_without_a_superuser() -> Result<()> {
-    let external = External::start(Options::default()).await?;
-    let app = external.app(&["acme"]).await?;
-    app.expect(
-        "maintain vacuum acme --freeze --analyze",
-        0,
-        &["vacuumed", "left to autovacuum"],
-    )?;
-    app.expect("maintain reindex acme --table patient", 0, &["rebuilt 1 of 1"])?;
-    app.expect("maintain check acme", 2, &["external group"])?;
-    external.expect_foreign_unchanged().await?;
-    drop(app);
-    external.fleet.shutdown().await
 }

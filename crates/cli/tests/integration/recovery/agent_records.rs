@@ -20,6 +20,7 @@ const KEPT: [&str; 2] = ["before", "behind"];
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() -> Result<()> {
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(["vn"])
         .schema("ehr", SMALL_EHR)
         .direct()

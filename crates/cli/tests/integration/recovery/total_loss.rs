@@ -300,6 +300,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     let server = Server::start(Options::default()).await?;
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder()
+        .nodes(1)
         .regions(no_regions)
         .direct()
         .node_settings(in_bucket(&server).parse()?)

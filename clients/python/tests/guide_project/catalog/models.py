@@ -2,4 +2,4 @@ from django.db import models
 
 
 class Drug(models.Model):
-    name = models.TextField()
+    name = models.TextField(unique=True)

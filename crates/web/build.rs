@@ -17,10 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut list = String::from("&[\n");
     for name in names {
         let path = format!("/{FOLDER}/{name}.md");
-        writeln!(
-            list,
-            "({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), {path:?}))),"
-        )?;
+        writeln!(list, "({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), {path:?}))),")?;
     }
     fs::write(Path::new(&env::var("OUT_DIR")?).join("runbooks.rs"), list + "]")?;
     Ok(())

@@ -37,10 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     files.sort();
     let set = protox::compile(&files, ["."])?;
 
-    fs::write(
-        out.join("descriptors.bin"),
-        without_bare_locations(set.clone()).encode_to_vec(),
-    )?;
+    fs::write(out.join("descriptors.bin"), without_bare_locations(set.clone()).encode_to_vec())?;
     fs::write(out.join("rpc.rs"), rpc_enum(&set)? + &signatures(&set)?)?;
     fs::write(out.join("redacted.rs"), redacted(&set)?)?;
     fs::write(out.join("canonical.rs"), canonical(&set)?)?;

@@ -24,10 +24,7 @@ impl ServiceGenerator for Generator {
         if !UNCHANGED.contains(&service.proto_name.as_str()) {
             let is_unary = |method: &&Method| !method.client_streaming && !method.server_streaming;
             for method in service.methods.iter().filter(is_unary) {
-                let path = format!(
-                    "/{}.{}/{}",
-                    service.package, service.proto_name, method.proto_name
-                );
+                let path = format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name);
                 let name = &method.name;
                 replace_block(&mut code, &format!("pub async fn {name}("), &client_body(&path));
                 replace_block(&mut code, &format!("{path:?} =>"), &server_body(name));

@@ -9,9 +9,7 @@ pub const KEY: &str = "reeve-audit-reason-bin";
 /// Adds the reason, unless it is empty.
 pub fn with<T>(mut request: Request<T>, reason: impl AsRef<[u8]>) -> Request<T> {
     if !reason.as_ref().is_empty() {
-        request
-            .metadata_mut()
-            .insert_bin(KEY, MetadataValue::from_bytes(reason.as_ref()));
+        request.metadata_mut().insert_bin(KEY, MetadataValue::from_bytes(reason.as_ref()));
     }
     request
 }

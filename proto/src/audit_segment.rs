@@ -106,11 +106,7 @@ pub fn seal(
         segment.parts.push(AuditPart { tenant_id, records });
     }
     segment.header = header.encode_to_vec();
-    let head = Head {
-        chain_id: header.chain_id,
-        sequence: header.sequence,
-        hash: hash(&segment.header),
-    };
+    let head = Head { chain_id: header.chain_id, sequence: header.sequence, hash: hash(&segment.header) };
     (segment, head)
 }
 
@@ -144,11 +140,7 @@ pub fn check(segment: &AuditSegment, roots_pem: Option<&str>) -> Result<Checked,
             return Err(refused());
         }
     }
-    Ok(Checked {
-        header,
-        hash: hash(&segment.header),
-        records,
-    })
+    Ok(Checked { header, hash: hash(&segment.header), records })
 }
 
 /// The SHA-256 of a header or a part.
@@ -168,9 +160,7 @@ fn is_well_formed(header: &AuditSegmentHeader) -> bool {
 }
 
 fn open_part(header: &AuditSegmentHeader, part: &AuditPart) -> Option<Vec<DatabaseAuditRecord>> {
-    let records = DatabaseAuditRecords::decode(part.records.as_slice())
-        .ok()?
-        .records;
+    let records = DatabaseAuditRecords::decode(part.records.as_slice()).ok()?.records;
     let mut summary = summarize(&part.tenant_id, &records);
     summary.hash = hash(&part.records);
     let is_own = records.iter().all(|record| record.tenant_id == part.tenant_id);
@@ -178,9 +168,7 @@ fn open_part(header: &AuditSegmentHeader, part: &AuditPart) -> Option<Vec<Databa
 }
 
 fn summarize(tenant_id: &str, records: &[DatabaseAuditRecord]) -> AuditPartSummary {
-    let times = records
-        .iter()
-        .filter_map(|record| time::micros(record.time.as_ref()?));
+    let times = records.iter().filter_map(|record| time::micros(record.time.as_ref()?));
     AuditPartSummary {
         tenant_id: tenant_id.to_owned(),
         hash: Vec::new(),

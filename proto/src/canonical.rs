@@ -44,10 +44,7 @@ impl CanonicalRequest for v1::UpdateTenantRequest {
     }
 
     fn take_unordered(&mut self) -> BTreeMap<String, String> {
-        let labels = self
-            .tenant
-            .as_mut()
-            .map(|tenant| std::mem::take(&mut tenant.labels));
+        let labels = self.tenant.as_mut().map(|tenant| std::mem::take(&mut tenant.labels));
         labels.unwrap_or_default().into_iter().collect()
     }
 }

@@ -121,9 +121,7 @@ fn usual_field(reason: Reason) -> Option<&'static str> {
 
 /// The same status, naming the field that it is about.
 pub fn about(status: &Status, field: &str) -> Status {
-    let ErrorDetail {
-        reason, mut metadata, ..
-    } = info(status);
+    let ErrorDetail { reason, mut metadata, .. } = info(status);
     metadata.insert("field".to_owned(), field.to_owned());
     let mut details = status.get_error_details();
     details.set_error_info(reason_name(reason), DOMAIN, metadata);
@@ -202,19 +200,14 @@ pub fn info(status: &Status) -> ErrorDetail {
     let details = status.get_error_details();
     let ours = details.error_info().filter(|info| info.domain == DOMAIN);
     ErrorDetail {
-        reason: ours
-            .and_then(|info| reason_from_name(&info.reason))
-            .unwrap_or(Reason::Unspecified),
+        reason: ours.and_then(|info| reason_from_name(&info.reason)).unwrap_or(Reason::Unspecified),
         metadata: ours.map(|info| info.metadata.clone()).unwrap_or_default(),
         retry_after: details.retry_info().and_then(|retry| retry.retry_delay),
     }
 }
 
 fn owned(metadata: &[(&str, &str)]) -> HashMap<String, String> {
-    metadata
-        .iter()
-        .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
-        .collect()
+    metadata.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -235,13 +228,7 @@ mod tests {
     fn a_bad_field_is_named_twice_and_a_pause_is_said() {
         let status = field("slug", "holds 'A'");
         assert_eq!(info(&status).metadata["field"], "slug");
-        assert_eq!(
-            status
-                .get_error_details()
-                .bad_request()
-                .map(|b| b.field_violations.len()),
-            Some(1)
-        );
+        assert_eq!(status.get_error_details().bad_request().map(|b| b.field_violations.len()), Some(1));
         let later = retry(Reason::RateLimited, "slow down", Duration::from_secs(2));
         assert_eq!(info(&later).retry_after, Some(Duration::from_secs(2)));
     }
@@ -249,16 +236,11 @@ mod tests {
     #[test]
     fn whatever_is_exhausted_says_when_to_come_back() {
         let reasons = (1..1_000).map_while(|number| Reason::try_from(number).ok());
-        let exhausted: Vec<_> = reasons
-            .filter(|reason| code(*reason) == Code::ResourceExhausted)
-            .collect();
+        let exhausted: Vec<_> = reasons.filter(|reason| code(*reason) == Code::ResourceExhausted).collect();
         assert!(exhausted.len() >= 4, "{exhausted:?}");
         for reason in exhausted {
             let details = info(&status(reason, "x", &[]));
-            assert!(
-                details.retry_after.is_some_and(|after| !after.is_zero()),
-                "{reason:?}"
-            );
+            assert!(details.retry_after.is_some_and(|after| !after.is_zero()), "{reason:?}");
         }
     }
 }

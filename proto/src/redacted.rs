@@ -22,13 +22,8 @@ mod tests {
     /// Messages with such a field, and those inside of messages.
     fn with_secrets(messages: &[DescriptorProto]) -> Vec<&str> {
         let found = |message: &DescriptorProto| message.field.iter().any(sounds_secret);
-        let here = messages
-            .iter()
-            .filter(|message| found(message))
-            .map(|message| message.name());
-        let inside = messages
-            .iter()
-            .flat_map(|message| with_secrets(&message.nested_type));
+        let here = messages.iter().filter(|message| found(message)).map(|message| message.name());
+        let inside = messages.iter().flat_map(|message| with_secrets(&message.nested_type));
         here.chain(inside).collect()
     }
 
@@ -44,92 +39,23 @@ mod tests {
                     ..Default::default()
                 }
             ),
+            format!("{:?}", v1::CreateJoinTokenResponse { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateApiTokenResponse { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateSignInLinkResponse { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateReadOnlyLoginResponse { password: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateReadWriteLoginResponse { password: secret(), ..Default::default() }),
+            format!("{:?}", v1::CloneMaskedRequest { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::ExportMaskedRequest { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::GetMaskKeyResponse { secret_key: secret().into() }),
+            format!("{:?}", v1::CreateStreamResponse { signing_secret: secret(), ..Default::default() }),
             format!(
                 "{:?}",
-                v1::CreateJoinTokenResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateApiTokenResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateSignInLinkResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateReadOnlyLoginResponse {
-                    password: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateReadWriteLoginResponse {
-                    password: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CloneMaskedRequest {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::ExportMaskedRequest {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::GetMaskKeyResponse {
-                    secret_key: secret().into()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateStreamResponse {
-                    signing_secret: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::StreamOrder {
-                    sink_url: secret(),
-                    signing_secret: secret(),
-                    ..Default::default()
-                }
+                v1::StreamOrder { sink_url: secret(), signing_secret: secret(), ..Default::default() }
             ),
             format!("{:?}", v1::RedeemSignInLinkRequest { token: secret() }),
             format!("{:?}", v1::RedeemSignInLinkResponse { token: secret() }),
-            format!(
-                "{:?}",
-                v1::UpdateStreamResponse {
-                    signing_secret: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::UpdateWebhookResponse {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
+            format!("{:?}", v1::UpdateStreamResponse { signing_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::UpdateWebhookResponse { secret_key: secret(), ..Default::default() }),
             format!(
                 "{:?}",
                 v1::SinkCredentials {
@@ -139,100 +65,24 @@ mod tests {
                     ..Default::default()
                 }
             ),
-            format!(
-                "{:?}",
-                v1::CreateWebhookResponse {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::StartDeviceSignInResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::FinishDeviceSignInRequest {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::StartBrowserSignInResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::FinishBrowserSignInRequest {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::CreateEnrollmentTokenResponse {
-                    token: secret(),
-                    ..Default::default()
-                }
-            ),
+            format!("{:?}", v1::CreateWebhookResponse { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::StartDeviceSignInResponse { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::FinishDeviceSignInRequest { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::StartBrowserSignInResponse { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::FinishBrowserSignInRequest { token: secret(), ..Default::default() }),
+            format!("{:?}", v1::CreateEnrollmentTokenResponse { token: secret(), ..Default::default() }),
             format!("{:?}", v1::FinishBrowserSignInResponse { token: secret() }),
             format!("{:?}", v1::BackChannelLogoutRequest { token: secret() }),
             format!(
                 "{:?}",
-                v1::EnrollRequest {
-                    oidc_token: secret(),
-                    token_secret: secret(),
-                    ..Default::default()
-                }
+                v1::EnrollRequest { oidc_token: secret(), token_secret: secret(), ..Default::default() }
             ),
-            format!(
-                "{:?}",
-                v1::JoinRequest {
-                    token_secret: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::JoinNodeRequest {
-                    token_secret: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::RenewCaRequest {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::S3Keys {
-                    secret_key: secret(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::GetBackupKeyResponse {
-                    secret_key: secret().into(),
-                    ..Default::default()
-                }
-            ),
-            format!(
-                "{:?}",
-                v1::WalRepository {
-                    password: secret(),
-                    ..Default::default()
-                }
-            ),
+            format!("{:?}", v1::JoinRequest { token_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::JoinNodeRequest { token_secret: secret(), ..Default::default() }),
+            format!("{:?}", v1::RenewCaRequest { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::S3Keys { secret_key: secret(), ..Default::default() }),
+            format!("{:?}", v1::GetBackupKeyResponse { secret_key: secret().into(), ..Default::default() }),
+            format!("{:?}", v1::WalRepository { password: secret(), ..Default::default() }),
         ];
         for text in &printed {
             assert!(text.contains("***") && !text.contains("s3cr3t"), "{text}");

@@ -106,10 +106,7 @@ mod tests {
     /// What went over the wire, and what the caller has in the end.
     fn answer(node: &ServerCaCache, pem: &str, caller: &ServerCaCache, named: &KnownCa) -> [String; 2] {
         let sent = node.unless_known(pem, named.sha256().try_into().ok()).to_owned();
-        let mut resolution = v1::Resolution {
-            server_ca_pem: sent.clone(),
-            ..Default::default()
-        };
+        let mut resolution = v1::Resolution { server_ca_pem: sent.clone(), ..Default::default() };
         caller.complete(&mut resolution, named);
         [sent, resolution.server_ca_pem]
     }
@@ -127,11 +124,8 @@ mod tests {
 
     #[test]
     fn what_is_put_back_is_what_the_call_named_whatever_came_meanwhile() {
-        let (node, behind, caller) = (
-            ServerCaCache::default(),
-            ServerCaCache::default(),
-            ServerCaCache::default(),
-        );
+        let (node, behind, caller) =
+            (ServerCaCache::default(), ServerCaCache::default(), ServerCaCache::default());
         answer(&node, "old", &caller, &caller.known());
         let slow = caller.known();
         answer(&node, "new", &caller, &caller.known());

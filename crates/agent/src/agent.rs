@@ -95,10 +95,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         task = tasks.first_dead() => panics::exit_for_dead_task(task),
     };
     // Only after PostgreSQL has stopped: its shutdown needs the tasks that drain streams, renew the lease and report.
-    if tokio::time::timeout(CANCEL_TIMEOUT, tasks.shut_down())
-        .await
-        .is_err()
-    {
+    if tokio::time::timeout(CANCEL_TIMEOUT, tasks.shut_down()).await.is_err() {
         warn!("a task is blocked; the agent exits without waiting for it");
     }
     ended.inspect(|()| info!("the agent has stopped"))
@@ -119,16 +116,9 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         other => bail!("the certificate is for {other:?}, not for an agent"),
     };
     if *name != config.name {
-        bail!(
-            "name: the certificate is for agent {name}, but the configuration says {}",
-            config.name
-        );
+        bail!("name: the certificate is for agent {name}, but the configuration says {}", config.name);
     }
-    info!(
-        name = config.name,
-        version = env!("CARGO_PKG_VERSION"),
-        "starting the agent"
-    );
+    info!(name = config.name, version = env!("CARGO_PKG_VERSION"), "starting the agent");
     let api = Api::connect(&config.registry.nodes, &credentials)?;
     let (hosting, status, replicator) = match config.external() {
         Some(settings) => {
@@ -148,11 +138,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
             };
             let replicator =
                 Replicator::start(&member, settings(&config, &files), &credentials, &api, tasks).await?;
-            (
-                Hosting::Own(replicator.host()),
-                replicator.status(),
-                Some(replicator),
-            )
+            (Hosting::Own(replicator.host()), replicator.status(), Some(replicator))
         }
     };
 
@@ -169,10 +155,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     .with_backups(Services {
         api: api.clone(),
         transfer: TransferSettings {
-            listen: hosting
-                .own()
-                .map_or(&config.transfer.listen, |host| &host.settings().listen)
-                .clone(),
+            listen: hosting.own().map_or(&config.transfer.listen, |host| &host.settings().listen).clone(),
             port: config.transfer.port,
             tls: files.tls(),
         },
@@ -196,19 +179,12 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         external.admission().use_records(record_writer.clone());
     }
     let executor = Arc::new(executor);
-    let hosted = HostedTenants {
-        records: record_writer.clone(),
-        executor: executor.clone(),
-    };
+    let hosted = HostedTenants { records: record_writer.clone(), executor: executor.clone() };
     let hosted = Arc::new(hosted);
     let isolation = IsolationChecker::new(hosting.clone(), config.isolation_plan(), hosted.clone())
         .with_registry(api.clone());
-    let checker = HealthChecker::new(
-        hosting.clone(),
-        config.health_plan(),
-        hosted.clone(),
-        Arc::new(api.clone()),
-    );
+    let checker =
+        HealthChecker::new(hosting.clone(), config.health_plan(), hosted.clone(), Arc::new(api.clone()));
     let tuner = match hosting.own() {
         Some(host) => Some(Tuner::start(host.clone()).await),
         None => None,
@@ -226,20 +202,11 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
 
     audit_log::start(&config.name, executor.clone(), api.clone(), credentials.clone());
     logins::start(executor.clone(), api.clone());
-    let usage = usage::start(
-        executor.clone(),
-        api.clone(),
-        config.health.min_free_disk_mb,
-        &config.data_dir,
-    );
+    let usage = usage::start(executor.clone(), api.clone(), config.health.min_free_disk_mb, &config.data_dir);
     let continuity = Continuity::new(hosting.clone(), status.clone());
     let streams = cdc::start(hosting.clone(), api.clone(), continuity);
-    let integrity = IntegrityChecker::start(
-        hosting.clone(),
-        api.clone(),
-        config.integrity_plan(),
-        &config.data_dir,
-    );
+    let integrity =
+        IntegrityChecker::start(hosting.clone(), api.clone(), config.integrity_plan(), &config.data_dir);
     let http = http::serve(
         config.http.listen,
         hosting.clone(),
@@ -258,10 +225,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
             warn!(%error, "cannot serve probes and metrics on http.listen");
         }
     });
-    tasks.spawn(
-        "certificate renewal",
-        files.keep_fresh(api, credentials, hosting.clone(), names),
-    );
+    tasks.spawn("certificate renewal", files.keep_fresh(api, credentials, hosting.clone(), names));
     if let Some(host) = hosting.own() {
         tasks.spawn("log pruning", prune_logs(host.clone()));
     }
@@ -270,10 +234,7 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         let repair = lost_logins::run(executor.clone(), checker.clone(), repairs_changed);
         tasks.spawn("lost logins", repair);
     }
-    tasks.spawn(
-        "isolation checks",
-        isolation_loop::run(isolation, executor, hosted),
-    );
+    tasks.spawn("isolation checks", isolation_loop::run(isolation, executor, hosted));
     tasks.spawn("health checks", checker.run());
     tasks.spawn("link", link.run());
 
@@ -304,9 +265,7 @@ async fn serve_external(external: &External) -> anyhow::Result<()> {
 
 /// Removes the temporary files that a crash left.
 fn sweep(data_dir: &Path) -> io::Result<()> {
-    for folder in [
-        "", "audit", "identity", "doors", "history", "journal", "moves", "records",
-    ] {
+    for folder in ["", "audit", "identity", "doors", "history", "journal", "moves", "records"] {
         match disk::sweep(&data_dir.join(folder)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -28,10 +28,7 @@ pub fn start(member: &str, executor: Arc<StepExecutor>, api: Api, credentials: C
         return;
     };
     let tasks = host.tasks().clone();
-    tasks.spawn(
-        "audit sync",
-        sync::run(host.auditing().clone(), collector.spool(), api, credentials),
-    );
+    tasks.spawn("audit sync", sync::run(host.auditing().clone(), collector.spool(), api, credentials));
     tasks.spawn("audit collector", collect(host.clone(), collector));
     tasks.spawn("audit watcher", Watcher::new(host, executor).run());
 }
@@ -44,10 +41,7 @@ async fn collect(host: Host, mut collector: Collector) {
     loop {
         let host = host.clone();
         let round = tokio::task::spawn_blocking(move || {
-            (
-                collector.round(host.installation(), host.server(), host.auditing()),
-                collector,
-            )
+            (collector.round(host.installation(), host.server(), host.auditing()), collector)
         });
         let Ok((has_more, returned)) = round.await else {
             return;

@@ -55,14 +55,8 @@ impl CredentialSource for Api {
 async fn fetch(api: &Api, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String> {
     let (slot, version) = match wanted {
         CredentialSelector::InForce => ("", 0),
-        CredentialSelector::Next {
-            slot: Slot::A,
-            version,
-        } => ("a", version),
-        CredentialSelector::Next {
-            slot: Slot::B,
-            version,
-        } => ("b", version),
+        CredentialSelector::Next { slot: Slot::A, version } => ("a", version),
+        CredentialSelector::Next { slot: Slot::B, version } => ("b", version),
     };
     let request = GetCredentialRequest {
         tenant_id: tenant.to_string(),
@@ -78,17 +72,11 @@ async fn fetch(api: &Api, tenant: &TenantId, wanted: CredentialSelector) -> Resu
         Some("_b") => Slot::B,
         _ => return Err("the registry returned a credential for another role".to_owned()),
     };
-    Ok(Login {
-        slot,
-        password: Zeroizing::new(answer.password),
-    })
+    Ok(Login { slot, password: Zeroizing::new(answer.password) })
 }
 
 async fn has_next(api: &Api, tenant: &TenantId) -> Result<bool, String> {
-    let mut request = GetCredentialRequest {
-        tenant_id: tenant.to_string(),
-        ..Default::default()
-    };
+    let mut request = GetCredentialRequest { tenant_id: tenant.to_string(), ..Default::default() };
     let active = api.resolver().get_credential(request.clone()).await;
     let active = active.map_err(|status| status.message().to_owned())?.into_inner();
     request.version = active.version + 1;
@@ -101,10 +89,7 @@ async fn has_next(api: &Api, tenant: &TenantId) -> Result<bool, String> {
 }
 
 async fn is_gone(api: &Api, tenant: &TenantId) -> Result<bool, String> {
-    let request = GetCredentialRequest {
-        tenant_id: tenant.to_string(),
-        ..Default::default()
-    };
+    let request = GetCredentialRequest { tenant_id: tenant.to_string(), ..Default::default() };
     match api.resolver().get_credential(request).await {
         Ok(_) => Ok(false),
         Err(status) if reeve_client::grpc::reason(&status) == Some(ErrorReason::TenantNotFound) => Ok(true),

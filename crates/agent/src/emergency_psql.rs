@@ -93,11 +93,8 @@ fn database_of(
     }
     let hosted =
         hosted().context("cannot read the agent's records; use sudo, or name the tenant by its id")?;
-    let found: Vec<&str> = hosted
-        .iter()
-        .filter(|(slug, _)| *slug == name)
-        .map(|(_, id)| id.as_str())
-        .collect();
+    let found: Vec<&str> =
+        hosted.iter().filter(|(slug, _)| *slug == name).map(|(_, id)| id.as_str()).collect();
     match found[..] {
         [id] => Ok(id.to_owned()),
         [] => bail!(

@@ -47,11 +47,7 @@ impl TenantSource for HostedTenants {
     fn known(&self) -> BTreeSet<TenantId> {
         let (mut known, mut gone) = (BTreeSet::new(), BTreeSet::new());
         let departed = self.records.departed();
-        let placed = self
-            .records
-            .tenants()
-            .into_iter()
-            .filter(|(id, _)| !departed.contains(id));
+        let placed = self.records.tenants().into_iter().filter(|(id, _)| !departed.contains(id));
         for (id, is_gone) in placed.chain(self.executor.ordered()) {
             match is_gone {
                 true => gone.insert(id),
@@ -179,9 +175,7 @@ impl RepairWorker {
     /// Does the work that may wait for a step, a lock or the registry. `accepted` has the findings that the registry
     /// had stored when the scan began.
     async fn act_on(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
-        let due = self
-            .reaper
-            .due(found, &self.tenants.gone(), accepted, Instant::now());
+        let due = self.reaper.due(found, &self.tenants.gone(), accepted, Instant::now());
         let reaped = self.reap(due).await;
         let repaired = self.repair_all(found).await;
         // Probe last, so that what was just repaired is not reported as a leak.
@@ -256,10 +250,7 @@ impl RepairWorker {
         let executor = &self.executor;
         let login = match rules.contains(&Rule::Password) {
             true => {
-                let fetched = executor
-                    .credentials
-                    .fetch(tenant, CredentialSelector::InForce)
-                    .await;
+                let fetched = executor.credentials.fetch(tenant, CredentialSelector::InForce).await;
                 Some(fetched.map_err(|error| Error::retry("CREDENTIAL", error))?)
             }
             false => None,
@@ -268,10 +259,7 @@ impl RepairWorker {
         let repairing = repair::tenant(&executor.hosting, allowed, tenant, rules, login.as_ref());
         let result = tokio::time::timeout(REPAIR_TIMEOUT, executor.with_tenant_lock(tenant, repairing)).await;
         result.unwrap_or_else(|_| {
-            Err(Error::retry(
-                "BUSY",
-                "a step is running on the tenant, or a lock is held",
-            ))
+            Err(Error::retry("BUSY", "a step is running on the tenant, or a lock is held"))
         })
     }
 

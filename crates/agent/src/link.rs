@@ -162,9 +162,7 @@ impl Link {
         for pending in self.unacknowledged.lock().values_mut() {
             pending.is_sent = false;
         }
-        let hello = SessionRequest {
-            message: Some(Up::Hello(self.hello().await)),
-        };
+        let hello = SessionRequest { message: Some(Up::Hello(self.hello().await)) };
         if up.send(hello).await.is_err() {
             return "the queue is closed".to_owned();
         }
@@ -268,17 +266,12 @@ impl Link {
         }
         let results = self.checker.results();
         let last_checked = self.isolation.last_checked();
-        let reports = results
-            .iter()
-            .map(|(id, health)| tenant_health(id, health, last_checked.get(id)));
+        let reports = results.iter().map(|(id, health)| tenant_health(id, health, last_checked.get(id)));
         let tenants: Vec<TenantHealth> = reports.collect();
         // An agent serves one group.
         let epoch = self.executor.fence.held().into_values().max().unwrap_or_default();
         tenants.chunks(convert::TENANTS_MAX).all(|part| {
-            let message = Some(Up::Health(Health {
-                tenants: part.to_vec(),
-                epoch,
-            }));
+            let message = Some(Up::Health(Health { tenants: part.to_vec(), epoch }));
             up.try_send(SessionRequest { message }).is_ok()
         })
     }
@@ -293,8 +286,7 @@ impl Link {
                     "connected to the registry"
                 );
                 self.connected.store(true, std::sync::atomic::Ordering::Relaxed);
-                self.takes_health
-                    .store(welcome.takes_health, std::sync::atomic::Ordering::Relaxed);
+                self.takes_health.store(welcome.takes_health, std::sync::atomic::Ordering::Relaxed);
                 self.finished.notify_one();
             }
             Down::BeatAck(ack) => {
@@ -310,10 +302,7 @@ impl Link {
             Down::Records(batch) => self.records.take(batch.records),
             Down::FindingsAck(ack) => {
                 if !ack.refused.is_empty() {
-                    warn!(
-                        why = ack.refused,
-                        "the registry rejected an isolation check report"
-                    );
+                    warn!(why = ack.refused, "the registry rejected an isolation check report");
                 }
                 self.isolation.acknowledged(ack.round, ack.refused.is_empty());
             }
@@ -359,10 +348,7 @@ impl Link {
             };
             match performed {
                 Ok(report) => {
-                    let pending = PendingReport {
-                        report,
-                        is_sent: false,
-                    };
+                    let pending = PendingReport { report, is_sent: false };
                     link.unacknowledged.lock().insert(key.clone(), pending);
                 }
                 Err(error) => {
@@ -380,9 +366,7 @@ impl Link {
         if kind.runs_on(&self.executor.hosting) == RunsOn::Primary {
             let promoted =
                 tokio::time::timeout(PROMOTION_TIMEOUT, self.executor.hosting.wait_until_primary());
-            promoted
-                .await
-                .map_err(|_| io::Error::other("this member is not the primary"))?;
+            promoted.await.map_err(|_| io::Error::other("this member is not the primary"))?;
         }
         // Another primary may have carried the operation further since.
         if order.epoch < self.replication.borrow().epoch {
@@ -396,10 +380,7 @@ impl Link {
         let (mut folders, mut unusable_channels) = (Vec::new(), Vec::new());
         for (channel, status) in self.executor.folder_status.borrow().clone() {
             match status {
-                Ok(newest_version) => folders.push(FolderChannel {
-                    channel,
-                    newest_version,
-                }),
+                Ok(newest_version) => folders.push(FolderChannel { channel, newest_version }),
                 Err(why) => unusable_channels.push(UnusableChannel { channel, why }),
             }
         }
@@ -415,10 +396,7 @@ impl Link {
             system_identifier: health.system_identifier,
             unusable_channels,
             schemas: Some(SchemaSupport { folders }),
-            config: self
-                .tuner
-                .as_ref()
-                .map(|tuner| convert::config_status(&tuner.status())),
+            config: self.tuner.as_ref().map(|tuner| convert::config_status(&tuner.status())),
             icu_locales: true,
             software: self.software.current(&self.executor),
             encryption: self.encryption.current(),
@@ -482,10 +460,7 @@ impl Link {
             connections,
             progress,
             open_steps: self.load().0 as u32,
-            last_audit: self
-                .isolation
-                .last()
-                .map(|(last, _)| convert::time::duration(last.ended.elapsed())),
+            last_audit: self.isolation.last().map(|(last, _)| convert::time::duration(last.ended.elapsed())),
         }
     }
 }
@@ -495,11 +470,8 @@ fn tenant_health(id: &TenantId, health: &DatabaseHealth, last_checked: Option<&I
     let (schema_version, not_ready) = match &health.verdict {
         Some(Ok(version)) => (*version, None),
         Some(Err((cause, detail))) => {
-            let not_ready = NotReady {
-                cause: convert::cause(*cause) as i32,
-                detail: detail.clone(),
-                since: None,
-            };
+            let not_ready =
+                NotReady { cause: convert::cause(*cause) as i32, detail: detail.clone(), since: None };
             (None, Some(not_ready))
         }
         None => (None, None),

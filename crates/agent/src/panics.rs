@@ -28,10 +28,7 @@ pub(crate) fn exit_on_panic() {
 
 /// Ends the process as a panic does.
 pub(crate) fn exit_for_dead_task(task: &str) -> ! {
-    tracing::error!(
-        task,
-        "the agent exits because a task has ended; PostgreSQL keeps running"
-    );
+    tracing::error!(task, "the agent exits because a task has ended; PostgreSQL keeps running");
     exit()
 }
 
@@ -43,8 +40,5 @@ fn exit() -> ! {
 /// Returns `None` if `work` panics. For steps: the registry would order one again after each restart, so one tenant's
 /// step could keep the agent down.
 pub(crate) async fn contain<T>(work: impl Future<Output = T>) -> Option<T> {
-    CONTAINED
-        .scope((), AssertUnwindSafe(work).catch_unwind())
-        .await
-        .ok()
+    CONTAINED.scope((), AssertUnwindSafe(work).catch_unwind()).await.ok()
 }

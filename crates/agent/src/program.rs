@@ -95,10 +95,7 @@ enum ConfigCommand {
 
 /// Disables core dumps of the agent and its PostgreSQL. Their memory holds passwords and tenants' data.
 fn disable_core_dumps() -> std::io::Result<()> {
-    let none = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
+    let none = Rlimit { current: Some(0), maximum: Some(0) };
     Ok(setrlimit(Resource::Core, none)?)
 }
 
@@ -143,20 +140,14 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     start_logs(&layered.config.logs)?;
-    if let Some(AgentCommand::Records {
-        verb: RecordsCommand::Export { file },
-    }) = &cli.verb
-    {
+    if let Some(AgentCommand::Records { verb: RecordsCommand::Export { file } }) = &cli.verb {
         let count = records::export(&layered.config.data_dir, &layered.config.name, file)?;
         println!("{count} records in {}", file.display());
         return Ok(());
     }
     // Only the first call counts, and there is only one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let ended = match cli.verb {
         Some(AgentCommand::Join { token_file }) => {
             runtime.block_on(agent::join(&layered.config, &token_file))
@@ -176,16 +167,10 @@ fn start() -> anyhow::Result<()> {
 
 fn start_logs(logs: &Logs) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(with_own_crates(&logs.filter))?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     match logs.format {
         LogFormat::Json => builder.json().finish().with(filter_fn(may_be_logged)).init(),
-        LogFormat::Text => builder
-            .with_ansi(false)
-            .finish()
-            .with(filter_fn(may_be_logged))
-            .init(),
+        LogFormat::Text => builder.with_ansi(false).finish().with(filter_fn(may_be_logged)).init(),
     }
     Ok(())
 }
@@ -193,9 +178,7 @@ fn start_logs(logs: &Logs) -> anyhow::Result<()> {
 /// Extends each directive for `reeve_agent` to the agent's other two crates. The filter's own directives come last, so
 /// they take precedence.
 fn with_own_crates(filter: &str) -> String {
-    let of_agent = filter
-        .split(',')
-        .filter_map(|one| one.strip_prefix("reeve_agent"));
+    let of_agent = filter.split(',').filter_map(|one| one.strip_prefix("reeve_agent"));
     let added = of_agent.map(|rest| format!("reeve_database{rest},reeve_host{rest},"));
     added.chain([filter.to_owned()]).collect()
 }

@@ -4,10 +4,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const ARCHIVE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../tests/releases/36594f30.tar.gz"
-);
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases/36594f30.tar.gz");
 
 pub(crate) fn agent_folder(member: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();

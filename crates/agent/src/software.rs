@@ -75,21 +75,13 @@ async fn read(hosting: &Hosting, allowed: &[String]) -> Result<MemberSoftware, E
     };
     let (libc, icu): (Option<String>, Option<String>) =
         sqlx::query_as(COLLATION_VERSIONS).fetch_one(&mut session).await?;
-    let extensions: Vec<(String, String)> = sqlx::query_as(EXTENSIONS)
-        .bind(allowed)
-        .fetch_all(&mut session)
-        .await?;
-    let extension = |(name, default_version): (String, String)| Extension {
-        name,
-        default_version,
-    };
+    let extensions: Vec<(String, String)> =
+        sqlx::query_as(EXTENSIONS).bind(allowed).fetch_all(&mut session).await?;
+    let extension = |(name, default_version): (String, String)| Extension { name, default_version };
     let pgbackrest_error = match hosting.own() {
         Some(host) => {
             host.server().release("postgres", session).await;
-            pitr::check_pgbackrest(host)
-                .await
-                .err()
-                .map(|error| error.to_string())
+            pitr::check_pgbackrest(host).await.err().map(|error| error.to_string())
         }
         None => {
             // The readings are taken, so an error in closing does not matter.

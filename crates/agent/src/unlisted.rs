@@ -82,9 +82,7 @@ async fn replaced(server: &Server, tenants: &BTreeSet<TenantId>) -> Result<Vec<S
 async fn unlisted(api: &Api, replaced: &[String]) -> Result<BTreeSet<String>, Error> {
     let mut unlisted = BTreeSet::new();
     for names in replaced.chunks(UNLISTED_QUERY_MAX) {
-        let mut request = tonic::Request::new(GetAdmissionRequest {
-            replaced_databases: names.to_vec(),
-        });
+        let mut request = tonic::Request::new(GetAdmissionRequest { replaced_databases: names.to_vec() });
         request.set_timeout(REGISTRY_TIMEOUT);
         let answer = (api.agents().get_admission(request).await)
             .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?;

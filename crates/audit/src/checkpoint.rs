@@ -85,8 +85,7 @@ impl Signer {
     /// From 32 random bytes.
     pub fn from_seed(seed: &[u8]) -> Result<Signer, String> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed);
-        pair.map(Signer)
-            .map_err(|error| format!("the signing key is invalid: {error}"))
+        pair.map(Signer).map_err(|error| format!("the signing key is invalid: {error}"))
     }
 
     pub fn public(&self) -> Hex {
@@ -100,11 +99,7 @@ impl Signer {
         let json = serde_json::to_string(&checkpoint).unwrap_or_default();
         let signature = self.0.sign(&[CONTEXT, json.as_bytes()].concat());
         let bytes = format!("{json}\n{}\n", hex::encode(signature.as_ref())).into_bytes();
-        Signed {
-            checkpoint,
-            hash: digest::of_bytes(&[&bytes]),
-            bytes,
-        }
+        Signed { checkpoint, hash: digest::of_bytes(&[&bytes]), bytes }
     }
 }
 
@@ -121,9 +116,7 @@ impl Signed {
         let (json, written) = lines.ok_or(MALFORMED)?;
         let Versioned { version } = serde_json::from_str(json).map_err(|_| MALFORMED)?;
         if version != VERSION {
-            return Err(format!(
-                "it is of version {version}; this program reads version {VERSION}"
-            ));
+            return Err(format!("it is of version {version}; this program reads version {VERSION}"));
         }
         let checkpoint: Checkpoint = serde_json::from_str(json).map_err(|_| MALFORMED)?;
         let signature = hex::decode(written).unwrap_or_default();
@@ -132,11 +125,7 @@ impl Signed {
         if verified.is_err() || hex::encode(&signature) != written {
             return Err("its signature does not match its content".to_owned());
         }
-        Ok(Signed {
-            checkpoint,
-            bytes: bytes.to_vec(),
-            hash: digest::of_bytes(&[bytes]),
-        })
+        Ok(Signed { checkpoint, bytes: bytes.to_vec(), hash: digest::of_bytes(&[bytes]) })
     }
 }
 
@@ -158,10 +147,7 @@ impl Expiry {
 
 impl From<ShardHead> for Head {
     fn from(head: ShardHead) -> Head {
-        Head {
-            sequence: head.sequence,
-            chain: head.chain.0,
-        }
+        Head { sequence: head.sequence, chain: head.chain.0 }
     }
 }
 

@@ -33,12 +33,7 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
             }
         }
     }
-    let mut sweep = Sweep {
-        newest,
-        is_held,
-        last_entries,
-        removed: 0,
-    };
+    let mut sweep = Sweep { newest, is_held, last_entries, removed: 0 };
     for store in stores {
         let swept = match sweep.records(store).await {
             Ok(()) => sweep.segments(store).await,

@@ -63,16 +63,13 @@ impl Line {
                 chain: hash("chain", &line.chain)?,
             }),
             RawLine::Head(HeadLine { head }) => Line::Head {
-                head: Head {
-                    sequence: head.sequence,
-                    chain: hash("chain", &head.chain)?,
-                },
+                head: Head { sequence: head.sequence, chain: hash("chain", &head.chain)? },
                 shard: head.shard,
             },
         };
         if line.write() != text {
             return Err(
-                "its formatting differs from what `reeve audit export` writes, so it was edited".to_owned(),
+                "its formatting differs from what `reeve audit export` writes, so it was edited".to_owned()
             );
         }
         Ok(line)

@@ -50,10 +50,7 @@ pub(crate) fn records(number: u64, first: &Record, last: &Record) -> String {
 /// The checkpoint's number and the shard.
 pub(crate) fn parse_records(name: &str) -> Option<(u64, &str)> {
     let (number, file) = name.strip_prefix(RECORDS)?.strip_prefix('/')?.split_once('/')?;
-    Some((
-        number.parse().ok()?,
-        file.strip_suffix(".jsonl")?.split_once('.')?.0,
-    ))
+    Some((number.parse().ok()?, file.strip_suffix(".jsonl")?.split_once('.')?.0))
 }
 
 /// The member and the entry's number.
@@ -74,10 +71,7 @@ pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
 pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
     let last = stamp(part.last_time).min(TIME_MAX);
     (name.first, name.last) == (stamp(part.first_time).min(last), last)
-        && name
-            .tenant
-            .as_ref()
-            .is_none_or(|tenant| tenant.as_str() == part.tenant_id)
+        && name.tenant.as_ref().is_none_or(|tenant| tenant.as_str() == part.tenant_id)
 }
 
 /// The full names of all objects below a folder.

@@ -40,10 +40,8 @@ impl<'a> Writer<'a> {
     /// Reads the store's newest checkpoints. Read State afterwards, so that it is not older than they are.
     pub async fn open(store: &'a Store, signer: &'a Signer) -> Result<Writer<'a>, StoreError> {
         let names = objects::list(store, objects::CHECKPOINTS).await?;
-        let numbers: BTreeSet<u64> = names
-            .iter()
-            .filter_map(|name| objects::parse_checkpoint(name))
-            .collect();
+        let numbers: BTreeSet<u64> =
+            names.iter().filter_map(|name| objects::parse_checkpoint(name)).collect();
         let (mut newest, mut base) = (None, Checkpoint::default());
         for &number in numbers.iter().rev() {
             let bytes = objects::read(store, &objects::checkpoint(number)).await?;
@@ -54,13 +52,7 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
-        Ok(Writer {
-            store,
-            signer,
-            numbers,
-            newest: newest.unwrap_or_default(),
-            base,
-        })
+        Ok(Writer { store, signer, numbers, newest: newest.unwrap_or_default(), base })
     }
 
     /// Writes the checkpoint of this State. The records of the `held` tenants do not expire with it.
@@ -103,14 +95,9 @@ impl<'a> Writer<'a> {
                 copies.push(target.copy(shard.clone(), stored, *head));
             }
             let (sequence, chain) = (head.sequence, Hex(head.chain));
-            checkpoint
-                .shards
-                .insert(shard.to_string(), ShardHead { sequence, chain });
+            checkpoint.shards.insert(shard.to_string(), ShardHead { sequence, chain });
         }
-        stream::iter(copies)
-            .buffer_unordered(PARALLEL)
-            .try_collect::<()>()
-            .await?;
+        stream::iter(copies).buffer_unordered(PARALLEL).try_collect::<()>().await?;
         for (member, head) in &state.audit_store.members {
             let head = MemberHead {
                 entry: head.entry,
@@ -121,9 +108,7 @@ impl<'a> Writer<'a> {
             checkpoint.members.insert(member.to_string(), head);
         }
         let signed = self.signer.sign(checkpoint);
-        target
-            .put(&objects::checkpoint(number), signed.bytes.clone())
-            .await?;
+        target.put(&objects::checkpoint(number), signed.bytes.clone()).await?;
         Ok(signed)
     }
 
@@ -149,10 +134,7 @@ impl<'a> Writer<'a> {
             let number = before.of(&shard);
             (shard, number)
         });
-        Ok(Expiry {
-            through,
-            held: held.collect(),
-        })
+        Ok(Expiry { through, held: held.collect() })
     }
 }
 
@@ -184,11 +166,7 @@ struct Target<'a> {
 impl Target<'_> {
     /// Copies the records after `stored`, or all of them if a restore has taken the shard another way.
     async fn copy(&self, shard: Arc<str>, stored: Head, head: Head) -> Result<(), StoreError> {
-        let mut at = if stored.sequence < head.sequence {
-            stored
-        } else {
-            Head::default()
-        };
+        let mut at = if stored.sequence < head.sequence { stored } else { Head::default() };
         while at.sequence < head.sequence {
             let count = (head.sequence - at.sequence).min(RECORDS_MAX) as usize;
             let (archive, name, from) = (self.archive.clone(), shard.clone(), at.sequence + 1);
@@ -202,21 +180,14 @@ impl Target<'_> {
                 continue;
             }
             let name = objects::records(self.number, first, last);
-            at = Head {
-                sequence: last.sequence,
-                chain: last.chain,
-            };
-            let lines = records
-                .into_iter()
-                .map(|record| Line::Record(record).write() + "\n");
+            at = Head { sequence: last.sequence, chain: last.chain };
+            let lines = records.into_iter().map(|record| Line::Record(record).write() + "\n");
             let text: String = lines.collect();
             self.put(&name, text.into_bytes()).await?;
         }
         match at == head {
             true => Ok(()),
-            false => Err(other(format!(
-                "the leader's records of shard {shard} do not end at its head"
-            ))),
+            false => Err(other(format!("the leader's records of shard {shard} do not end at its head"))),
         }
     }
 

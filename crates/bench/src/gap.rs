@@ -22,12 +22,7 @@ mod tests {
 
     #[test]
     fn the_longest_silence_is_found_in_any_order() {
-        let ms = |list: &[u64]| {
-            list.iter()
-                .copied()
-                .map(Duration::from_millis)
-                .collect::<Vec<_>>()
-        };
+        let ms = |list: &[u64]| list.iter().copied().map(Duration::from_millis).collect::<Vec<_>>();
         let found = longest(ms(&[900, 10, 20, 30, 890]));
         assert_eq!(found, Some(Duration::from_millis(860)));
         assert_eq!(longest(ms(&[5])), None);

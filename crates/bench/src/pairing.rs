@@ -66,14 +66,8 @@ impl Comparison {
             ours.len(),
             peer.len()
         );
-        ensure!(
-            peer.iter().all(|value| *value > 0.0),
-            "no ratio can be computed: the peer has {peer:?}"
-        );
-        let rounds = Rounds {
-            ours: ours.to_vec(),
-            peer: peer.to_vec(),
-        };
+        ensure!(peer.iter().all(|value| *value > 0.0), "no ratio can be computed: the peer has {peer:?}");
+        let rounds = Rounds { ours: ours.to_vec(), peer: peer.to_vec() };
         let ratios = rounds.ratios();
         let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
         let greatest = ratios.iter().copied().fold(f64::NEG_INFINITY, f64::max);

@@ -27,15 +27,10 @@ fn parse(status: &str, field: &str) -> Option<u64> {
 /// The value of a metric whose labels hold this word; 0 while there is none.
 pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     let quoted = format!("\"{label}\"");
-    let mut lines = page
-        .lines()
-        .filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
+    let mut lines = page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
     let value = lines.find_map(|rest| {
         let (labels, value) = rest.split_once('}')?;
-        labels
-            .contains(&quoted)
-            .then(|| value.trim().parse().ok())
-            .flatten()
+        labels.contains(&quoted).then(|| value.trim().parse().ok()).flatten()
     });
     value.unwrap_or_default()
 }
@@ -52,10 +47,7 @@ mod tests {
 
     #[test]
     fn memory_is_read_in_bytes_and_a_process_that_is_not_there_has_none() {
-        assert_eq!(
-            parse("Name:\ta\nVmRSS:\t     12 kB\nVmData: 1 kB\n", "VmRSS:"),
-            Some(12_288)
-        );
+        assert_eq!(parse("Name:\ta\nVmRSS:\t     12 kB\nVmData: 1 kB\n", "VmRSS:"), Some(12_288));
         assert_eq!(parse("Name:\ta\n", "VmRSS:"), None);
         assert!(resident(i32::try_from(std::process::id()).unwrap()).unwrap() > 0);
         assert!(resident(-1).is_err());

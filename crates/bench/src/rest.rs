@@ -31,47 +31,30 @@ pub struct Plan {
 /// Each read's name, with its median microseconds over REST and over gRPC.
 pub async fn measure(plan: Plan) -> Result<Vec<(&'static str, Comparison)>> {
     let builder = Fleet::builder().nodes(1).regions([""; 0]).direct();
-    let fleet = builder
-        .node_env("REEVE_REGISTRY_WEB__PLAIN_HTTP", "false")
-        .start()
-        .await?;
+    let fleet = builder.node_env("REEVE_REGISTRY_WEB__PLAIN_HTTP", "false").start().await?;
     let _agents = fake_agent::region(&fleet, REGION, 1).await?;
     let api = fleet.api();
     for number in 0..plan.tenants {
         let slug = format!("clinic-{number}");
-        let created = tenants::create(
-            api,
-            tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr"),
-        )
-        .await?;
+        let created =
+            tenants::create(api, tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr")).await?;
         tenants::ended(api, &created.id, TIMEOUT).await?;
     }
     let rest = Rest::connect(&fleet).await?;
-    let get = v1::GetTenantRequest {
-        tenant: "clinic-0".to_owned(),
-        ..Default::default()
-    };
-    let list = v1::ListTenantsRequest {
-        page_size: plan.tenants,
-        ..Default::default()
-    };
+    let get = v1::GetTenantRequest { tenant: "clinic-0".to_owned(), ..Default::default() };
+    let list = v1::ListTenantsRequest { page_size: plan.tenants, ..Default::default() };
     let list_path = format!("/v1/tenants?page_size={}", plan.tenants);
 
     let mut samples = Samples::default();
     for _ in 0..plan.rounds {
         let by_rest = time(plan, async || rest.get("/v1/tenants/clinic-0").await).await?;
         samples.push("rest get", by_rest);
-        let by_grpc = time(plan, async || {
-            anyhow::Ok(api.tenants().get_tenant(get.clone()).await?)
-        })
-        .await?;
+        let by_grpc = time(plan, async || anyhow::Ok(api.tenants().get_tenant(get.clone()).await?)).await?;
         samples.push("grpc get", by_grpc);
         let by_rest = time(plan, async || rest.get(&list_path).await).await?;
         samples.push("rest list", by_rest);
-        let by_grpc = time(plan, async || {
-            anyhow::Ok(api.tenants().list_tenants(list.clone()).await?)
-        })
-        .await?;
+        let by_grpc =
+            time(plan, async || anyhow::Ok(api.tenants().list_tenants(list.clone()).await?)).await?;
         samples.push("grpc list", by_grpc);
     }
     fleet.shutdown().await?;
@@ -83,18 +66,9 @@ pub async fn measure(plan: Plan) -> Result<Vec<(&'static str, Comparison)>> {
 
 /// The table of what `measure` returned.
 pub fn table(reads: &[(&str, Comparison)]) -> String {
-    let mut table = format!(
-        "{:<16}{:>12}{:>12}{:>8}  range\n",
-        "median of", "REST", "gRPC", "ratio"
-    );
+    let mut table = format!("{:<16}{:>12}{:>12}{:>8}  range\n", "median of", "REST", "gRPC", "ratio");
     for (name, times) in reads {
-        let Comparison {
-            ours,
-            peer,
-            ratio,
-            range: [least, most],
-            ..
-        } = times;
+        let Comparison { ours, peer, ratio, range: [least, most], .. } = times;
         table += &format!("{name:<16}{ours:>9.0} µs{peer:>9.0} µs{ratio:>8.2}  {least:.2} to {most:.2}\n");
     }
     table
@@ -121,33 +95,18 @@ impl Rest {
     async fn connect(fleet: &Fleet) -> Result<Rest> {
         let url = format!("https://{}", fleet.node(1)?.web());
         let builder = reeve_storage::http_client::builder(&url.parse()?, &fleet.admin_files().ca, TIMEOUT);
-        let http = builder
-            .map_err(anyhow::Error::msg)?
-            .pool_max_idle_per_host(1)
-            .no_proxy()
-            .build()?;
+        let http = builder.map_err(anyhow::Error::msg)?.pool_max_idle_per_host(1).no_proxy().build()?;
         let request = v1::CreateApiTokenRequest {
             name: "bench".to_owned(),
             role: v1::Role::Operator.into(),
             ..Default::default()
         };
-        let token = fleet
-            .api()
-            .identities()
-            .create_api_token(request)
-            .await?
-            .into_inner()
-            .token;
+        let token = fleet.api().identities().create_api_token(request).await?.into_inner().token;
         Ok(Rest { http, url, token })
     }
 
     async fn get(&self, path: &str) -> Result<Value> {
-        let response = self
-            .http
-            .get(format!("{}{path}", self.url))
-            .bearer_auth(&self.token)
-            .send()
-            .await?;
+        let response = self.http.get(format!("{}{path}", self.url)).bearer_auth(&self.token).send().await?;
         ensure!(response.status() == 200, "{path}: {}", response.status());
         Ok(serde_json::from_slice(&response.bytes().await?)?)
     }
@@ -159,17 +118,10 @@ mod tests {
 
     #[tokio::test]
     async fn both_reads_are_measured_on_both_sides() {
-        let plan = Plan {
-            tenants: 10,
-            rounds: 3,
-            calls: 20,
-        };
+        let plan = Plan { tenants: 10, rounds: 3, calls: 20 };
         let reads = measure(plan).await.unwrap();
         println!("{}", table(&reads));
-        let rounds: Vec<usize> = reads
-            .iter()
-            .map(|(_, times)| times.rounds.ratios().len())
-            .collect();
+        let rounds: Vec<usize> = reads.iter().map(|(_, times)| times.rounds.ratios().len()).collect();
         assert_eq!(rounds, [3, 3]);
     }
 }

@@ -123,13 +123,10 @@ impl Settings {
     fn shown(&self) -> String {
         let own = [
             self.in_flight.map(|n| format!("{n} in flight")),
-            self.rates
-                .map(|[ours, peer]| format!("fixed rates of {ours} / {peer} per second")),
+            self.rates.map(|[ours, peer]| format!("fixed rates of {ours} / {peer} per second")),
             self.watchers.map(|n| format!("{n} watchers")),
             self.kills.map(|n| format!("{n} kills")),
-            self.rounds
-                .zip(self.seconds)
-                .map(|(rounds, seconds)| format!("{rounds} × {seconds} s")),
+            self.rounds.zip(self.seconds).map(|(rounds, seconds)| format!("{rounds} × {seconds} s")),
             self.value_bytes.map(|bytes| format!("{bytes} B")),
             (self.failed != [0, 0]).then(|| format!("failed {} / {}", self.failed[0], self.failed[1])),
             self.note.clone(),
@@ -145,11 +142,7 @@ impl Settings {
             format!("{} at {}", self.reeve, self.commit),
             format!("etcd {}", self.etcd),
         ];
-        own.into_iter()
-            .flatten()
-            .chain(all)
-            .collect::<Vec<_>>()
-            .join(", ")
+        own.into_iter().flatten().chain(all).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -188,16 +181,7 @@ impl Row {
 
     /// What has no peer.
     pub fn unpaired(ours: f64, unit: Unit, settings: Settings) -> Row {
-        Row {
-            ours,
-            peer: None,
-            ratio: None,
-            ratio_range: None,
-            cpu_us: None,
-            unit,
-            settings,
-            rounds: None,
-        }
+        Row { ours, peer: None, ratio: None, ratio_range: None, cpu_us: None, unit, settings, rounds: None }
     }
 
     /// The same, with what a call of ours and of the peer's cost the nodes.
@@ -244,20 +228,11 @@ impl Summary {
     /// What each row was made of, round by round; what was measured once has none.
     pub fn rounds(&self) -> BTreeMap<&'static str, &Rounds> {
         let rows = self.rows.iter();
-        rows.filter_map(|(key, row)| Some((*key, row.rounds.as_ref()?)))
-            .collect()
+        rows.filter_map(|(key, row)| Some((*key, row.rounds.as_ref()?))).collect()
     }
 
     pub fn table(&self) -> String {
-        let head = [
-            "ROW",
-            "OURS",
-            "PEER",
-            "RATIO",
-            "RANGE",
-            "CPU PER CALL",
-            "SETTINGS",
-        ];
+        let head = ["ROW", "OURS", "PEER", "RATIO", "RANGE", "CPU PER CALL", "SETTINGS"];
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(head);
         table.add_rows(self.rows.iter().map(|(key, row)| row.cells(key)));
@@ -316,10 +291,7 @@ mod tests {
         let json: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(json.as_object().unwrap().len(), KEYS.len());
         let one = &json["write_256_vs_etcd"];
-        assert_eq!(
-            (one["ratio"].as_f64(), one["unit"].as_str()),
-            (Some(2.5), Some("1/s"))
-        );
+        assert_eq!((one["ratio"].as_f64(), one["unit"].as_str()), (Some(2.5), Some("1/s")));
         assert_eq!(one["ratio_range"], serde_json::json!([2.0, 3.0]));
         assert_eq!(one["settings"]["in_flight"], 256);
         assert!(one["settings"].get("kills").is_none(), "{one}");
@@ -329,10 +301,7 @@ mod tests {
     #[test]
     fn the_rounds_of_a_row_are_kept_and_a_single_value_has_none() {
         let unpaired = Row::unpaired(2.2, Unit::Seconds, Settings::default());
-        let part = Summary::of_part(vec![
-            ("write_1_vs_etcd", row()),
-            ("tenants_100k_list_all_s", unpaired),
-        ]);
+        let part = Summary::of_part(vec![("write_1_vs_etcd", row()), ("tenants_100k_list_all_s", unpaired)]);
         let rounds = serde_json::to_value(part.rounds()).unwrap();
         let wanted = serde_json::json!({"write_1_vs_etcd": {"ours": [300.0, 200.0], "peer": [100.0, 100.0]}});
         assert_eq!(rounds, wanted);

@@ -15,20 +15,14 @@ pub fn ignore_keys(dir: &Path) -> Result<()> {
     for path in [".gitignore", ".dockerignore"].map(|name| dir.join(name)) {
         let at = || format!("writing {}", path.display());
         let known = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
-        let missing = KEY_PATTERNS
-            .iter()
-            .filter(|pattern| !known.lines().any(|line| line == **pattern));
+        let missing = KEY_PATTERNS.iter().filter(|pattern| !known.lines().any(|line| line == **pattern));
         let missing: Vec<&str> = missing.copied().collect();
         if missing.is_empty() {
             continue;
         }
         let gap = if known.is_empty() { "" } else { "\n" };
         fs::create_dir_all(dir).with_context(at)?;
-        let mut file = OpenOptions::new()
-            .append(true)
-            .create(true)
-            .open(&path)
-            .with_context(at)?;
+        let mut file = OpenOptions::new().append(true).create(true).open(&path).with_context(at)?;
         writeln!(file, "{gap}# Reeve's private keys\n{}", missing.join("\n")).with_context(at)?;
     }
     Ok(())
@@ -49,15 +43,9 @@ fn write_mode(path: &Path, text: &str, mode: u32) -> Result<()> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).with_context(at)?;
     }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(path)
-        .with_context(at)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))
-        .with_context(at)?;
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path).with_context(at)?;
+    file.set_permissions(fs::Permissions::from_mode(mode)).with_context(at)?;
     file.write_all(text.as_bytes()).with_context(at)
 }
 

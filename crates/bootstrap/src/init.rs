@@ -70,17 +70,12 @@ impl IdentityFiles {
     /// The admin's files under a cluster's folder.
     pub fn admin(dir: &Path) -> IdentityFiles {
         let dir = dir.join("admin");
-        IdentityFiles {
-            cert: dir.join("admin.crt"),
-            key: dir.join("admin.key"),
-            ca: dir.join("root.crt"),
-        }
+        IdentityFiles { cert: dir.join("admin.crt"), key: dir.join("admin.key"), ca: dir.join("root.crt") }
     }
 
     /// Whether they can be read and the certificate has expired.
     pub fn has_expired(&self) -> bool {
-        self.load()
-            .is_ok_and(|held| held.not_after() <= SystemTime::now())
+        self.load().is_ok_and(|held| held.not_after() <= SystemTime::now())
     }
 
     /// Reads them.
@@ -122,13 +117,11 @@ impl Bootstrap<'_> {
             self.api_address,
             self.peer_address,
         ];
-        let regions = self
-            .regions
-            .iter()
-            .flat_map(|r| [r.name.as_str(), r.display_name.as_str()]);
-        fields.into_iter().chain(regions).fold(0, |sum, field| {
-            crc32c::crc32c_append(crc32c::crc32c_append(sum, field.as_bytes()), &[0])
-        })
+        let regions = self.regions.iter().flat_map(|r| [r.name.as_str(), r.display_name.as_str()]);
+        fields
+            .into_iter()
+            .chain(regions)
+            .fold(0, |sum, field| crc32c::crc32c_append(crc32c::crc32c_append(sum, field.as_bytes()), &[0]))
     }
 }
 
@@ -144,11 +137,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
         dir.display()
     );
     for path in ["root.key", "admin"].map(|name| dir.join(name)) {
-        ensure!(
-            !path.exists(),
-            "{} exists and would be overwritten; name another folder",
-            path.display()
-        );
+        ensure!(!path.exists(), "{} exists and would be overwritten; name another folder", path.display());
     }
     let now = SystemTime::now();
     let root = ca::root(&options.cluster, now).context("the root certificate")?;
@@ -162,9 +151,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     write_secret(&provider_key, &random_hex())?;
     let config = first_node(options, &node_dir, &provider_key);
     let node = SpiffeId::new(&options.cluster, Kind::Node(FIRST_NODE))?;
-    let usage = Usage::Node {
-        hosts: hosts(&options.advertise)?,
-    };
+    let usage = Usage::Node { hosts: hosts(&options.advertise)? };
     certify(&issuer, &node, &usage, &config.identity_files(), &root.cert_pem)?;
     let admin = SpiffeId::new(&options.cluster, Kind::Person(options.admin.clone()))?;
     let admin_files = IdentityFiles::admin(dir);
@@ -189,13 +176,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let text = Zeroizing::new(serde_json::to_string_pretty(&bootstrap)?);
     write_secret(&config.data_dir.join("bootstrap.json"), &text)?;
     let config = config.write(&node_dir.join("registry.toml"))?;
-    Ok(NewCluster {
-        cluster_id,
-        config,
-        admin: admin_files,
-        root_key: dir.join("ca/root.key"),
-        provider_key,
-    })
+    Ok(NewCluster { cluster_id, config, admin: admin_files, root_key: dir.join("ca/root.key"), provider_key })
 }
 
 /// Gives the admin a new certificate from the root kept in `dir/ca`: for one that has expired.
@@ -204,20 +185,11 @@ pub fn renew_admin(cluster: &str, dir: &Path, admin: &str) -> Result<()> {
         let path = dir.join("ca").join(name);
         std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
     };
-    let root = Authority {
-        cert_pem: read("root.crt")?,
-        key_pem: Zeroizing::new(read("root.key")?),
-    };
+    let root = Authority { cert_pem: read("root.crt")?, key_pem: Zeroizing::new(read("root.key")?) };
     let issuing = ca::issuing(&root, cluster, SystemTime::now())?;
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
     let admin = SpiffeId::new(cluster, Kind::Person(admin.to_owned()))?;
-    certify(
-        &issuer,
-        &admin,
-        &Usage::Client,
-        &IdentityFiles::admin(dir),
-        &root.cert_pem,
-    )
+    certify(&issuer, &admin, &Usage::Client, &IdentityFiles::admin(dir), &root.cert_pem)
 }
 
 fn write_root(dir: &Path, root: &Authority) -> Result<()> {
@@ -255,9 +227,7 @@ fn certify(issuer: &Issuer, id: &SpiffeId, usage: &Usage, files: &IdentityFiles,
 fn hosts(advertise: &AdvertisedAddresses) -> Result<Vec<String>> {
     let mut hosts = Vec::new();
     for address in [&advertise.api, &advertise.peer] {
-        let (host, _) = address
-            .rsplit_once(':')
-            .with_context(|| format!("{address:?} is not host:port"))?;
+        let (host, _) = address.rsplit_once(':').with_context(|| format!("{address:?} is not host:port"))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         if !hosts.contains(&host) {
             hosts.push(host);
@@ -280,19 +250,13 @@ mod tests {
             cluster: "hospital".into(),
             dir: dir.to_owned(),
             admin: "admin".into(),
-            regions: vec![Region {
-                name: "vn".into(),
-                display_name: "Vietnam".into(),
-            }],
+            regions: vec![Region { name: "vn".into(), display_name: "Vietnam".into() }],
             listen: ListenAddresses {
                 api: "127.0.0.1:7400".into(),
                 peer: "127.0.0.1:7401".into(),
                 http: "127.0.0.1:7403".into(),
             },
-            advertise: AdvertisedAddresses {
-                api: "n1.example:7400".into(),
-                peer: "[::1]:7401".into(),
-            },
+            advertise: AdvertisedAddresses { api: "n1.example:7400".into(), peer: "[::1]:7401".into() },
             peers: vec![(2, "127.0.0.1:9000".into())],
             settings: toml::Table::new(),
         }

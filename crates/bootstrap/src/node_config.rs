@@ -63,32 +63,16 @@ impl NodeConfig {
         top.insert("data_dir".into(), text(&self.data_dir));
         top.insert("listen".into(), Value::try_from(&self.listen)?);
         top.insert("advertise".into(), Value::try_from(&self.advertise)?);
-        let identity = [
-            ("cert", identity.cert),
-            ("key", identity.key),
-            ("ca", identity.ca),
-        ];
-        top.insert(
-            "identity".into(),
-            table(identity.map(|(key, path)| (key.to_owned(), text(&path)))),
-        );
+        let identity = [("cert", identity.cert), ("key", identity.key), ("ca", identity.ca)];
+        top.insert("identity".into(), table(identity.map(|(key, path)| (key.to_owned(), text(&path)))));
         let keys = [("provider", "file".into()), ("path", text(&self.provider_key))];
-        top.insert(
-            "keys".into(),
-            table(keys.map(|(key, value)| (key.to_owned(), value))),
-        );
+        top.insert("keys".into(), table(keys.map(|(key, value)| (key.to_owned(), value))));
         if !self.peers.is_empty() {
-            let peers = self
-                .peers
-                .iter()
-                .map(|(id, at)| (id.to_string(), at.clone().into()));
+            let peers = self.peers.iter().map(|(id, at)| (id.to_string(), at.clone().into()));
             top.insert("dial".into(), table([("peers".to_owned(), table(peers))]));
         }
         if !self.seeds.is_empty() {
-            top.insert(
-                "seeds".into(),
-                table([("api".to_owned(), self.seeds.clone().into())]),
-            );
+            top.insert("seeds".into(), table([("api".to_owned(), self.seeds.clone().into())]));
         }
         merge(&mut top, &self.settings);
         std::fs::create_dir_all(&self.data_dir)

@@ -30,9 +30,7 @@ mod tests {
 
     #[test]
     fn settings_are_merged_into_the_tables_that_exist() {
-        let mut base: Table = "[raft]\nprofile = \"lan\"\n[listen]\napi = \"a\""
-            .parse()
-            .unwrap();
+        let mut base: Table = "[raft]\nprofile = \"lan\"\n[listen]\napi = \"a\"".parse().unwrap();
         let more: Table = "[raft]\nsnapshot_entries = 50\n[extra]\nx = 1".parse().unwrap();
         merge(&mut base, &more);
         assert_eq!(base["raft"]["profile"].as_str(), Some("lan"));

@@ -97,18 +97,11 @@ async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
 }
 
 async fn get(args: GetArgs, session: &Session) -> Result<(), Failure> {
-    let request = v1::ListAlertsRequest {
-        include_resolved: true,
-        ..Default::default()
-    };
+    let request = v1::ListAlertsRequest { include_resolved: true, ..Default::default() };
     let all = list(request, session).await?.alerts;
     let Some(alert) = all.iter().find(|alert| alert.id == args.alert) else {
         let what = format!("alert {} was not found", args.alert);
-        let failure = Failure::new(
-            Exit::NotFound,
-            what,
-            "no open or recently resolved alert has this id",
-        );
+        let failure = Failure::new(Exit::NotFound, what, "no open or recently resolved alert has this id");
         return Err(failure.fix("`reeve alert ls --all` lists them"));
     };
     session.print(alert)
@@ -120,18 +113,10 @@ async fn list(mut request: v1::ListAlertsRequest, session: &Session) -> Result<A
     let mut alerts = Alerts::default();
     request.page_size = 1000;
     loop {
-        let answer = session
-            .api()?
-            .alerts()
-            .list_alerts(session.ask(request.clone()))
-            .await?
-            .into_inner();
+        let answer = session.api()?.alerts().list_alerts(session.ask(request.clone())).await?.into_inner();
         // A registry that sends no messages also ignores the filters.
         if is_filtered && answer.alerts.iter().any(|alert| alert.message.is_empty()) {
-            return Err(Failure::too_old(
-                "the alerts were not listed",
-                "--tenant and --group",
-            ));
+            return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
         }
         alerts.alerts.extend(answer.alerts.into_iter().map(Alert::from));
         alerts.freshness = Some(Freshness::of(answer.freshness));
@@ -155,11 +140,7 @@ async fn ack(args: AckArgs, session: &Session) -> Result<(), Failure> {
         undo: args.undo,
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .alerts()
-        .acknowledge_alert(session.ask(request))
-        .await?;
+    let answer = session.api()?.alerts().acknowledge_alert(session.ask(request)).await?;
     show(answer.into_inner().alert, would, args.trial, session)
 }
 
@@ -180,9 +161,6 @@ fn show(
     trial: DryRunArgs,
     session: &Session,
 ) -> Result<(), Failure> {
-    let alerts = Alerts {
-        alerts: alert.into_iter().map(Alert::from).collect(),
-        freshness: None,
-    };
+    let alerts = Alerts { alerts: alert.into_iter().map(Alert::from).collect(), freshness: None };
     trial.print(session, would, alerts)
 }

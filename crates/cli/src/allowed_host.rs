@@ -45,13 +45,7 @@ pub async fn run(args: AllowedHostArgs, session: &Session) -> Result<(), Failure
         Verb::Rm(change) => (Vec::new(), change.hosts, change.trial),
         Verb::Ls => {
             let request = session.ask(v1::GetAllowedHostsRequest::default());
-            let hosts = session
-                .api()?
-                .webhooks()
-                .get_allowed_hosts(request)
-                .await?
-                .into_inner()
-                .hosts;
+            let hosts = session.api()?.webhooks().get_allowed_hosts(request).await?.into_inner().hosts;
             return session.print(&Hosts { hosts });
         }
     };
@@ -65,11 +59,7 @@ pub async fn run(args: AllowedHostArgs, session: &Session) -> Result<(), Failure
     let changed =
         changed.map_err(|status| Failure::from(status).doing("the allowed hosts were not changed"))?;
     let hosts = changed.into_inner().hosts;
-    trial.print(
-        session,
-        "these hosts would be allowed".to_owned(),
-        Hosts { hosts },
-    )
+    trial.print(session, "these hosts would be allowed".to_owned(), Hosts { hosts })
 }
 
 #[derive(Serialize)]

@@ -220,21 +220,13 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             crate::args::synonyms::name_verbs(&mut parse_error, &command());
             // Help and usage go where clap sends them; a closed stream has nobody to tell.
             let _ = parse_error.print();
-            return if parse_error.use_stderr() {
-                Exit::Usage
-            } else {
-                Exit::Ok
-            }
-            .into();
+            return if parse_error.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
         }
     };
     let session = Session::new(cli.globals, cli.link);
     let result = dispatch(cli.noun, &session).await;
     match &result {
-        Ok(()) => session
-            .renew()
-            .await
-            .unwrap_or_else(|warning| session.say(&warning)),
+        Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
         // The command's own error is the one to show.
         Err(_) => drop(session.renew().await),
@@ -720,10 +712,7 @@ mod tests {
             "start or end the caller's own access; `cluster join-token` has a dry run",
             &["cluster enroll", "host join", "login", "logout", "console"],
         ),
-        (
-            "scan and look; `isolation scan` can be tried",
-            &["isolation test"],
-        ),
+        ("scan and look; `isolation scan` can be tried", &["isolation test"]),
         (
             "are there to do it",
             &[
@@ -743,27 +732,18 @@ mod tests {
     fn every_verb_that_changes_something_can_be_tried() {
         let mut all = Vec::new();
         walk(&command(), "", &mut |path, verb| {
-            let can_be = verb
-                .get_arguments()
-                .any(|argument| argument.get_long() == Some("dry-run"));
+            let can_be = verb.get_arguments().any(|argument| argument.get_long() == Some("dry-run"));
             if !verb.is_subcommand_required_set() {
                 all.push((path.trim_start().to_owned(), can_be));
             }
         });
         let is_listed = |verb: &str| NOT_TRIED.iter().any(|(_, verbs)| verbs.contains(&verb));
         for (verb, can_be) in &all {
-            assert_ne!(
-                *can_be,
-                is_listed(verb),
-                "{verb} has --dry-run, or a reason why not"
-            );
+            assert_ne!(*can_be, is_listed(verb), "{verb} has --dry-run, or a reason why not");
         }
         for (why, verbs) in NOT_TRIED {
             for verb in verbs {
-                assert!(
-                    all.iter().any(|(known, _)| known == verb),
-                    "{verb} ({why}) is no verb"
-                );
+                assert!(all.iter().any(|(known, _)| known == verb), "{verb} ({why}) is no verb");
             }
         }
     }
@@ -772,11 +752,7 @@ mod tests {
     fn the_help_names_every_noun_and_every_exit_code() {
         let help = command().render_long_help().to_string();
         for noun in command().get_subcommands() {
-            assert!(
-                help.contains(&format!(" {}  ", noun.get_name())),
-                "{}: {help}",
-                noun.get_name()
-            );
+            assert!(help.contains(&format!(" {}  ", noun.get_name())), "{}: {help}", noun.get_name());
         }
         for code in [
             "0 ok",
@@ -824,10 +800,7 @@ mod tests {
         assert_eq!(cli.globals.context.as_deref(), Some("dev"));
         assert!(cli.globals.quiet);
         for odd in ["soon", "-1s", "200000000h"] {
-            assert!(
-                parse(&format!("reeve op wait op_1 --timeout={odd}")).is_err(),
-                "{odd}"
-            );
+            assert!(parse(&format!("reeve op wait op_1 --timeout={odd}")).is_err(), "{odd}");
         }
         assert!(
             parse("reeve cluster join-token --role agent --name vn-1").is_err(),
@@ -850,17 +823,10 @@ mod tests {
             ("250ms", 250),
         ] {
             let cli = parse(&format!("reeve op wait op_1 --timeout {text}")).unwrap();
-            assert_eq!(
-                cli.globals.timeout,
-                Some(std::time::Duration::from_millis(millis)),
-                "{text}"
-            );
+            assert_eq!(cli.globals.timeout, Some(std::time::Duration::from_millis(millis)), "{text}");
         }
         for refused in ["7", "1mo", "366d"] {
-            assert!(
-                parse(&format!("reeve op wait op_1 --timeout {refused}")).is_err(),
-                "{refused}"
-            );
+            assert!(parse(&format!("reeve op wait op_1 --timeout {refused}")).is_err(), "{refused}");
         }
         assert!(parse("reeve cluster join-token --role node --ttl 1d").is_ok());
     }
@@ -868,18 +834,12 @@ mod tests {
     #[test]
     fn names_and_choices_may_have_capitals_and_lists_spaces() {
         for (typed, meant) in [
-            (
-                "tenant ls --region VN --state Active -o JSON",
-                "tenant ls --region vn --state active -o json",
-            ),
+            ("tenant ls --region VN --state Active -o JSON", "tenant ls --region vn --state active -o json"),
             (
                 "tenant create Hue --region \tvn --allow ::1,\t::2",
                 "tenant create hue --region vn --allow ::1,::2",
             ),
-            (
-                "group fence VN-1 --confirm VN-1",
-                "group fence vn-1 --confirm vn-1",
-            ),
+            ("group fence VN-1 --confirm VN-1", "group fence vn-1 --confirm vn-1"),
             ("region create EU", "region create eu"),
         ] {
             let parsed = |words| format!("{:?}", parse(&format!("reeve {words}")).unwrap());
@@ -895,17 +855,9 @@ mod tests {
         for verb in ["tenant ls", "isolation report", "cluster members"] {
             assert!(parse(&format!("reeve {verb} -o name")).is_ok(), "{verb}");
         }
-        let refused = parse("reeve cluster remove-node 3 -o name")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            refused.contains("it is supported by") && refused.contains("cluster members"),
-            "{refused}"
-        );
-        assert!(
-            parse("reeve cluster status --every 5s").is_err(),
-            "every is for --watch"
-        );
+        let refused = parse("reeve cluster remove-node 3 -o name").unwrap_err().to_string();
+        assert!(refused.contains("it is supported by") && refused.contains("cluster members"), "{refused}");
+        assert!(parse("reeve cluster status --every 5s").is_err(), "every is for --watch");
     }
 
     #[tokio::test]
@@ -921,9 +873,6 @@ mod tests {
     async fn words_that_are_no_command_are_a_usage_error() {
         let code = run(["reeve", "tenant", "destroy"].map(OsString::from)).await;
         assert_eq!(code, ExitCode::from(2));
-        assert_eq!(
-            run(["reeve", "version", "-q"].map(OsString::from)).await,
-            ExitCode::from(0)
-        );
+        assert_eq!(run(["reeve", "version", "-q"].map(OsString::from)).await, ExitCode::from(0));
     }
 }

@@ -52,26 +52,14 @@ pub async fn run(args: ApprovalArgs, session: &Session) -> Result<(), Failure> {
 }
 
 async fn ls(include_ended: bool, session: &Session) -> Result<(), Failure> {
-    let request = session.ask(v1::ListApprovalsRequest {
-        include_ended,
-        read: None,
-    });
-    let response = session
-        .api()?
-        .policies()
-        .list_approvals(request)
-        .await?
-        .into_inner();
+    let request = session.ask(v1::ListApprovalsRequest { include_ended, read: None });
+    let response = session.api()?.policies().list_approvals(request).await?.into_inner();
     let approvals = response.approvals.into_iter().map(Approval::from).collect();
     session.print(&Approvals { approvals })
 }
 
 async fn decide(args: DecideArgs, approve: bool, session: &Session) -> Result<(), Failure> {
-    let would = format!(
-        "{} would be {}",
-        args.approval,
-        if approve { "approved" } else { "rejected" }
-    );
+    let would = format!("{} would be {}", args.approval, if approve { "approved" } else { "rejected" });
     let request = v1::DecideApprovalRequest {
         request_id: session.request_id(),
         approval: args.approval,
@@ -79,11 +67,7 @@ async fn decide(args: DecideArgs, approve: bool, session: &Session) -> Result<()
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .policies()
-        .decide_approval(session.ask(request))
-        .await?;
+    let response = session.api()?.policies().decide_approval(session.ask(request)).await?;
     let decided = Approval::from(response.into_inner().approval.unwrap_or_default());
     args.trial.print(session, would, decided)
 }
@@ -178,10 +162,7 @@ impl Show for Approvals {
     }
 
     fn names(&self) -> Vec<String> {
-        self.approvals
-            .iter()
-            .map(|approval| approval.id.clone())
-            .collect()
+        self.approvals.iter().map(|approval| approval.id.clone()).collect()
     }
 
     fn page(&self) -> Page {

@@ -78,9 +78,7 @@ struct Gated {
 pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
     match ca.verb {
         Verb::Status => session.print(&Status::from(get(session).await?)),
-        Verb::Bundle => session.print(&Bundle {
-            roots_pem: get(session).await?.roots_pem,
-        }),
+        Verb::Bundle => session.print(&Bundle { roots_pem: get(session).await?.roots_pem }),
         Verb::Sync => {
             session.follow_ca().await?;
             session.say("your certificate and roots are up to date");
@@ -89,13 +87,7 @@ pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
         Verb::Renew(args) => renew(args, session).await,
         Verb::Rotate(Rotate::Start(trial)) => {
             let args = Gated { force: false, trial };
-            rotate(
-                Step::Start,
-                args,
-                "a new root would be created and trusted",
-                session,
-            )
-            .await
+            rotate(Step::Start, args, "a new root would be created and trusted", session).await
         }
         Verb::Rotate(Rotate::Switch(args)) => {
             rotate(Step::Switch, args, "the new root would issue", session).await
@@ -110,11 +102,7 @@ pub async fn run(ca: Ca, session: &Session) -> Result<(), Failure> {
 }
 
 async fn get(session: &Session) -> Result<v1::Ca, Failure> {
-    let response = session
-        .api()?
-        .ca()
-        .get_ca(session.ask(v1::GetCaRequest::default()))
-        .await?;
+    let response = session.api()?.ca().get_ca(session.ask(v1::GetCaRequest::default())).await?;
     Ok(response.into_inner().ca.unwrap_or_default())
 }
 
@@ -141,10 +129,7 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     };
     let response = session.api()?.ca().renew_ca(session.ask(request)).await;
-    let ca = response
-        .map_err(|status| Failure::from(status).doing(STAYS))?
-        .into_inner()
-        .ca;
+    let ca = response.map_err(|status| Failure::from(status).doing(STAYS))?.into_inner().ca;
     print(ca, "the issuing CA would be renewed", args.trial, session).await
 }
 

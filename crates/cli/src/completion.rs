@@ -56,20 +56,14 @@ pub fn completion(args: &Completion, session: &Session) -> Result<(), Failure> {
 
 pub fn man(args: &Manual, session: &Session) -> Result<(), Failure> {
     let refused = |error: io::Error| {
-        Failure::error(
-            format!("the man pages were not written to {}", args.dir.display()),
-            error.to_string(),
-        )
-        .fix("name a folder that you may write to")
+        Failure::error(format!("the man pages were not written to {}", args.dir.display()), error.to_string())
+            .fix("name a folder that you may write to")
     };
     fs::create_dir_all(&args.dir).map_err(refused)?;
     let mut command = app::command().disable_help_subcommand(true);
     command.build();
     let written = pages(&command, &args.dir).map_err(refused)?;
-    session.say(&format!(
-        "{written} pages in {}; try: man -l {0}/reeve.1",
-        args.dir.display(),
-    ));
+    session.say(&format!("{written} pages in {}; try: man -l {0}/reeve.1", args.dir.display(),));
     Ok(())
 }
 
@@ -79,8 +73,7 @@ fn pages(command: &Command, dir: &Path) -> io::Result<usize> {
     let path = dir.join(format!("{name}.1"));
     let is_page = |content: &[u8]| {
         let text = String::from_utf8_lossy(content);
-        text.lines()
-            .any(|line| line.starts_with(".TH ") && line.contains("\"reeve "))
+        text.lines().any(|line| line.starts_with(".TH ") && line.contains("\"reeve "))
     };
     crate::files::ensure_replaceable(&path, "a page of `reeve man`", is_page)
         .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;

@@ -41,10 +41,7 @@ struct ReportArgs {
 pub async fn run(compliance: Compliance, session: &Session) -> Result<(), Failure> {
     let Verb::Report(args) = compliance.verb;
     if args.tenant.as_deref() == Some("") {
-        return Err(Failure::usage(
-            "the tenant is empty",
-            "name one, or leave it out for every tenant",
-        ));
+        return Err(Failure::usage("the tenant is empty", "name one, or leave it out for every tenant"));
     }
     let report = fetch(args.tenant.unwrap_or_default(), args.days, session).await?;
     if let Some(path) = &args.html {
@@ -54,31 +51,19 @@ pub async fn run(compliance: Compliance, session: &Session) -> Result<(), Failur
     session.print(&report)?;
     match report.totals.failed + report.totals.not_checked {
         0 => Ok(()),
-        _ => Err(
-            Failure::new(Exit::Found, "not every line passed", report.totals.to_string())
-                .fix("docs/compliance.md explains each line"),
-        ),
+        _ => Err(Failure::new(Exit::Found, "not every line passed", report.totals.to_string())
+            .fix("docs/compliance.md explains each line")),
     }
 }
 
 async fn fetch(tenant: String, access_days: u32, session: &Session) -> Result<Report, Failure> {
-    let mut request = v1::GetComplianceReportRequest {
-        tenant,
-        access_days,
-        page_size: 1_000,
-        ..Default::default()
-    };
+    let mut request =
+        v1::GetComplianceReportRequest { tenant, access_days, page_size: 1_000, ..Default::default() };
     let mut client = session.api()?.compliance();
-    let mut all = client
-        .get_compliance_report(session.ask(request.clone()))
-        .await?
-        .into_inner();
+    let mut all = client.get_compliance_report(session.ask(request.clone())).await?.into_inner();
     request.page_token = std::mem::take(&mut all.next_page_token);
     while !request.page_token.is_empty() {
-        let page = client
-            .get_compliance_report(session.ask(request.clone()))
-            .await?
-            .into_inner();
+        let page = client.get_compliance_report(session.ask(request.clone())).await?.into_inner();
         all.tenants.extend(page.tenants);
         request.page_token = page.next_page_token;
     }

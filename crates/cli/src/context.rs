@@ -148,9 +148,7 @@ impl ContextList {
             ca: context.ca.display().to_string(),
             key: context.key.display().to_string(),
         };
-        ContextList {
-            contexts: contexts.contexts.iter().map(row).collect(),
-        }
+        ContextList { contexts: contexts.contexts.iter().map(row).collect() }
     }
 }
 
@@ -176,14 +174,7 @@ impl Show for ContextList {
             ]
         };
         output::table(
-            [
-                col(""),
-                col("NAME"),
-                cut("NODES"),
-                cut("CERTIFICATE"),
-                wide("ROOT"),
-                wide("KEY"),
-            ],
+            [col(""), col("NAME"), cut("NODES"), cut("CERTIFICATE"), wide("ROOT"), wide("KEY")],
             self.contexts.iter().map(row),
         )
     }

@@ -62,11 +62,7 @@ impl Contexts {
 
 /// Where the file is: `$REEVE_CONFIG`, or below the home folder.
 pub fn path() -> Result<PathBuf> {
-    let set = |name| {
-        env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
+    let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     if let Some(path) = set("REEVE_CONFIG") {
         return Ok(path);
     }

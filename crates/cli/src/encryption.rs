@@ -96,11 +96,7 @@ async fn attest(args: Attest, session: &Session) -> Result<(), Failure> {
         withdraw: args.withdraw,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .encryption()
-        .attest_encryption(session.ask(request))
-        .await;
+    let response = session.api()?.encryption().attest_encryption(session.ask(request)).await;
     let response =
         response.map_err(|status| Failure::from(status).doing("the attestation was not changed"))?;
     let mut fleet = response.into_inner().encryption.unwrap_or_default();
@@ -109,10 +105,7 @@ async fn attest(args: Attest, session: &Session) -> Result<(), Failure> {
 }
 
 async fn require(subject: Subject, waive: bool, force: bool, session: &Session) -> Result<(), Failure> {
-    let would = format!(
-        "encryption at rest would {}be required",
-        if waive { "no longer " } else { "" }
-    );
+    let would = format!("encryption at rest would {}be required", if waive { "no longer " } else { "" });
     let request = v1::RequireEncryptionRequest {
         request_id: session.request_id(),
         region: subject.region.unwrap_or_default(),
@@ -121,11 +114,7 @@ async fn require(subject: Subject, waive: bool, force: bool, session: &Session) 
         force,
         validate_only: subject.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .encryption()
-        .require_encryption(session.ask(request))
-        .await;
+    let response = session.api()?.encryption().require_encryption(session.ask(request)).await;
     let response =
         response.map_err(|status| Failure::from(status).doing("the requirement was not changed"))?;
     let fleet = response.into_inner().encryption.unwrap_or_default();

@@ -77,12 +77,8 @@ impl Failure {
 
     /// The registry does not know `feature`, such as a flag.
     pub fn too_old(what: impl Into<String>, feature: &str) -> Failure {
-        Failure::new(
-            Exit::Conflict,
-            what,
-            format!("the registry is too old for {feature}"),
-        )
-        .fix("upgrade every registry node and agent")
+        Failure::new(Exit::Conflict, what, format!("the registry is too old for {feature}"))
+            .fix("upgrade every registry node and agent")
     }
 
     pub fn fix(mut self, fix: impl Into<String>) -> Failure {
@@ -104,16 +100,9 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.what)?;
-        let is_in_text = |field: &&str| {
-            [&self.what, &self.why]
-                .iter()
-                .any(|text| text.starts_with(&format!("{field}: ")))
-        };
-        let field = self
-            .field
-            .as_deref()
-            .filter(|field| !is_in_text(field))
-            .unwrap_or_default();
+        let is_in_text =
+            |field: &&str| [&self.what, &self.why].iter().any(|text| text.starts_with(&format!("{field}: ")));
+        let field = self.field.as_deref().filter(|field| !is_in_text(field)).unwrap_or_default();
         for (label, text) in [("why", &*self.why), ("field", field), ("fix", &self.fix)] {
             if !text.is_empty() {
                 write!(f, "\n  {label}: {text}")?;
@@ -153,10 +142,7 @@ impl From<reeve_client::Error> for Failure {
             _ => Exit::Error,
         };
         let why = match &error {
-            Error::Retry(rpc_error)
-            | Error::Busy {
-                source: rpc_error, ..
-            } => rpc_error.message().to_owned(),
+            Error::Retry(rpc_error) | Error::Busy { source: rpc_error, .. } => rpc_error.message().to_owned(),
             Error::Denied(by) if reason == Some(ErrorReason::SignInFailed) => by.message().to_owned(),
             _ => String::new(),
         };
@@ -358,14 +344,8 @@ mod tests {
     #[test]
     fn nobody_there_is_unavailable_and_a_bad_setting_is_usage() {
         let dead = Failure::from(Status::unavailable("connection refused"));
-        assert_eq!(
-            (dead.exit, dead.why.as_str()),
-            (Exit::Unavailable, "connection refused")
-        );
-        let bad = Failure::from(reeve_client::Error::Invalid {
-            what: "nodes",
-            why: "none".into(),
-        });
+        assert_eq!((dead.exit, dead.why.as_str()), (Exit::Unavailable, "connection refused"));
+        let bad = Failure::from(reeve_client::Error::Invalid { what: "nodes", why: "none".into() });
         assert_eq!(bad.exit, Exit::Usage);
     }
 

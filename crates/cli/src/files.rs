@@ -33,9 +33,7 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
         return Ok(());
     }
     let mut content = Vec::new();
-    File::open(path)?
-        .take(RECOGNISED_BYTES_MAX)
-        .read_to_end(&mut content)?;
+    File::open(path)?.take(RECOGNISED_BYTES_MAX).read_to_end(&mut content)?;
     if content.trim_ascii().is_empty() || is_ours(&content) {
         return Ok(());
     }
@@ -49,9 +47,7 @@ pub fn ensure_replaceable(path: &Path, kind: &str, is_ours: impl FnOnce(&[u8]) -
 pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path),
-        Ok(_) => Err(io::Error::other(
-            "it exists and is not a regular file; name another one",
-        )),
+        Ok(_) => Err(io::Error::other("it exists and is not a regular file; name another one")),
         // Whoever writes there is told the same.
         Err(_) => Ok(path.to_owned()),
     }

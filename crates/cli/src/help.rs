@@ -145,10 +145,8 @@ mod tests {
 
     #[test]
     fn every_command_is_in_exactly_one_group() {
-        let mut grouped: Vec<&str> = TASKS
-            .iter()
-            .flat_map(|(_, all)| all.iter().map(|(name, _)| *name))
-            .collect();
+        let mut grouped: Vec<&str> =
+            TASKS.iter().flat_map(|(_, all)| all.iter().map(|(name, _)| *name)).collect();
         let root = command();
         let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
         grouped.sort_unstable();
@@ -159,23 +157,14 @@ mod tests {
     #[test]
     fn the_page_fits_60_lines_of_100_columns_however_it_is_asked_for() {
         for words in ["reeve --help", "reeve -h", "reeve help", "reeve"] {
-            let page = command()
-                .try_get_matches_from(words.split(' '))
-                .unwrap_err()
-                .to_string();
-            assert!(
-                page.contains("Find and fix problems:\n  status "),
-                "{words}: {page}"
-            );
+            let page = command().try_get_matches_from(words.split(' ')).unwrap_err().to_string();
+            assert!(page.contains("Find and fix problems:\n  status "), "{words}: {page}");
             assert!(page.contains("--context") && page.contains("--nodes"), "{page}");
             assert!(page.lines().count() <= 60, "{} lines", page.lines().count());
             assert!(page.lines().all(|line| line.len() <= 100), "{page}");
         }
         for (name, summary) in TASKS.iter().flat_map(|(_, all)| all.iter()) {
-            assert!(
-                name.len() < NAME_WIDTH && summary.len() < COLUMN_WIDTH - NAME_WIDTH,
-                "{name}"
-            );
+            assert!(name.len() < NAME_WIDTH && summary.len() < COLUMN_WIDTH - NAME_WIDTH, "{name}");
         }
     }
 }

@@ -76,10 +76,7 @@ async fn check(CheckArgs { target, no_wait }: CheckArgs, session: &Session) -> R
         if Instant::now() >= deadline {
             session.print(&Results::from(databases))?;
             let failure = Failure::new(Exit::TimedOut, "the checks have not finished", "they go on");
-            return Err(failure.fix(format!(
-                "`reeve integrity status {}` shows them",
-                target.as_argument()
-            )));
+            return Err(failure.fix(format!("`reeve integrity status {}` shows them", target.as_argument())));
         }
         sleep(POLL).await;
         databases = results(session, &target).await?;
@@ -102,11 +99,7 @@ async fn results(session: &Session, target: &Target) -> Result<Vec<v1::DatabaseI
         group: target.group.clone().unwrap_or_default(),
         tenant: target.tenant.clone().unwrap_or_default(),
     };
-    let response = session
-        .api()?
-        .integrity()
-        .get_integrity(session.ask(request))
-        .await?;
+    let response = session.api()?.integrity().get_integrity(session.ask(request)).await?;
     Ok(response.into_inner().databases)
 }
 
@@ -128,15 +121,8 @@ fn conclude(
         return Err(failure.fix("follow the runbook DataDamaged"));
     }
     if !unchecked.is_empty() {
-        let failure = Failure::new(
-            Exit::Found,
-            "not everything was checked",
-            format!("on {unchecked}"),
-        );
-        return Err(failure.fix(format!(
-            "`reeve integrity check {}` checks now",
-            target.as_argument()
-        )));
+        let failure = Failure::new(Exit::Found, "not everything was checked", format!("on {unchecked}"));
+        return Err(failure.fix(format!("`reeve integrity check {}` checks now", target.as_argument())));
     }
     Ok(())
 }

@@ -144,10 +144,7 @@ async fn ls(args: ListArgs, session: &Session) -> Result<(), Failure> {
     let tenant = args.tenant.unwrap_or_default();
     let (operations, freshness) = list(session, &tenant, state, args.limit).await?;
     let operations = operations.into_iter().map(Operation::from).collect();
-    session.print(&Operations {
-        operations,
-        freshness,
-    })
+    session.print(&Operations { operations, freshness })
 }
 
 /// Operations, newest first, over as many pages as it takes.
@@ -168,12 +165,7 @@ pub async fn list(
             state: state.into(),
             ..Default::default()
         };
-        let answer = session
-            .api()?
-            .operations()
-            .list_operations(session.ask(request))
-            .await?
-            .into_inner();
+        let answer = session.api()?.operations().list_operations(session.ask(request)).await?.into_inner();
         operations.extend(answer.operations);
         page_token = answer.next_page_token;
         if page_token.is_empty() || operations.len() >= limit {
@@ -185,15 +177,8 @@ pub async fn list(
 
 /// One operation.
 pub async fn get(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let request = v1::GetOperationRequest {
-        operation: id.to_owned(),
-        ..Default::default()
-    };
-    let answer = session
-        .api()?
-        .operations()
-        .get_operation(session.ask(request))
-        .await?;
+    let request = v1::GetOperationRequest { operation: id.to_owned(), ..Default::default() };
+    let answer = session.api()?.operations().get_operation(session.ask(request)).await?;
     let operation = answer.into_inner().operation;
     operation.ok_or_else(|| Failure::error(format!("{id} was not shown"), "the registry's answer is empty"))
 }
@@ -206,21 +191,9 @@ async fn cancel(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .operations()
-        .cancel_operation(session.ask(request))
-        .await?;
+    let answer = session.api()?.operations().cancel_operation(session.ask(request)).await?;
     let operation = answer.into_inner().operation;
-    change(
-        session,
-        would,
-        operation,
-        &args.trial,
-        &args.wait,
-        ExpectedOutcome::Undone,
-    )
-    .await
+    change(session, would, operation, &args.trial, &args.wait, ExpectedOutcome::Undone).await
 }
 
 async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
@@ -231,22 +204,10 @@ async fn retry(args: ChangeArgs, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .operations()
-        .retry_operation(session.ask(request))
-        .await?
-        .into_inner();
+    let answer = session.api()?.operations().retry_operation(session.ask(request)).await?.into_inner();
     // What was being undone is undone at its best, and what was being done is done.
-    let turned_back = answer
-        .operation
-        .as_ref()
-        .is_some_and(|o| o.state() == operation::State::Undoing);
-    let goal = if turned_back {
-        ExpectedOutcome::Undone
-    } else {
-        ExpectedOutcome::Done
-    };
+    let turned_back = answer.operation.as_ref().is_some_and(|o| o.state() == operation::State::Undoing);
+    let goal = if turned_back { ExpectedOutcome::Undone } else { ExpectedOutcome::Done };
     change(session, would, answer.operation, &args.trial, &args.wait, goal).await
 }
 
@@ -267,12 +228,7 @@ async fn change(
 
 async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
     let request = v1::GetOperationLimitsRequest::default();
-    let answer = session
-        .api()?
-        .operations()
-        .get_operation_limits(session.ask(request))
-        .await?
-        .into_inner();
+    let answer = session.api()?.operations().get_operation_limits(session.ask(request)).await?.into_inner();
     let are = answer.limits.unwrap_or_default();
     let wanted = v1::OperationLimits {
         per_server: args.per_server.unwrap_or(are.per_server),
@@ -288,11 +244,7 @@ async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
                 instead_of: Some(are),
                 validate_only: args.trial.dry_run,
             };
-            let answer = session
-                .api()?
-                .operations()
-                .set_operation_limits(session.ask(request))
-                .await;
+            let answer = session.api()?.operations().set_operation_limits(session.ask(request)).await;
             let answer = answer
                 .map_err(|status| Failure::from(status).doing("the limits were not changed".to_owned()))?;
             answer.into_inner().limits.unwrap_or_default()
@@ -305,9 +257,7 @@ async fn limits(args: LimitsArgs, session: &Session) -> Result<(), Failure> {
         freshness: Freshness::of(answer.freshness),
     };
     match is_change {
-        true => args
-            .trial
-            .print(session, "the limits would be changed".to_owned(), shown),
+        true => args.trial.print(session, "the limits would be changed".to_owned(), shown),
         false => session.print(&shown),
     }
 }

@@ -103,9 +103,7 @@ pub async fn run(args: PolicyArgs, session: &Session) -> Result<(), Failure> {
 
 async fn apply(args: ApplyArgs, session: &Session) -> Result<(), Failure> {
     let stem = args.file.file_stem().unwrap_or_default().to_string_lossy();
-    let name = args
-        .name
-        .unwrap_or_else(|| stem.to_lowercase().replace(['_', ' '], "-"));
+    let name = args.name.unwrap_or_else(|| stem.to_lowercase().replace(['_', ' '], "-"));
     let request = v1::ApplyPolicyRequest {
         text: read(&args.file)?,
         request_id: session.request_id(),
@@ -120,8 +118,7 @@ async fn apply(args: ApplyArgs, session: &Session) -> Result<(), Failure> {
         session.complain(&format!("warning: {warning}"));
     }
     let applied = Policy::from(response.policy.unwrap_or_default());
-    args.trial
-        .print(session, format!("policy {name} would be applied"), applied)
+    args.trial.print(session, format!("policy {name} would be applied"), applied)
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
@@ -139,12 +136,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 async fn ls(args: LsArgs, session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::ListPoliciesRequest::default());
-    let response = session
-        .api()?
-        .policies()
-        .list_policies(request)
-        .await?
-        .into_inner();
+    let response = session.api()?.policies().list_policies(request).await?.into_inner();
     if args.schema {
         return print_text(session, "schema", response.schema);
     }
@@ -164,10 +156,7 @@ fn print_text(session: &Session, name: &str, text: String) -> Result<(), Failure
     use crate::output::format::OutputFormat::{Table, Wide};
     match session.form() {
         Table | Wide => session.put(&text).map(drop),
-        _ => session.print(&Text {
-            name: name.to_owned(),
-            text,
-        }),
+        _ => session.print(&Text { name: name.to_owned(), text }),
     }
 }
 
@@ -177,18 +166,12 @@ async fn rm(args: RmArgs, session: &Session) -> Result<(), Failure> {
         name: args.name.clone(),
         validate_only: args.trial.dry_run,
     };
-    session
-        .api()?
-        .policies()
-        .remove_policy(session.ask(request))
-        .await?;
+    session.api()?.policies().remove_policy(session.ask(request)).await?;
     let removed = Removed { name: args.name };
     match args.trial.dry_run {
-        true => crate::args::dry_run::tell(
-            session,
-            format!("policy {} would be removed", removed.name),
-            removed,
-        ),
+        true => {
+            crate::args::dry_run::tell(session, format!("policy {} would be removed", removed.name), removed)
+        }
         false => session.print(&removed),
     }
 }
@@ -202,11 +185,7 @@ async fn check(args: CheckArgs, session: &Session) -> Result<(), Failure> {
         source: args.source.unwrap_or_default(),
         sign_in_age: args.sign_in_age.map(reeve_convert::time::duration),
     };
-    let response = session
-        .api()?
-        .policies()
-        .get_policy_decision(session.ask(request))
-        .await?;
+    let response = session.api()?.policies().get_policy_decision(session.ask(request)).await?;
     let response = response.into_inner();
     let decision = response.decision();
     session.print(&Checked {
@@ -218,11 +197,7 @@ async fn check(args: CheckArgs, session: &Session) -> Result<(), Failure> {
     })?;
     match decision {
         v1::get_policy_decision_response::Decision::Allowed => Ok(()),
-        _ => Err(Failure::new(
-            Exit::Found,
-            format!("{} is not allowed", args.action),
-            response.explanation,
-        )),
+        _ => Err(Failure::new(Exit::Found, format!("{} is not allowed", args.action), response.explanation)),
     }
 }
 
@@ -247,16 +222,9 @@ impl From<v1::AccessPolicy> for Policy {
 
 fn policy_table(policies: &[Policy]) -> Page {
     let row = |policy: &Policy| {
-        vec![
-            policy.name.clone(),
-            to_the_second(&policy.update_time),
-            policy.author.clone(),
-        ]
+        vec![policy.name.clone(), to_the_second(&policy.update_time), policy.author.clone()]
     };
-    table(
-        [col("POLICY"), col("CHANGED"), cut("BY")],
-        policies.iter().map(row),
-    )
+    table([col("POLICY"), col("CHANGED"), cut("BY")], policies.iter().map(row))
 }
 
 impl Show for Policy {

@@ -107,25 +107,13 @@ async fn list(session: &Session) -> Result<Principals, Failure> {
     let mut principals = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = v1::ListPrincipalsRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
-        let answer = session
-            .api()?
-            .access()
-            .list_principals(session.ask(request))
-            .await?
-            .into_inner();
+        let request = v1::ListPrincipalsRequest { page_size: 1000, page_token, ..Default::default() };
+        let answer = session.api()?.access().list_principals(session.ask(request)).await?.into_inner();
         principals.extend(answer.principals.into_iter().map(Shown::from));
         page_token = answer.next_page_token;
         if page_token.is_empty() {
             let freshness = Freshness::of(answer.freshness);
-            return Ok(Principals {
-                principals,
-                freshness,
-            });
+            return Ok(Principals { principals, freshness });
         }
     }
 }
@@ -138,10 +126,7 @@ async fn id_of(name: &str, session: &Session) -> Result<String, Failure> {
     let ending = format!("/{name}");
     let mut found = list(session).await?.principals;
     // People may choose their own names, so an id counts first.
-    let (is_id, lower) = (
-        found.iter().any(|one| one.id.ends_with(&ending)),
-        name.to_lowercase(),
-    );
+    let (is_id, lower) = (found.iter().any(|one| one.id.ends_with(&ending)), name.to_lowercase());
     found.retain(|one| match is_id {
         true => one.id.ends_with(&ending),
         false => !name.is_empty() && (one.email == lower || one.display_name.to_lowercase() == lower),
@@ -174,15 +159,10 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         confirm: if confirm == name { id.clone() } else { confirm },
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .access()
-        .revoke_principal(session.ask(request))
-        .await;
+    let answer = session.api()?.access().revoke_principal(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stake.stays))?;
     let would = format!("{id} would lose access immediately");
-    args.trial
-        .print(session, would, Revoked::from(answer.into_inner()))
+    args.trial.print(session, would, Revoked::from(answer.into_inner()))
 }
 
 async fn edit(args: Edit, session: &Session) -> Result<(), Failure> {

@@ -21,46 +21,23 @@ fn markdown(text: &str) -> String {
 }
 
 fn option_row(arg: &Arg) -> String {
-    let mut text = arg
-        .get_long_help()
-        .or(arg.get_help())
-        .map(|help| markdown(&help.to_string()))
-        .unwrap_or_default();
+    let mut text =
+        arg.get_long_help().or(arg.get_help()).map(|help| markdown(&help.to_string())).unwrap_or_default();
     let mut add = |label: &str, values: Vec<String>| {
         if !values.is_empty() {
-            text = format!(
-                "{}. {label}: `{}`",
-                text.trim_end_matches('.'),
-                values.join("`, `")
-            );
+            text = format!("{}. {label}: `{}`", text.trim_end_matches('.'), values.join("`, `"));
         }
     };
     if arg.get_action().takes_values() {
         let choices = arg.get_possible_values();
         let choices = choices.iter().filter(|choice| !choice.is_hide_set());
-        add(
-            "One of",
-            choices.map(|choice| choice.get_name().to_owned()).collect(),
-        );
+        add("One of", choices.map(|choice| choice.get_name().to_owned()).collect());
         let defaults = arg.get_default_values().iter().filter(|value| !value.is_empty());
-        add(
-            "Default",
-            defaults.map(|value| value.display().to_string()).collect(),
-        );
+        add("Default", defaults.map(|value| value.display().to_string()).collect());
     }
-    add(
-        "Variable",
-        arg.get_env()
-            .iter()
-            .map(|name| name.display().to_string())
-            .collect(),
-    );
+    add("Variable", arg.get_env().iter().map(|name| name.display().to_string()).collect());
     let text = text.trim_start_matches(". ");
-    format!(
-        "| `{}` | {} |\n",
-        arg.to_string().replace('|', "\\|"),
-        text.replace('|', "\\|")
-    )
+    format!("| `{}` | {} |\n", arg.to_string().replace('|', "\\|"), text.replace('|', "\\|"))
 }
 
 fn option_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
@@ -74,9 +51,7 @@ fn option_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
 
 fn section(path: &str, command: &Command, root: &Command) -> String {
     let about = command.get_long_about().or(command.get_about());
-    let about = about
-        .map(|about| markdown(&about.to_string()))
-        .unwrap_or_default();
+    let about = about.map(|about| markdown(&about.to_string())).unwrap_or_default();
     let is_common = |arg: &Arg| {
         let is_same = |common: &Arg| common.get_id() == arg.get_id() && common.get_help() == arg.get_help();
         root.get_arguments().any(is_same)

@@ -59,10 +59,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let would = format!("region {name} would be created");
     let request = v1::CreateRegionRequest {
         request_id: session.request_id(),
-        region: Some(v1::Region {
-            display_name: args.display_name.unwrap_or_else(|| name.clone()),
-            name,
-        }),
+        region: Some(v1::Region { display_name: args.display_name.unwrap_or_else(|| name.clone()), name }),
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.groups().create_region(session.ask(request)).await;

@@ -80,19 +80,13 @@ async fn rotate(args: RotateArgs, session: &Session) -> Result<(), Failure> {
         grace: grace.map_err(|_| Failure::usage("--grace is too long", "at most 168h are allowed"))?,
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .databases()
-        .rotate_credential(session.ask(request))
-        .await;
+    let answer = session.api()?.databases().rotate_credential(session.ask(request)).await;
     let answer = answer.map_err(|status| {
         Failure::from(status).doing(format!("the password of {} was not rotated", tenant.slug))
     })?;
     let would = format!("the password of {} would be rotated", tenant.slug);
     let operation = answer.into_inner().operation;
-    args.trial
-        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
-        .await
+    args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done).await
 }
 
 async fn age(args: AgeArgs, session: &Session) -> Result<(), Failure> {
@@ -106,12 +100,7 @@ async fn age(args: AgeArgs, session: &Session) -> Result<(), Failure> {
             include_clients: args.clients,
             ..Default::default()
         };
-        let answer = session
-            .api()?
-            .databases()
-            .list_credentials(session.ask(request))
-            .await?
-            .into_inner();
+        let answer = session.api()?.databases().list_credentials(session.ask(request)).await?.into_inner();
         secrets.take(answer.credentials);
         secrets.freshness = Some(Freshness::of(answer.freshness));
         page_token = answer.next_page_token;

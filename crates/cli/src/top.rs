@@ -68,11 +68,7 @@ pub async fn run(args: Top, session: &Session) -> Result<(), Failure> {
             tenant: args.tenant.unwrap_or_default(),
             group: args.group.unwrap_or_default(),
         };
-        let answer = session
-            .api()?
-            .usage()
-            .get_load_history(session.ask(request))
-            .await?;
+        let answer = session.api()?.usage().get_load_history(session.ask(request)).await?;
         return session.print(&LoadHistory::from(answer.into_inner()));
     }
     let order = match args.sort {
@@ -118,10 +114,6 @@ pub(crate) async fn fetch(
     session: &Session,
     request: &v1::ListTenantLoadRequest,
 ) -> Result<Ranking, Failure> {
-    let answer = session
-        .api()?
-        .usage()
-        .list_tenant_load(session.ask(request.clone()))
-        .await?;
+    let answer = session.api()?.usage().list_tenant_load(session.ask(request.clone())).await?;
     Ok(answer.into_inner().into())
 }

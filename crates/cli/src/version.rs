@@ -19,8 +19,5 @@ impl Show for Version {
 }
 
 pub fn run(session: &Session) -> Result<(), Failure> {
-    session.print(&Version {
-        version: env!("CARGO_PKG_VERSION"),
-        commit: env!("REEVE_BUILD_COMMIT"),
-    })
+    session.print(&Version { version: env!("CARGO_PKG_VERSION"), commit: env!("REEVE_BUILD_COMMIT") })
 }

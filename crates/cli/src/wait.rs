@@ -83,10 +83,7 @@ pub fn started(operation: Option<v1::Operation>) -> Result<v1::Operation, Failur
 
 /// Follows an operation until it has ended, and shows nothing.
 pub async fn quietly(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let progress = Progress {
-        is_quiet: true,
-        ..Progress::default()
-    };
+    let progress = Progress { is_quiet: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
@@ -97,28 +94,19 @@ pub async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation, F
 
 /// The same, however long it takes.
 pub async fn without_limit(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let progress = Progress {
-        has_no_limit: true,
-        ..Progress::default()
-    };
+    let progress = Progress { has_no_limit: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
 /// The same, but returns earlier if a move's copy is ready and the switch has not been requested.
 pub async fn until_ready(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let progress = Progress {
-        stops_when_ready: true,
-        ..Progress::default()
-    };
+    let progress = Progress { stops_when_ready: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
 /// The same, and each change is a result: the whole operation as it then is, in a line of JSON.
 pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
-    let progress = Progress {
-        tells_all: true,
-        ..Progress::default()
-    };
+    let progress = Progress { tells_all: true, ..Progress::default() };
     follow(session, id, progress).await
 }
 
@@ -129,12 +117,7 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
     let stalled = async {
         match session.flags().timeout {
             Some(timeout) => tokio::time::sleep(timeout).await,
-            None => {
-                while tokio::time::timeout(session.wait_timeout(), advanced.notified())
-                    .await
-                    .is_ok()
-                {}
-            }
+            None => while tokio::time::timeout(session.wait_timeout(), advanced.notified()).await.is_ok() {},
         }
     };
     let following = async {
@@ -175,9 +158,7 @@ async fn stream(
     progress: &mut Progress,
     advanced: &Notify,
 ) -> Result<Option<v1::Operation>, reeve_client::Error> {
-    let request = WatchOperationRequest {
-        operation: id.to_owned(),
-    };
+    let request = WatchOperationRequest { operation: id.to_owned() };
     let mut stream = api.operations().watch_operation(request).await?.into_inner();
     while let Ok(message) = tokio::time::timeout(SILENCE_MAX, stream.message()).await {
         let Some(operation) = message?.and_then(|answer| answer.operation) else {
@@ -188,10 +169,7 @@ async fn stream(
             let printed = session.out(&Operation::from(operation.clone()).lines().join("\n"));
             printed.map_err(|failure| reeve_client::Error::Answer(failure.what))?;
         }
-        let of_move = operation
-            .move_status
-            .as_ref()
-            .and_then(|status| status.progress.as_ref());
+        let of_move = operation.move_status.as_ref().and_then(|status| status.progress.as_ref());
         let has_advanced = progress.meter.advance(operation.progress.as_ref())
             | progress.meter.advance_move(of_move.map(progress_line));
         // A copy that is kept current is not stalled, however long it waits for the switch.
@@ -205,10 +183,7 @@ async fn stream(
             let text = fitted(&line.text, session.page_options().width);
             session.say(&format!(" {} {text}", session.paint(line.colour, line.mark)));
         }
-        let is_requested = operation
-            .move_status
-            .as_ref()
-            .is_some_and(|status| status.switch_requested);
+        let is_requested = operation.move_status.as_ref().is_some_and(|status| status.switch_requested);
         if has_ended(&operation) || progress.stops_when_ready && is_ready(&operation) && !is_requested {
             return Ok(Some(operation));
         }
@@ -226,21 +201,14 @@ pub fn has_ended(operation: &v1::Operation) -> bool {
 
 /// Whether a move's copy is current, and waits for the switch.
 fn is_ready(operation: &v1::Operation) -> bool {
-    let progress = operation
-        .move_status
-        .as_ref()
-        .and_then(|status| status.progress.as_ref());
+    let progress = operation.move_status.as_ref().and_then(|status| status.progress.as_ref());
     progress.is_some_and(|progress| progress.phase() == v1::MovePhase::Ready)
 }
 
 /// What the end means for the exit code.
 pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), Failure> {
     let parts = [operation.reason.as_str(), operation.detail.as_str()];
-    let why = parts
-        .into_iter()
-        .filter(|text| !text.is_empty())
-        .collect::<Vec<_>>()
-        .join(": ");
+    let why = parts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(": ");
     let id = &operation.id;
     let fix = format!("`reeve op get {id}` shows each step");
     match (operation.state(), goal) {
@@ -252,12 +220,9 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
             let what = format!("{id} was done before it could be cancelled");
             Err(Failure::new(Exit::Conflict, what, why).fix(fix))
         }
-        (State::Stuck, _) => Err(Failure::new(
-            Exit::NeedsPerson,
-            format!("{id} is stuck and needs an operator"),
-            why,
-        )
-        .fix(fix)),
+        (State::Stuck, _) => {
+            Err(Failure::new(Exit::NeedsPerson, format!("{id} is stuck and needs an operator"), why).fix(fix))
+        }
         (State::Queued | State::Running | State::Undoing | State::Unspecified, _) => {
             Err(Failure::error(format!("{id} has not finished"), why).fix(fix))
         }
@@ -386,16 +351,8 @@ fn change(step: &v1::Step) -> ProgressLine {
     if let Some(proof) = step.proof.last().filter(|_| is_over && step.error.is_empty()) {
         description = format!("{description:<6}  {proof}");
     }
-    let text = format!(
-        "{:<18} {:<16} {description}",
-        step_label(&step.name),
-        step.addressee
-    );
-    ProgressLine {
-        mark,
-        colour,
-        text: text.trim_end().to_owned(),
-    }
+    let text = format!("{:<18} {:<16} {description}", step_label(&step.name), step.addressee);
+    ProgressLine { mark, colour, text: text.trim_end().to_owned() }
 }
 
 #[cfg(test)]
@@ -435,10 +392,7 @@ mod tests {
             let mut moving = operation(State::Running, &[]);
             moving.move_status = Some(v1::MoveStatus {
                 online: true,
-                plan: Some(v1::MovePlan {
-                    expected_pause_ms: 300,
-                    ..Default::default()
-                }),
+                plan: Some(v1::MovePlan { expected_pause_ms: 300, ..Default::default() }),
                 progress: Some(v1::MoveProgress {
                     phase: v1::MovePhase::Ready.into(),
                     lag_bytes: Some(lag_bytes),
@@ -450,16 +404,10 @@ mod tests {
             let changes = progress.changes(&moving).into_iter();
             changes.map(|change| change.text).collect::<Vec<_>>()
         };
-        let first = [
-            "online move, with a pause of about 300 ms",
-            "ready: lag 0 B, waits for the window",
-        ];
+        let first = ["online move, with a pause of about 300 ms", "ready: lag 0 B, waits for the window"];
         assert_eq!(lines(0, "the window"), first);
         assert!(lines(7, "the window").is_empty());
-        assert_eq!(
-            lines(7, "a transaction"),
-            ["ready: lag 7 B, waits for a transaction"]
-        );
+        assert_eq!(lines(7, "a transaction"), ["ready: lag 7 B, waits for a transaction"]);
     }
 
     #[test]
@@ -501,16 +449,10 @@ mod tests {
         let mut progress = Progress::default();
         let mut lines = |steps: &[_]| {
             let changes = progress.changes(&operation(State::Running, steps));
-            changes
-                .into_iter()
-                .map(|c| format!("{} {}", c.mark, c.text))
-                .collect::<Vec<_>>()
+            changes.into_iter().map(|c| format!("{} {}", c.mark, c.text)).collect::<Vec<_>>()
         };
         assert_eq!(lines(&[(step::State::Waiting, 0)]), Vec::<String>::new());
-        assert_eq!(
-            lines(&[(step::State::Open, 1)]),
-            ["▸ migrate            agent/vn-1       open"]
-        );
+        assert_eq!(lines(&[(step::State::Open, 1)]), ["▸ migrate            agent/vn-1       open"]);
         assert_eq!(lines(&[(step::State::Open, 1)]), Vec::<String>::new());
         assert_eq!(
             lines(&[(step::State::Open, 2)]),

@@ -143,22 +143,14 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         credentials: Some(credentials).filter(|rest| *rest != v1::SinkCredentials::default()),
         validate_only: trial.dry_run,
     });
-    let created = session
-        .api()?
-        .webhooks()
-        .create_webhook(request)
-        .await?
-        .into_inner();
+    let created = session.api()?.webhooks().create_webhook(request).await?.into_inner();
     let details = Webhook::from(created.webhook.unwrap_or_default());
     if trial.dry_run {
         let would = format!("webhook {} would post to {}", details.name, details.origin);
         return dry_run::tell(session, would, details);
     }
     session.say("this is the signing secret; it is not shown again");
-    session.print(&NewWebhook {
-        secret: created.secret_key,
-        details,
-    })
+    session.print(&NewWebhook { secret: created.secret_key, details })
 }
 
 async fn set(args: Set, session: &Session) -> Result<(), Failure> {
@@ -176,18 +168,10 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         take_over: args.take_over,
         validate_only: trial.dry_run,
     });
-    let updated = session
-        .api()?
-        .webhooks()
-        .update_webhook(request)
-        .await?
-        .into_inner();
+    let updated = session.api()?.webhooks().update_webhook(request).await?.into_inner();
     let details = Webhook::from(updated.webhook.unwrap_or_default());
     if trial.dry_run {
-        let would = format!(
-            "webhook {} would be changed, and post to {}",
-            details.name, details.origin
-        );
+        let would = format!("webhook {} would be changed, and post to {}", details.name, details.origin);
         return dry_run::tell(session, would, details);
     }
     if !args.rotate_secret {
@@ -196,29 +180,15 @@ async fn set(args: Set, session: &Session) -> Result<(), Failure> {
     session.say("this is the new signing secret; it is not shown again");
     session.say(&match details.overlap_end_time.as_str() {
         "" => "the former secret signs no further request".to_owned(),
-        end => format!(
-            "the former secret also signs each request until {}",
-            to_the_second(end)
-        ),
+        end => format!("the former secret also signs each request until {}", to_the_second(end)),
     });
-    session.print(&NewWebhook {
-        secret: updated.secret_key,
-        details,
-    })
+    session.print(&NewWebhook { secret: updated.secret_key, details })
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     // One page holds more webhooks than there can be.
-    let request = session.ask(v1::ListWebhooksRequest {
-        page_size: 1000,
-        page_token: String::new(),
-    });
-    let page = session
-        .api()?
-        .webhooks()
-        .list_webhooks(request)
-        .await?
-        .into_inner();
+    let request = session.ask(v1::ListWebhooksRequest { page_size: 1000, page_token: String::new() });
+    let page = session.api()?.webhooks().list_webhooks(request).await?.into_inner();
     session.print(&Webhooks {
         webhooks: page.webhooks.into_iter().map(Webhook::from).collect(),
         freshness: Freshness::of(page.freshness),
@@ -242,35 +212,20 @@ async fn test(Named { name, trial }: Named, session: &Session) -> Result<(), Fai
         name: name.clone(),
         validate_only: trial.dry_run,
     });
-    let sent = session
-        .api()?
-        .webhooks()
-        .test_webhook(request)
-        .await?
-        .into_inner();
+    let sent = session.api()?.webhooks().test_webhook(request).await?.into_inner();
     if !sent.delivered && !trial.dry_run {
         let what = format!("webhook {name} did not get the test event");
         return Err(Failure::new(Exit::Found, what, sent.error));
     }
     let message = format!("webhook {name} accepted the test event {}", sent.event_id);
-    let result = Outcome {
-        event_id: sent.event_id,
-        ..Outcome::of(&name, message)
-    };
-    result.print(
-        session,
-        trial,
-        format!("webhook {name} would be sent a test event"),
-    )
+    let result = Outcome { event_id: sent.event_id, ..Outcome::of(&name, message) };
+    result.print(session, trial, format!("webhook {name} would be sent a test event"))
 }
 
 async fn replay(args: Replay, session: &Session) -> Result<(), Failure> {
     let Named { name, trial } = args.webhook;
     let no_time = || {
-        Failure::usage(
-            "--since needs a time",
-            "'latest' is for restores; write '2h ago' or a date and time",
-        )
+        Failure::usage("--since needs a time", "'latest' is for restores; write '2h ago' or a date and time")
     };
     let request = session.ask(v1::ReplayWebhookRequest {
         request_id: session.request_id(),
@@ -278,18 +233,11 @@ async fn replay(args: Replay, session: &Session) -> Result<(), Failure> {
         since: Some(args.since.fixed().ok_or_else(no_time)?.to_wire()),
         validate_only: trial.dry_run,
     });
-    let replayed = session
-        .api()?
-        .webhooks()
-        .replay_webhook(request)
-        .await?
-        .into_inner();
+    let replayed = session.api()?.webhooks().replay_webhook(request).await?.into_inner();
     let oldest = time(replayed.oldest_event_time);
     if !oldest.is_empty() {
         let oldest = to_the_second(&oldest);
-        session.say(&format!(
-            "the oldest retained event is from {oldest}; earlier ones cannot be replayed"
-        ));
+        session.say(&format!("the oldest retained event is from {oldest}; earlier ones cannot be replayed"));
     }
     let events = match replayed.events {
         1 => "1 event".to_owned(),
@@ -300,11 +248,7 @@ async fn replay(args: Replay, session: &Session) -> Result<(), Failure> {
         oldest_event_time: oldest,
         ..Outcome::of(&name, format!("webhook {name} is being sent {events} again"))
     };
-    result.print(
-        session,
-        trial,
-        format!("webhook {name} would be sent {events} again"),
-    )
+    result.print(session, trial, format!("webhook {name} would be sent {events} again"))
 }
 
 /// The result of `rm`, `test` or `replay`.
@@ -323,11 +267,7 @@ struct Outcome {
 
 impl Outcome {
     fn of(name: &str, message: String) -> Outcome {
-        Outcome {
-            name: name.to_owned(),
-            message,
-            ..Outcome::default()
-        }
+        Outcome { name: name.to_owned(), message, ..Outcome::default() }
     }
 
     fn print(self, session: &Session, trial: DryRunArgs, would: String) -> Result<(), Failure> {

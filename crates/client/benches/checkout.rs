@@ -26,11 +26,7 @@ use support::load::{LoadGenerator, LoadSize};
 use support::postgres::{PASSWORD, Server, database, role, slug};
 use tokio::runtime::Runtime;
 
-const SIZE: LoadSize = LoadSize {
-    tenants: 1,
-    databases: 1,
-    callers: 1,
-};
+const SIZE: LoadSize = LoadSize { tenants: 1, databases: 1, callers: 1 };
 const SESSIONS: u32 = 4;
 
 /// Where sessions come from.
@@ -57,10 +53,7 @@ impl Source {
         };
         let mut session = pool.acquire().await.unwrap();
         if let Work::Statement = work {
-            let answer: i32 = sqlx::query_scalar("SELECT 1")
-                .fetch_one(&mut *session)
-                .await
-                .unwrap();
+            let answer: i32 = sqlx::query_scalar("SELECT 1").fetch_one(&mut *session).await.unwrap();
             assert_eq!(answer, 1);
         }
     }
@@ -94,10 +87,7 @@ fn bare(server: &Server, is_reset: bool) -> PgPool {
 }
 
 const NAMES: [&str; 3] = ["fleet", "sqlx", "sqlx, reset"];
-const WORKS: [(Work, &str); 2] = [
-    (Work::Nothing, "acquire"),
-    (Work::Statement, "acquire and SELECT 1"),
-];
+const WORKS: [(Work, &str); 2] = [(Work::Nothing, "acquire"), (Work::Statement, "acquire and SELECT 1")];
 
 async fn times(source: &Source, work: Work, calls: usize, pause: Duration) -> Histogram<u64> {
     let mut times = Histogram::new(3).unwrap();
@@ -137,11 +127,7 @@ async fn percentiles(sources: &[Source; 3], rounds: usize, calls: usize) {
                 ratios[n].sort_by(f64::total_cmp);
                 let us = |q| all[n].value_at_quantile(q) as f64 / 1_000.0;
                 let ratio = ratios[n][rounds / 2];
-                println!(
-                    "| {named} | {pause:?} | {name} | {:.1} | {:.1} | {ratio:.2} |",
-                    us(0.5),
-                    us(0.99)
-                );
+                println!("| {named} | {pause:?} | {name} | {:.1} | {:.1} | {ratio:.2} |", us(0.5), us(0.99));
             }
         }
     }
@@ -156,11 +142,8 @@ fn main() {
     let (server, sources) = runtime.block_on(async {
         let server = Server::start(&Cluster::new(), 50).await.unwrap();
         server.populate(SIZE.tenants, SIZE.databases).await.unwrap();
-        let limits = Limits {
-            connections_max: SESSIONS,
-            connections_per_pool_max: SESSIONS,
-            ..Limits::default()
-        };
+        let limits =
+            Limits { connections_max: SESSIONS, connections_per_pool_max: SESSIONS, ..Limits::default() };
         let crowd = LoadGenerator::new(&server, SIZE, limits);
         let sources = [
             Source::Fleet(crowd.fleet.clone(), Selector::slug(&slug(0)).unwrap()),

@@ -49,9 +49,7 @@ async fn main() {
     let databases = number(&arguments, "--databases", databases);
     let connections = number(&arguments, "--connections", connections);
     let calls = number(&arguments, "--calls", calls);
-    let server = Server::start(&Cluster::new(), 2 * connections as u32 + 50)
-        .await
-        .unwrap();
+    let server = Server::start(&Cluster::new(), 2 * connections as u32 + 50).await.unwrap();
     server.populate(tenants, databases).await.unwrap();
     println!(
         "\n{tenants} tenants in {databases} databases, {connections} connections, Zipf; {calls} calls\n"
@@ -61,11 +59,7 @@ async fn main() {
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|");
     for (of_a_pool, callers) in VARIANTS {
-        let size = LoadSize {
-            tenants,
-            databases,
-            callers,
-        };
+        let size = LoadSize { tenants, databases, callers };
         let limits = Limits {
             pools_max: connections,
             connections_max: connections as u32,

@@ -34,10 +34,7 @@ type Anything = Box<dyn std::error::Error>;
 
 #[tokio::main]
 async fn main() -> Result<(), Anything> {
-    let fleet = Fleet::builder()
-        .nodes(setting("CLINIC_NODES")?.split(','))
-        .identity(identity()?)
-        .build()?;
+    let fleet = Fleet::builder().nodes(setting("CLINIC_NODES")?.split(',')).identity(identity()?).build()?;
     let hospitals = Router::new()
         .route("/visits", get(visits).post(add_visit))
         .layer(TenantLayer::new(fleet.clone(), select()?));
@@ -77,11 +74,8 @@ fn select() -> Result<Select, Anything> {
         // One without the other is a mistake, and must not let tokens go unread.
         (name, jwks) => (name?, jwks?),
     };
-    let issuer = Issuer {
-        name,
-        audience: "clinic".to_owned(),
-        tenant: TenantClaim::OfIssuer("tid".to_owned()),
-    };
+    let issuer =
+        Issuer { name, audience: "clinic".to_owned(), tenant: TenantClaim::OfIssuer("tid".to_owned()) };
     let tokens = Tokens::default().issuer(issuer, &fs::read_to_string(jwks)?)?;
     Ok(Select::domain().or(Select::token(tokens)))
 }
@@ -102,13 +96,9 @@ async fn visits(db: TenantDb) -> Result<Response, Failed> {
     )
     .fetch_all(&primary)
     .await?;
-    let visits: Vec<Value> = found
-        .into_iter()
-        .map(|(mrn, reason)| json!({ "mrn": mrn, "reason": reason }))
-        .collect();
-    Ok(answer(
-        &json!({ "hospital": db.tenant().slug(), "visits": visits }),
-    ))
+    let visits: Vec<Value> =
+        found.into_iter().map(|(mrn, reason)| json!({ "mrn": mrn, "reason": reason })).collect();
+    Ok(answer(&json!({ "hospital": db.tenant().slug(), "visits": visits })))
 }
 
 async fn add_visit(db: TenantDb, body: Bytes) -> Result<Response, Failed> {
@@ -129,11 +119,7 @@ async fn add_visit(db: TenantDb, body: Bytes) -> Result<Response, Failed> {
         .execute(&mut *change)
         .await?;
     change.commit().await?;
-    Ok((
-        StatusCode::CREATED,
-        answer(&json!({ "hospital": db.tenant().slug() })),
-    )
-        .into_response())
+    Ok((StatusCode::CREATED, answer(&json!({ "hospital": db.tenant().slug() }))).into_response())
 }
 
 async fn metrics(State(registry): State<Arc<Registry>>) -> Result<Response, StatusCode> {
@@ -175,10 +161,7 @@ impl IntoResponse for Failed {
             Failed::Sql(error) => {
                 // Its text may repeat a patient's data: neither an answer nor a log gets it.
                 let code = error.as_database_error().and_then(|error| error.code());
-                eprintln!(
-                    "a query failed: {}",
-                    code.as_deref().unwrap_or("PostgreSQL did not answer")
-                );
+                eprintln!("a query failed: {}", code.as_deref().unwrap_or("PostgreSQL did not answer"));
                 StatusCode::INTERNAL_SERVER_ERROR.into_response()
             }
         }

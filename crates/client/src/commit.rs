@@ -27,10 +27,7 @@ pub enum CommitError {
     NotCommitted(#[source] sqlx::Error),
     /// The transaction may have been committed. Find out from the data before you run it again.
     #[error("the outcome of the commit is unknown: {reason}")]
-    OutcomeUnknown {
-        reason: &'static str,
-        source: Option<sqlx::Error>,
-    },
+    OutcomeUnknown { reason: &'static str, source: Option<sqlx::Error> },
 }
 
 /// Commits a transaction within `timeout`. `Ok` means that it has reached the standbys that the group's durability requires.
@@ -62,10 +59,7 @@ pub async fn commit(
     let (reason, source) = match timeout_at(deadline, committing).await {
         Ok((Ok(()), false)) => return Ok(()),
         Ok((Err(error), false)) if is_rollback(&error) => return Err(CommitError::NotCommitted(error)),
-        Ok((Ok(()), true)) => (
-            "PostgreSQL warned, as it does when it stops waiting for the standbys",
-            None,
-        ),
+        Ok((Ok(()), true)) => ("PostgreSQL warned, as it does when it stops waiting for the standbys", None),
         Ok((Err(error), _)) => ("the connection was lost after COMMIT was sent", Some(error)),
         Err(_) => ("PostgreSQL did not answer COMMIT in time", None),
     };

@@ -85,11 +85,7 @@ async fn join_as(
         postgres_hosts: postgres_hosts.to_vec(),
         external,
     };
-    let answer = dial(nodes, token.pin())?
-        .agents()
-        .join(patiently(order))
-        .await?
-        .into_inner();
+    let answer = dial(nodes, token.pin())?.agents().join(patiently(order)).await?.into_inner();
     let identity = accept(token.pin(), own, answer.certificate_chain_pem, answer.cluster)?;
     proves(&answer.postgres_certificate_chain_pem)?;
     Ok(JoinedAgent {
@@ -120,9 +116,7 @@ pub async fn enroll_with_oidc(
         oidc_token: oidc_token.trim().to_owned(),
     };
     // Of two pinned roots, usually only one has issued the nodes' certificates.
-    let attempts = token
-        .pins()
-        .map(|pin| enroll_under(nodes, pin, order.clone(), own));
+    let attempts = token.pins().map(|pin| enroll_under(nodes, pin, order.clone(), own));
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut failure = unanswered();
     while let Some(result) = attempts.next().await {
@@ -140,17 +134,9 @@ async fn enroll_under(
     order: EnrollRequest,
     own: &KeyRequest,
 ) -> Result<Enrolled, Error> {
-    let answer = dial(nodes, pin)?
-        .access()
-        .enroll(patiently(order))
-        .await?
-        .into_inner();
+    let answer = dial(nodes, pin)?.access().enroll(patiently(order)).await?.into_inner();
     let identity = accept(pin, own, answer.certificate_chain_pem, answer.cluster)?;
-    Ok(Enrolled {
-        identity,
-        principal_id: answer.principal_id,
-        nodes: answer.api_addresses,
-    })
+    Ok(Enrolled { identity, principal_id: answer.principal_id, nodes: answer.api_addresses })
 }
 
 /// Joins a registry node that will be reachable under these addresses, and supports these cluster versions.
@@ -171,25 +157,13 @@ pub async fn join_node(
         version_min: known.min,
         version_max: known.max,
     };
-    let answer = dial(nodes, token.pin())?
-        .cluster()
-        .join_node(patiently(order))
-        .await?
-        .into_inner();
-    let identity = accept(
-        token.pin(),
-        own,
-        answer.certificate_chain_pem.clone(),
-        answer.cluster.clone(),
-    )?;
+    let answer = dial(nodes, token.pin())?.cluster().join_node(patiently(order)).await?.into_inner();
+    let identity = accept(token.pin(), own, answer.certificate_chain_pem.clone(), answer.cluster.clone())?;
     Ok((identity, answer))
 }
 
 fn dial(nodes: &[String], pin: SpkiPin) -> Result<Api, Error> {
-    let connector = pinned(pin).map_err(|e| Error::Invalid {
-        what: "token",
-        why: e.to_string(),
-    })?;
+    let connector = pinned(pin).map_err(|e| Error::Invalid { what: "token", why: e.to_string() })?;
     Api::over(nodes, &connector, &Tuning::default())
 }
 
@@ -209,16 +183,9 @@ fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) ->
         .map_err(|e| Error::Answer(format!("the certificate is refused: {e}")))?;
     let found = credentials.spiffe().cluster().to_owned();
     if found != cluster {
-        return Err(Error::Answer(format!(
-            "cluster {cluster} returned a certificate of cluster {found}"
-        )));
+        return Err(Error::Answer(format!("cluster {cluster} returned a certificate of cluster {found}")));
     }
-    Ok(Joined {
-        credentials,
-        chain_pem,
-        root_pem,
-        cluster,
-    })
+    Ok(Joined { credentials, chain_pem, root_pem, cluster })
 }
 
 fn read(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -231,16 +198,11 @@ fn proves(postgres_pem: &str) -> Result<(), Error> {
     let leaf = leaf.ok_or_else(|| Error::Answer("no certificate for PostgreSQL".into()))?;
     match Certificate::read(&leaf) {
         Ok(cert) if cert.server_auth => Ok(()),
-        _ => Err(Error::Answer(
-            "PostgreSQL's certificate is not a server certificate".into(),
-        )),
+        _ => Err(Error::Answer("PostgreSQL's certificate is not a server certificate".into())),
     }
 }
 
 /// The pin of a root that is already trusted, for creating join tokens.
 pub fn pin_of(root_pem: &str) -> Result<[u8; 32], Error> {
-    token::pin_of(root_pem).map_err(|e| Error::Invalid {
-        what: "root certificate",
-        why: e.to_string(),
-    })
+    token::pin_of(root_pem).map_err(|e| Error::Invalid { what: "root certificate", why: e.to_string() })
 }

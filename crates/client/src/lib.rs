@@ -77,10 +77,7 @@
 //!   └─► pools (by tenant, placement, credential) ─► PostgreSQL, sslmode=verify-full
 //! ```
 
-#![cfg_attr(
-    not(feature = "tracing"),
-    allow(unused_variables, reason = "some things are there to be logged")
-)]
+#![cfg_attr(not(feature = "tracing"), allow(unused_variables, reason = "some things are there to be logged"))]
 
 mod cache;
 #[cfg(feature = "tracing")]

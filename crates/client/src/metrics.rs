@@ -19,11 +19,8 @@ use crate::pools::PoolCounters;
 use crate::stats::counters::{Outcome, Source};
 use crate::stats::latency::LatencyHistogram;
 
-const SOURCES: [(Source, &str); 3] = [
-    (Source::Memory, "memory"),
-    (Source::Registry, "registry"),
-    (Source::Fallback, "fallback"),
-];
+const SOURCES: [(Source, &str); 3] =
+    [(Source::Memory, "memory"), (Source::Registry, "registry"), (Source::Fallback, "fallback")];
 const OUTCOMES: [(Outcome, &str); 4] = [
     (Outcome::Served, "served"),
     (Outcome::Unknown, "unknown"),
@@ -88,19 +85,9 @@ impl Collector for FleetCollector {
         counter(&mut to, "tenant_mismatches", help, counts.mismatches())?;
 
         let is_watching = i64::from(counts.is_watching());
-        gauge(
-            &mut to,
-            "watch_connected",
-            "1 while changes are streamed from a node",
-            is_watching,
-        )?;
+        gauge(&mut to, "watch_connected", "1 while changes are streamed from a node", is_watching)?;
         let entries = whole(inner.cache().len());
-        gauge(
-            &mut to,
-            "cache_entries",
-            "cached selectors, including those that match no tenant",
-            entries,
-        )?;
+        gauge(&mut to, "cache_entries", "cached selectors, including those that match no tenant", entries)?;
         if let Some(confirmed) = inner.cache().confirmed_at() {
             let age = Instant::now().saturating_duration_since(confirmed).as_secs_f64();
             let help = "time since the cache was last confirmed to be current";
@@ -125,21 +112,11 @@ impl Collector for FleetCollector {
 /// Calls that went to nodes.
 fn calls(to: &mut DescriptorEncoder, inner: &FleetInner) -> Result<(), fmt::Error> {
     let help = "duration of lookups that went to a registry node";
-    histogram(
-        to,
-        "resolve_duration_seconds",
-        help,
-        &inner.counts().resolve_latency,
-    )?;
+    histogram(to, "resolve_duration_seconds", help, &inner.counts().resolve_latency)?;
     let [sent, won] = inner.hedges();
     let help = "calls that were also sent to a second node";
     counter(to, "hedges_asked", help, sent)?;
-    counter(
-        to,
-        "hedges_won",
-        "hedged calls that the second node answered",
-        won,
-    )
+    counter(to, "hedges_won", "hedged calls that the second node answered", won)
 }
 
 /// What pools do.
@@ -149,10 +126,7 @@ fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt:
     let help = "pool requests that waited for the connection budget or found every connection in use";
     let name = "reeve_client_pool_waits";
     let mut family = to.encode_descriptor(name, help, None, MetricType::Counter)?;
-    for (wanted, count) in [
-        ("room", tally.capacity_waits()),
-        ("session", tally.session_waits()),
-    ] {
+    for (wanted, count) in [("room", tally.capacity_waits()), ("session", tally.session_waits())] {
         let labels = [("wanted", wanted)];
         ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
     }

@@ -22,30 +22,22 @@ impl Selector {
     /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL means
     /// its host, and a name with non-ASCII letters its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
-        claim::domain(host)
-            .map(|d| Selector::of(Claim::Domain(d)))
-            .map_err(|e| invalid("domain", e))
+        claim::domain(host).map(|d| Selector::of(Claim::Domain(d))).map_err(|e| invalid("domain", e))
     }
 
     /// A header and its value.
     pub fn header(name: &str, value: &str) -> Result<Selector, Error> {
-        Claim::header(&format!("{name}: {value}"))
-            .map(Selector::of)
-            .map_err(|e| invalid("header", e))
+        Claim::header(&format!("{name}: {value}")).map(Selector::of).map_err(|e| invalid("header", e))
     }
 
     /// The tenant's own short name.
     pub fn slug(slug: &str) -> Result<Selector, Error> {
-        Slug::parse(slug)
-            .map(|s| Selector::of(Claim::Slug(s)))
-            .map_err(|e| invalid("slug", e))
+        Slug::parse(slug).map(|s| Selector::of(Claim::Slug(s))).map_err(|e| invalid("slug", e))
     }
 
     /// A token's issuer and subject.
     pub fn subject(issuer: &str, subject: &str) -> Result<Selector, Error> {
-        Claim::subject(&format!("{issuer}|{subject}"))
-            .map(Selector::of)
-            .map_err(|e| invalid("subject", e))
+        Claim::subject(&format!("{issuer}|{subject}")).map(Selector::of).map_err(|e| invalid("subject", e))
     }
 
     /// Parses user input: `domain:a.example`, `header:X-Tenant: a`, `subject:iss|sub`, `slug:a`;
@@ -54,12 +46,12 @@ impl Selector {
         let is_kind = |kind: &str| matches!(kind, "domain" | "header" | "subject" | "slug");
         match text.split_once(':').filter(|(kind, _)| is_kind(kind)) {
             Some(("domain", host)) => Selector::domain(host),
-            Some(("header", header)) => Claim::header(header)
-                .map(Selector::of)
-                .map_err(|e| invalid("header", e)),
-            Some(("subject", subject)) => Claim::subject(subject)
-                .map(Selector::of)
-                .map_err(|e| invalid("subject", e)),
+            Some(("header", header)) => {
+                Claim::header(header).map(Selector::of).map_err(|e| invalid("header", e))
+            }
+            Some(("subject", subject)) => {
+                Claim::subject(subject).map(Selector::of).map_err(|e| invalid("subject", e))
+            }
             Some((_, slug)) => Selector::slug(slug),
             None if text.contains('.') || text.contains("://") => Selector::domain(text),
             None => Selector::slug(text),
@@ -80,9 +72,7 @@ impl Selector {
 
     /// None for a kind that a newer registry knows and this client does not.
     pub(crate) fn from_wire(claim: &v1::Claim) -> Option<Selector> {
-        claim::claim_from_wire("claims", Some(claim))
-            .ok()
-            .map(Selector::of)
+        claim::claim_from_wire("claims", Some(claim)).ok().map(Selector::of)
     }
 
     /// The selector of a key.
@@ -125,10 +115,7 @@ impl std::str::FromStr for Selector {
 }
 
 fn invalid(what: &'static str, why: impl std::fmt::Display) -> Error {
-    Error::Invalid {
-        what,
-        why: why.to_string(),
-    }
+    Error::Invalid { what, why: why.to_string() }
 }
 
 #[cfg(test)]
@@ -138,34 +125,19 @@ mod tests {
     #[test]
     fn what_means_the_same_has_one_key() {
         let same = |a: &str, b: &str| {
-            assert_eq!(
-                Selector::parse(a).unwrap(),
-                Selector::parse(b).unwrap(),
-                "{a} and {b}"
-            );
+            assert_eq!(Selector::parse(a).unwrap(), Selector::parse(b).unwrap(), "{a} and {b}");
         };
         same("Cho-Ray.Example:8443", "domain:cho-ray.example.");
         same("header:X-Tenant: cho-ray", "header:x-tenant:cho-ray");
         same("cho-ray", "slug:cho-ray");
         same("https://cho-ray.example/login", "cho-ray.example");
         same("bệnhviện.vn", "domain:xn--bnhvin-ik8be.vn");
-        assert_ne!(
-            Selector::parse("cho-ray").unwrap(),
-            Selector::parse("header:x: cho-ray").unwrap()
-        );
+        assert_ne!(Selector::parse("cho-ray").unwrap(), Selector::parse("header:x: cho-ray").unwrap());
     }
 
     #[test]
     fn what_cannot_be_read_is_refused() {
-        for text in [
-            "",
-            "a b",
-            "10.0.0.1",
-            "header:none",
-            "slug:A",
-            "subject:x",
-            "domain:-a.example",
-        ] {
+        for text in ["", "a b", "10.0.0.1", "header:none", "slug:A", "subject:x", "domain:-a.example"] {
             assert!(Selector::parse(text).is_err(), "{text:?} passed");
         }
     }

@@ -27,9 +27,7 @@ pub(crate) struct FlightGuard<'a, K: Eq + Hash, N> {
 
 impl<K, N> Default for SingleFlight<K, N> {
     fn default() -> SingleFlight<K, N> {
-        SingleFlight {
-            lines: Mutex::default(),
-        }
+        SingleFlight { lines: Mutex::default() }
     }
 }
 
@@ -42,11 +40,7 @@ impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
             line.people += 1;
             line.lock.clone()
         };
-        let mut flight = FlightGuard {
-            flights: self,
-            key,
-            guard: None,
-        };
+        let mut flight = FlightGuard { flights: self, key, guard: None };
         flight.guard = tokio::time::timeout(timeout, lock.lock_owned()).await.ok();
         if flight.guard.is_some() {
             return Ok(flight);

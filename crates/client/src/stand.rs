@@ -45,23 +45,14 @@ impl Feed {
 
     /// One tenant has changed at `revision`.
     pub fn change(&self, tenant: Resolution, revision: u64) {
-        self.say(Event::Delta(Delta {
-            revision,
-            changed: vec![tenant],
-            removed_tenant_ids: Vec::new(),
-        }));
+        self.say(Event::Delta(Delta { revision, changed: vec![tenant], removed_tenant_ids: Vec::new() }));
     }
 
     /// Nothing else has changed up to `revision`.
     pub fn bookmark(&self, revision: u64) {
-        let freshness = Freshness {
-            revision,
-            staleness: Some(prost_types::Duration::default()),
-            ..Default::default()
-        };
-        self.say(Event::Bookmark(Bookmark {
-            freshness: Some(freshness),
-        }));
+        let freshness =
+            Freshness { revision, staleness: Some(prost_types::Duration::default()), ..Default::default() };
+        self.say(Event::Bookmark(Bookmark { freshness: Some(freshness) }));
     }
 
     /// Hears all farewells that are due, as a registry would.
@@ -85,10 +76,7 @@ pub fn hospital(number: u64, changed: u64) -> Resolution {
         host: format!("{role}.{group}.db.example"),
         port: 5432,
     };
-    let claim = |kind: Kind, key| reeve_proto::v1::Claim {
-        kind: kind.into(),
-        key,
-    };
+    let claim = |kind: Kind, key| reeve_proto::v1::Claim { kind: kind.into(), key };
     Resolution {
         slug: slug(number),
         state: State::Active.into(),
@@ -103,10 +91,7 @@ pub fn hospital(number: u64, changed: u64) -> Resolution {
         // As long as one of an ECDSA root is.
         server_ca_pem: format!("-----BEGIN CERTIFICATE-----\n{group:A>600}\n-----END CERTIFICATE-----\n"),
         schema_version: 7,
-        claims: vec![
-            claim(Kind::Slug, slug(number)),
-            claim(Kind::Domain, domain(number)),
-        ],
+        claims: vec![claim(Kind::Slug, slug(number)), claim(Kind::Domain, domain(number))],
         mod_revision: changed,
         tenant_id: tenant,
         group,

@@ -60,10 +60,7 @@ impl Tunnel {
         let (reader, writer) = tokio::io::split(connection);
         let (outgoing, frames) = mpsc::channel(WINDOW);
         let (received, events) = mpsc::channel(WINDOW);
-        let shared = Shared {
-            outgoing,
-            routes: Arc::default(),
-        };
+        let shared = Shared { outgoing, routes: Arc::default() };
         let (mut tasks, receiver) = (JoinSet::new(), shared.clone());
         // Either failure shows as the end of the events.
         tasks.spawn(async move { drop(write_frames(writer, frames).await) });
@@ -71,12 +68,7 @@ impl Tunnel {
             drop(receiver.read_frames(BufReader::new(reader), received).await);
             receiver.routes.lock().clear();
         });
-        Tunnel {
-            shared,
-            events,
-            last_id: 0,
-            _tasks: tasks,
-        }
+        Tunnel { shared, events, last_id: 0, _tasks: tasks }
     }
 
     /// Opens a stream; none if too many are open.
@@ -133,10 +125,9 @@ impl Shared {
     fn route(&self, kind: u8, id: u32, payload: Vec<u8>) -> io::Result<()> {
         let mut routes = self.routes.lock();
         match (kind, routes.get(&id)) {
-            (DATA, Some(route)) => route
-                .incoming
-                .try_send(payload)
-                .map_err(|_| invalid("a window is exceeded"))?,
+            (DATA, Some(route)) => {
+                route.incoming.try_send(payload).map_err(|_| invalid("a window is exceeded"))?
+            }
             (ACK, Some(route)) => route.window.add_permits(1),
             (CLOSE, _) => drop(routes.remove(&id)),
             // The stream was closed at this end meanwhile.
@@ -248,9 +239,7 @@ mod tests {
     async fn a_stream_that_is_not_read_holds_up_no_other_and_loses_nothing() {
         let (mut near, mut far) = pair();
         let (mut stalled, mut unread) = stream(&mut near, &mut far).await;
-        let sent: Vec<u8> = (0..3 * WINDOW * FRAME_BYTES_MAX)
-            .map(|at| (at % 251) as u8)
-            .collect();
+        let sent: Vec<u8> = (0..3 * WINDOW * FRAME_BYTES_MAX).map(|at| (at % 251) as u8).collect();
         let copy = sent.clone();
         let writing = tokio::spawn(async move { stalled.write_all(&copy).await });
         let (mut asking, mut answering) = stream(&mut near, &mut far).await;

@@ -5,10 +5,7 @@
 //! use reeve_client::v1::resolver_service_client::ResolverServiceClient;
 //! ```
 
-#![allow(
-    hidden_glob_reexports,
-    reason = "what is hidden here is what must not be seen from here"
-)]
+#![allow(hidden_glob_reexports, reason = "what is hidden here is what must not be seen from here")]
 
 pub use reeve_proto::v1::*;
 

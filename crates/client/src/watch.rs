@@ -71,11 +71,7 @@ impl Watch {
                 debug!(%error, "the watch was interrupted and will resume");
             }
             // A stream that lived for a while is forgiven; the pause keeps even a LAGGED loop civil.
-            pause = if begun.elapsed() > PAUSE_MAX {
-                PAUSE_MIN
-            } else {
-                (pause * 2).min(PAUSE_MAX)
-            };
+            pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
         }
@@ -132,10 +128,7 @@ impl Watch {
     /// Goes on at another node, if there is one.
     fn leave(&self, node: Option<AnsweredBy>, why: &str) -> StreamEnd {
         if let Some(node) = node {
-            warn!(
-                node = self.channel.addr(node),
-                why, "the watch is switching to another node"
-            );
+            warn!(node = self.channel.addr(node), why, "the watch is switching to another node");
             self.channel.pass_over(node);
             self.channel.blame(node);
         }
@@ -165,15 +158,10 @@ impl Watch {
                 let (Ok(changed), Ok(removed)) = (changed, removed) else {
                     // What cannot be read cannot be followed: everything is asked for anew.
                     self.cache.listing_begins();
-                    return Some(StreamEnd::Pause(Error::Answer(format!(
-                        "change {}",
-                        delta.revision
-                    ))));
+                    return Some(StreamEnd::Pause(Error::Answer(format!("change {}", delta.revision))));
                 };
                 self.cache.changed(delta.revision, &changed, &removed, now);
-                changed
-                    .iter()
-                    .for_each(|resolution| self.pools.supersede(resolution));
+                changed.iter().for_each(|resolution| self.pools.supersede(resolution));
                 removed.iter().for_each(|tenant| self.pools.gone(tenant));
             }
             Event::Bookmark(bookmark) => {

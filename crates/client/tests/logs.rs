@@ -98,14 +98,8 @@ async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
     let both = format!("first=domain tenant={cho_ray} second=token elsewhere={charite}");
     assert_eq!(lines(&both), 1, "{logs}");
     assert_eq!(lines("names two different tenants"), 2, "{logs}");
-    assert!(
-        lines(&format!("resolve{{source=Registry tenant={cho_ray}}}")) > 0,
-        "{logs}"
-    );
-    assert!(
-        lines(&format!("pool{{tenant={cho_ray} access=Read}}")) > 0,
-        "{logs}"
-    );
+    assert!(lines(&format!("resolve{{source=Registry tenant={cho_ray}}}")) > 0, "{logs}");
+    assert!(lines(&format!("pool{{tenant={cho_ray} access=Read}}")) > 0, "{logs}");
     for (tenant, operation) in [(&cho_ray, "GET"), (&charite, "/clinic.Visits/List")] {
         let span = format!("request{{tenant={tenant} operation=\"{operation}\"}}: logs: at work");
         assert_eq!(lines(&span), 1, "{span} in\n{logs}");

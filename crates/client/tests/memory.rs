@@ -1,10 +1,7 @@
 //! Measures the memory needed to cache every tenant of a fleet, with a counting allocator.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
-#![allow(
-    unsafe_code,
-    reason = "an allocator that counts is one line around the system's"
-)]
+#![allow(unsafe_code, reason = "an allocator that counts is one line around the system's")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -68,10 +65,9 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     feed.bookmark(10 + TENANTS);
     each("after each has changed");
     for number in [0, TENANTS / 2, TENANTS - 1] {
-        for name in [
-            Selector::domain(&stand::domain(number)).unwrap(),
-            Selector::slug(&stand::slug(number)).unwrap(),
-        ] {
+        for name in
+            [Selector::domain(&stand::domain(number)).unwrap(), Selector::slug(&stand::slug(number)).unwrap()]
+        {
             let found = fleet.resolve(&name).now_or_never().expect("from memory").unwrap();
             assert_eq!(found.slug(), stand::slug(number));
             assert_eq!(found.changed.0, 10 + number);
@@ -88,10 +84,7 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     println!("{copies} bytes more on {cores} cores that have been busy with each");
     assert!(copies <= cores * COPIES_BYTES_MAX, "{copies}");
 
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(open_pools(&fleet, &feed, 0..SOME));
     let before = HELD.load(Ordering::Relaxed);
     runtime.block_on(open_pools(&fleet, &feed, SOME..SOME + FEW));
@@ -105,10 +98,7 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     let each = (0..TENANTS).map(|number| {
         feed.change(stand::hospital(number, 10 + number), 10 + number);
         let tenants = number + 1;
-        (
-            (HELD.load(Ordering::Relaxed) - before) / tenants as usize,
-            tenants,
-        )
+        ((HELD.load(Ordering::Relaxed) - before) / tenants as usize, tenants)
     });
     let (bytes, tenants) = each.filter(|(_, tenants)| *tenants >= FEW).max().unwrap();
     println!("{bytes} bytes a tenant at the most while they come one by one: at {tenants}");
@@ -119,10 +109,7 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
 async fn open_pools(fleet: &Fleet, feed: &stand::Feed, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let tenant = stand::hospital(number, 10 + number);
-        fleet
-            .pool(&tenant.try_into().unwrap(), Access::Write)
-            .await
-            .unwrap();
+        fleet.pool(&tenant.try_into().unwrap(), Access::Write).await.unwrap();
         // The one that has made room is closed.
         tokio::task::yield_now().await;
         feed.hear_farewells();

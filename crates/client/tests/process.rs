@@ -21,17 +21,9 @@ async fn pool(fleet: &Fleet, slug: &str) -> Result<PgPool> {
 
 /// The processes that a rotation would wait for.
 async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String>> {
-    let request = ListCredentialsRequest {
-        tenant: slug.to_owned(),
-        include_clients: true,
-        ..Default::default()
-    };
-    let listed = registry
-        .api()
-        .databases()
-        .list_credentials(request)
-        .await?
-        .into_inner();
+    let request =
+        ListCredentialsRequest { tenant: slug.to_owned(), include_clients: true, ..Default::default() };
+    let listed = registry.api().databases().list_credentials(request).await?.into_inner();
     let clients = listed.credentials.into_iter().flat_map(|one| one.clients);
     Ok(clients.map(|one| one.instance).collect())
 }
@@ -46,11 +38,7 @@ async fn let_go(registry: &reeve_local::Fleet, slug: &str) -> Result<()> {
 /// The only test of its process, whose budget it is about.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_pool() -> Result<()> {
-    let registry = reeve_local::Fleet::builder()
-        .nodes(1)
-        .regions([""; 0])
-        .start()
-        .await?;
+    let registry = reeve_local::Fleet::builder().nodes(1).regions([""; 0]).start().await?;
     let _hands = fake_agent::region(&registry, "vn", 1).await?;
     let slugs: Vec<String> = (0..TENANTS).map(|number| format!("hospital-{number}")).collect();
     for slug in &slugs {
@@ -61,12 +49,8 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
     }
     let scope: Vec<&str> = slugs.iter().map(String::as_str).collect();
     let service = async |name| {
-        let limits = Limits {
-            pools_max: 1,
-            connections_max: 8,
-            connections_per_pool_max: 8,
-            ..Limits::default()
-        };
+        let limits =
+            Limits { pools_max: 1, connections_max: 8, connections_per_pool_max: 8, ..Limits::default() };
         let credentials = registry.enroll(Role::Service, name, &scope).await?;
         let builder = Fleet::builder().nodes(registry.addresses()).limits(limits);
         anyhow::Ok(builder.credentials(credentials).build()?)

@@ -44,10 +44,7 @@ mod tests {
             let bytes = encode(&entry).unwrap();
             assert_eq!(decode(&bytes).unwrap(), entry);
             assert!(bytes.windows(16).any(|part| part == entry.seed.salt));
-            assert!(
-                bytes.windows(5).any(|part| part == b"\xa4salt"),
-                "a field has its name"
-            );
+            assert!(bytes.windows(5).any(|part| part == b"\xa4salt"), "a field has its name");
             assert_eq!(bytes.capacity(), bytes.len());
         }
     }

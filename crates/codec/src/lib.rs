@@ -53,8 +53,6 @@ fn read_exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError>
 fn check_end(mut reader: Reader<'_>) -> Result<(), DecodeError> {
     match IgnoredAny::deserialize(&mut reader) {
         Err(DecodeError::InvalidMarkerRead(_)) => Ok(()),
-        _ => Err(DecodeError::InvalidDataRead(io::Error::other(
-            "bytes are left over",
-        ))),
+        _ => Err(DecodeError::InvalidDataRead(io::Error::other("bytes are left over"))),
     }
 }

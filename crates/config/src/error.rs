@@ -20,11 +20,7 @@ pub struct Error {
 impl Error {
     /// One key is wrong. `load` adds where it was set.
     pub fn field(key: impl Into<String>, why: impl Into<String>) -> Error {
-        Error {
-            key: key.into(),
-            why: why.into(),
-            location: None,
-        }
+        Error { key: key.into(), why: why.into(), location: None }
     }
 
     /// The dotted key.

@@ -39,10 +39,7 @@ impl Layer {
             let why = format!("invalid TOML: {}", error.message().replace('\n', "; "));
             Error::field(format!("{}:{line}", path.display()), why)
         })?;
-        Ok(Layer {
-            source: Source::File(path.to_owned()),
-            values,
-        })
+        Ok(Layer { source: Source::File(path.to_owned()), values })
     }
 
     pub(crate) fn of_env(prefix: &str, env: &[(String, String)]) -> Layer {
@@ -56,10 +53,7 @@ impl Layer {
             }
         }
         let prefix = prefix.to_owned();
-        Layer {
-            source: Source::Environment { prefix },
-            values,
-        }
+        Layer { source: Source::Environment { prefix }, values }
     }
 
     pub(crate) fn of_flags(flags: &[String]) -> Result<Layer, Error> {
@@ -70,10 +64,7 @@ impl Layer {
             };
             insert(&mut values, key.trim(), ".", text.trim());
         }
-        Ok(Layer {
-            source: Source::Flags,
-            values,
-        })
+        Ok(Layer { source: Source::Flags, values })
     }
 
     /// The values under the keys that the program reads, with units converted. Records where each was set.
@@ -108,9 +99,7 @@ impl Source {
             let key = join(table, &name);
             if resolved.insert(name, value).is_some() {
                 let other = origins.get(&key).map_or(&key, |first| &first.key);
-                return Err(wrong(format!(
-                    "is the same setting as {other}; keep one of the two"
-                )));
+                return Err(wrong(format!("is the same setting as {other}; keep one of the two")));
             }
             origins.insert(key, origin);
         }
@@ -136,10 +125,7 @@ fn insert(values: &mut Dict, key: &str, separator: &str, text: &str) {
         values.insert(key.to_owned(), value);
         return;
     };
-    let mut inner = values
-        .remove(table)
-        .and_then(Value::into_dict)
-        .unwrap_or_default();
+    let mut inner = values.remove(table).and_then(Value::into_dict).unwrap_or_default();
     insert(&mut inner, rest, separator, text);
     values.insert(table.to_owned(), Value::from(inner));
 }

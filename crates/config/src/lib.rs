@@ -40,9 +40,7 @@ impl<C> Layered<C> {
     /// Whether a source set this key, or a key of this table.
     pub fn is_set(&self, key: &str) -> bool {
         let inside = format!("{key}.");
-        self.origins
-            .keys()
-            .any(|set| set == key || set.starts_with(&inside))
+        self.origins.keys().any(|set| set == key || set.starts_with(&inside))
     }
 
     /// Fails if this key or table is set, even to its default.
@@ -57,9 +55,7 @@ impl<C> Layered<C> {
 /// The variables of this process. Unlike `std::env::vars`, it does not panic on one that is not UTF-8.
 pub fn environment() -> Vec<(String, String)> {
     let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
-    std::env::vars_os()
-        .map(|(name, value)| (text(name), text(value)))
-        .collect()
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
 /// Reads all layers and validates the result. An error names the key and where it was set.

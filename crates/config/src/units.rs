@@ -55,9 +55,7 @@ pub(crate) fn short_name(name: &str, table: &serde_json::Value) -> Option<String
 impl Unit {
     fn of(name: &str, table: &serde_json::Value) -> Option<Unit> {
         // An optional number has the default null.
-        table
-            .get(name)
-            .filter(|default| default.is_number() || default.is_null())?;
+        table.get(name).filter(|default| default.is_number() || default.is_null())?;
         let words: Vec<&str> = name.split('_').collect();
         match words[..] {
             [.., "mb", "per", "s"] => Some(Unit::MegabytesPerSecond),

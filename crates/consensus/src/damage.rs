@@ -46,11 +46,7 @@ impl DamageList {
     /// Notes a place: the file, and where in it.
     pub fn found(&self, part: DataDirPart, location: impl Into<String>) {
         let location = location.into();
-        error!(
-            part = part.as_str(),
-            location = location,
-            "found damaged data on the disk"
-        );
+        error!(part = part.as_str(), location = location, "found damaged data on the disk");
         let mut kept = self.0.lock();
         kept.last.insert(part, SystemTime::now());
         if kept.locations.len() == KEPT_MAX {
@@ -92,10 +88,7 @@ mod tests {
             damages.found(DataDirPart::Log, format!("wal at byte {n}"));
         }
         let locations = damages.locations();
-        assert_eq!(
-            (locations.len(), locations[0].as_str()),
-            (KEPT_MAX, "wal at byte 1")
-        );
+        assert_eq!((locations.len(), locations[0].as_str()), (KEPT_MAX, "wal at byte 1"));
         assert!(damages.last(DataDirPart::Log).is_some());
         assert_eq!(damages.last(DataDirPart::Archive), None);
     }

@@ -25,17 +25,10 @@ pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
 fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
     // What would be right instead is a list of all that this program knows.
     let why = why.split(", expected").next().unwrap_or_default();
-    let why = if why.is_empty() {
-        String::new()
-    } else {
-        format!(": {why}")
-    };
+    let why = if why.is_empty() { String::new() } else { format!(": {why}") };
     let what = match rmp_serde::from_slice::<PartialEntry>(bytes) {
         Ok(seen) if !version::reads_entry(release::known(), seen.format) => {
-            format!(
-                "layout {} of an entry, with command {}",
-                seen.format, seen.command.0
-            )
+            format!("layout {} of an entry, with command {}", seen.format, seen.command.0)
         }
         Ok(seen) => format!("command {}", seen.command.0),
         Err(_) => "something other than an entry".to_owned(),

@@ -258,16 +258,8 @@ impl Consensus {
         handlers: Arc<dyn PeerHandlers>,
         fatal: Fatal,
     ) -> std::io::Result<Consensus> {
-        let OpenedStorage {
-            folder,
-            mut log,
-            save_mark,
-            flushing_for,
-            flushed,
-            disk,
-            snapshots,
-            best,
-        } = opened;
+        let OpenedStorage { folder, mut log, save_mark, flushing_for, flushed, disk, snapshots, best } =
+            opened;
         let board = SharedState::new();
         let compare = DivergenceCheck::start(&settings.data_dir, fatal.clone())?;
         let timer = sink.timer();
@@ -280,10 +272,7 @@ impl Consensus {
         let last = log.get_log_state().await?.last_log_id.map_or(0, |id| id.index);
         let own = last.max(board.published.load().applied_index);
         links.others.begin(&settings.data_dir, fatal.clone(), own);
-        let factory = network::client::NetworkFactory {
-            links: links.clone(),
-            store: snapshots.clone(),
-        };
+        let factory = network::client::NetworkFactory { links: links.clone(), store: snapshots.clone() };
 
         let config = Arc::new(settings::config(&settings).map_err(std::io::Error::other)?);
         let raft = Raft::new(settings.node_id, config, factory, log, machine)
@@ -342,9 +331,7 @@ impl Consensus {
         // Tasks hold a handle themselves: without a word to stop they would keep the folder for ever.
         let (stop, fatal) = (self.0.stop.clone(), self.0.fatal.clone());
         runtime::spawn(self.0.tasks.track_future(async move {
-            let done = AssertUnwindSafe(stop.run_until_cancelled(task))
-                .catch_unwind()
-                .await;
+            let done = AssertUnwindSafe(stop.run_until_cancelled(task)).catch_unwind().await;
             // Without it the node would lead on, and do less than a leader must.
             if done.is_err() && !stop.is_cancelled() {
                 fatal.raise("a Raft task panicked");
@@ -354,12 +341,9 @@ impl Consensus {
 
     /// The door for other nodes.
     pub fn peer_service(&self, check_identity: bool) -> PeerServiceServer<PeerServer> {
-        PeerServiceServer::new(PeerServer {
-            consensus: self.clone(),
-            check_identity,
-        })
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        PeerServiceServer::new(PeerServer { consensus: self.clone(), check_identity })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// The state as it is published now.
@@ -395,12 +379,7 @@ impl Consensus {
     /// Makes a snapshot now.
     pub fn snapshot_now(&self) -> BoxFuture<'_, Result<(), Unavailable>> {
         Box::pin(async move {
-            self.0
-                .raft
-                .trigger()
-                .snapshot()
-                .await
-                .map_err(|error| Unavailable::Broken(error.to_string()))
+            self.0.raft.trigger().snapshot().await.map_err(|error| Unavailable::Broken(error.to_string()))
         })
     }
 
@@ -478,17 +457,8 @@ impl Consensus {
 
     pub(crate) fn address_of(&self, node: u64) -> Option<String> {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
-        let member = metrics
-            .membership_config
-            .get_node(&node)
-            .map(|node| node.addr.clone());
-        member.or_else(|| {
-            self.published()
-                .state
-                .nodes
-                .get(&NodeId(node))
-                .map(|node| node.peer.clone())
-        })
+        let member = metrics.membership_config.get_node(&node).map(|node| node.addr.clone());
+        member.or_else(|| self.published().state.nodes.get(&NodeId(node)).map(|node| node.peer.clone()))
     }
 
     fn raft(&self) -> &Raft {

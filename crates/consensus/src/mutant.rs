@@ -120,11 +120,7 @@ impl Mutant {
         #[cfg(all(feature = "mutants", not(test)))]
         {
             static CHOSEN: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
-            if CHOSEN
-                .get_or_init(|| std::env::var("REEVE_MUTANT").ok())
-                .as_deref()
-                == Some(self.name())
-            {
+            if CHOSEN.get_or_init(|| std::env::var("REEVE_MUTANT").ok()).as_deref() == Some(self.name()) {
                 return true;
             }
         }

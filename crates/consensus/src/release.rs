@@ -28,10 +28,7 @@ pub fn known() -> Versions {
     *PRETENDED.get_or_init(|| {
         let requested = std::env::var("REEVE_PRETEND_VERSION").ok();
         let max = requested.and_then(|text| text.parse().ok());
-        max.map_or(Versions::KNOWN, |max| Versions {
-            max,
-            ..Versions::KNOWN
-        })
+        max.map_or(Versions::KNOWN, |max| Versions { max, ..Versions::KNOWN })
     })
 }
 
@@ -43,9 +40,9 @@ pub fn check_pretence(requested: Option<&str>) -> Result<(), String> {
              feature `mutants`"
                 .to_owned(),
         ),
-        Some(text) if text.parse::<u32>().is_err() => Err(format!(
-            "REEVE_PRETEND_VERSION is {text:?}; it must be a cluster version"
-        )),
+        Some(text) if text.parse::<u32>().is_err() => {
+            Err(format!("REEVE_PRETEND_VERSION is {text:?}; it must be a cluster version"))
+        }
         _ => Ok(()),
     }
 }

@@ -34,25 +34,13 @@ pub struct Timing {
 
 impl Timing {
     /// Nodes in one data centre.
-    pub const LAN: Timing = Timing {
-        heartbeat_ms: 100,
-        election_min_ms: 300,
-        election_max_ms: 400,
-    };
+    pub const LAN: Timing = Timing { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 400 };
     /// Nodes in several.
-    pub const WAN: Timing = Timing {
-        heartbeat_ms: 250,
-        election_min_ms: 800,
-        election_max_ms: 1_000,
-    };
+    pub const WAN: Timing = Timing { heartbeat_ms: 250, election_min_ms: 800, election_max_ms: 1_000 };
 }
 
 pub(crate) fn config(settings: &Settings) -> Result<Config, openraft::ConfigError> {
-    let Timing {
-        heartbeat_ms,
-        election_min_ms,
-        election_max_ms,
-    } = settings.timing;
+    let Timing { heartbeat_ms, election_min_ms, election_max_ms } = settings.timing;
     Config {
         cluster_name: settings.cluster.clone(),
         heartbeat_interval: heartbeat_ms,

@@ -41,13 +41,9 @@ impl StandaloneStateMachine {
     /// Applies an entry as if it had been committed at this index.
     pub async fn apply(&mut self, index: u64, entry: &reeve_domain::Entry) -> io::Result<()> {
         let payload = reeve_codec::entry::encode(entry)?;
-        let entry = Entry {
-            log_id: log_id(1, 1, index),
-            payload: EntryPayload::Normal(Payload(payload.into())),
-        };
-        self.machine
-            .apply(futures::stream::iter([Ok((entry, None))]))
-            .await
+        let entry =
+            Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(Payload(payload.into())) };
+        self.machine.apply(futures::stream::iter([Ok((entry, None))])).await
     }
 
     /// Writes a snapshot of everything applied so far.

@@ -69,9 +69,7 @@ impl ConsensusThread {
             drop(runtime.block_on(stopped));
             runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
         };
-        let thread = std::thread::Builder::new()
-            .name("consensus".to_owned())
-            .spawn(run)?;
+        let thread = std::thread::Builder::new().name("consensus".to_owned()).spawn(run)?;
         Ok(ConsensusThread { handle, stop, thread })
     }
 
@@ -105,22 +103,15 @@ pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
         // Whoever asked may have left.
         let _ = done.send(work());
     };
-    std::thread::Builder::new()
-        .name("background".to_owned())
-        .spawn(run)?;
-    is_done
-        .await
-        .map_err(|_| io::Error::other("a background task panicked"))
+    std::thread::Builder::new().name("background".to_owned()).spawn(run)?;
+    is_done.await.map_err(|_| io::Error::other("a background task panicked"))
 }
 
 /// One thread for all calls when one is all there is: then nothing is handed from one to another.
 fn for_calls(threads: usize) -> io::Result<Runtime> {
     match threads {
         1 => Builder::new_current_thread().enable_all().build(),
-        more => Builder::new_multi_thread()
-            .worker_threads(more)
-            .enable_all()
-            .build(),
+        more => Builder::new_multi_thread().worker_threads(more).enable_all().build(),
     }
 }
 

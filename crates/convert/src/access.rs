@@ -38,12 +38,7 @@ pub fn role_from_wire(wire: v1::Role) -> Result<Role, BadField> {
 
 /// A principal as the wire writes it.
 pub fn principal(state: &reeve_domain::State, from: &Principal) -> v1::Principal {
-    let profile = state
-        .identities
-        .profiles
-        .get(&from.id)
-        .cloned()
-        .unwrap_or_default();
+    let profile = state.identities.profiles.get(&from.id).cloned().unwrap_or_default();
     let tenant_ids = match &from.scope {
         Scope::Fleet => Vec::new(),
         Scope::Tenants(tenants) => tenants.iter().map(ToString::to_string).collect(),

@@ -35,22 +35,14 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
         Direction::Forward => v1::step_key::Direction::Forward,
         Direction::Undo => v1::step_key::Direction::Undo,
     };
-    v1::StepKey {
-        operation_id: operation.to_string(),
-        step,
-        attempt,
-        direction: direction as i32,
-    }
+    v1::StepKey { operation_id: operation.to_string(), step, attempt, direction: direction as i32 }
 }
 
 /// An order as the wire writes it. Of a deleted tenant, whose backups expire, it holds only the id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
-        None => v1::TenantSpec {
-            tenant_id: operation.tenant.to_string(),
-            ..Default::default()
-        },
+        None => v1::TenantSpec { tenant_id: operation.tenant.to_string(), ..Default::default() },
     };
     v1::StepOrder {
         key: Some(key(&from.operation, from.step, from.attempt, from.direction)),
@@ -62,9 +54,7 @@ pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrde
         not_before: Some(time::timestamp(from.not_before)),
         leaked: from.leaked,
         ends_all: from.ends_all,
-        requester: Some(operation.actor.clone())
-            .filter(|id| id.starts_with("spiffe://"))
-            .unwrap_or_default(),
+        requester: Some(operation.actor.clone()).filter(|id| id.starts_with("spiffe://")).unwrap_or_default(),
         input: step_input::input(state, operation, from.goal),
     }
 }
@@ -88,9 +78,7 @@ pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     }
     let options = pushed.and_then(|channel| channel.options());
     for (name, value) in options.into_iter().flat_map(|options| &options.database_settings) {
-        database_settings
-            .entry(name.clone())
-            .or_insert_with(|| value.clone());
+        database_settings.entry(name.clone()).or_insert_with(|| value.clone());
     }
     v1::TenantSpec {
         tenant_id: tenant.id.to_string(),
@@ -137,11 +125,7 @@ pub fn progress_from_wire(wire: &[v1::StepProgress]) -> Vec<Progress> {
             note: short(&one.note),
             transfer_port: u16::try_from(one.transfer_port).unwrap_or(0),
             transfer_host: one.transfer_host.chars().take(253).collect(),
-            moving: one
-                .move_progress
-                .as_ref()
-                .map(super::online::progress_from_wire)
-                .map(Box::new),
+            moving: one.move_progress.as_ref().map(super::online::progress_from_wire).map(Box::new),
         })
     };
     wire.iter().filter_map(read).take(STEPS_MAX).collect()
@@ -192,9 +176,10 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
         replication: from.replication,
         external: from.external.as_ref().map(super::external::to_wire),
         steps: from.steps.iter().cloned().collect(),
-        schemas: from.schemas.as_ref().map(|support| v1::SchemaSupport {
-            folders: support.folders.iter().map(folder).collect(),
-        }),
+        schemas: from
+            .schemas
+            .as_ref()
+            .map(|support| v1::SchemaSupport { folders: support.folders.iter().map(folder).collect() }),
         endpoints: from.endpoints.iter().map(endpoint).collect(),
         postgres_version: from.postgres_version.clone(),
         postgres_up: from.postgres_up,
@@ -235,9 +220,7 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
 /// Skips a folder whose name no channel can have.
 fn support_from_wire(wire: &v1::SchemaSupport) -> Support {
     let read = |one: &v1::FolderChannel| Some((Name::parse(&one.channel).ok()?, one.newest_version));
-    Support {
-        folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect(),
-    }
+    Support { folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect() }
 }
 
 /// Reads at most one endpoint for each network.
@@ -251,10 +234,7 @@ pub(super) fn endpoints_from_wire(field: &str, wire: &[v1::Endpoint]) -> Result<
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
     let mut networks = BTreeSet::new();
     if let Some(i) = endpoints.iter().position(|e| !networks.insert(&e.network)) {
-        return Err(BadField::new(
-            format!("{field}[{i}].network"),
-            "already has an endpoint",
-        ));
+        return Err(BadField::new(format!("{field}[{i}].network"), "already has an endpoint"));
     }
     Ok(endpoints)
 }
@@ -314,10 +294,7 @@ mod tests {
         };
         let read = |networks: &[&str]| {
             let endpoints = networks.iter().map(|network| endpoint_on(network)).collect();
-            facts_from_wire(&v1::MemberFacts {
-                endpoints,
-                ..Default::default()
-            })
+            facts_from_wire(&v1::MemberFacts { endpoints, ..Default::default() })
         };
         assert_eq!(read(&["default", "vpn"]).unwrap().endpoints[1].network, "vpn");
         let refused = read(&["default", "vpn", "vpn"]).unwrap_err();

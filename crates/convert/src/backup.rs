@@ -21,9 +21,8 @@ pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
     let original = state.store_copies.get(&from.name).map(|copy| &copy.of);
     let is_here = |b: &&Backup| b.at.store == from.name || (b.copied && Some(&b.at.store) == original);
     let sizes = backups.filter(is_here).map(|b| b.size_bytes);
-    let (backups, size_bytes) = sizes.fold((0, 0u64), |(count, sum), size| {
-        (count + 1, sum.saturating_add(size))
-    });
+    let (backups, size_bytes) =
+        sizes.fold((0, 0u64), |(count, sum), size| (count + 1, sum.saturating_add(size)));
     v1::Store {
         name: from.name.to_string(),
         region: from.region.to_string(),
@@ -72,10 +71,7 @@ fn millis(ms: u64) -> prost_types::Duration {
 pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy::Update, BadField> {
     let values = wire.policy.unwrap_or_default();
     if !wire.reset && values == v1::BackupPolicy::default() {
-        return Err(BadField::new(
-            "policy",
-            "must set at least one field, unless reset is set",
-        ));
+        return Err(BadField::new("policy", "must set at least one field, unless reset is set"));
     }
     let read = |field: &str, length: Option<prost_types::Duration>| {
         let ms = |length| {
@@ -187,9 +183,7 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
     let catalog = state.backups.get(id).map_or(&empty, AsRef::as_ref);
     let tenant = state.tenants.get(id);
     let store = tenant.and_then(|tenant| store::for_tenant(state, tenant));
-    let latest = retention::review(state, id, now)
-        .into_iter()
-        .rfind(|(b, _)| b.protects());
+    let latest = retention::review(state, id, now).into_iter().rfind(|(b, _)| b.protects());
     let error = |failure: &Option<Failure>| failure.as_ref().map(|f| f.error.clone()).unwrap_or_default();
     let replaced = catalog.kept.iter().rev().map(|kept| v1::ReplacedDatabase {
         name: kept.name.clone(),
@@ -199,22 +193,15 @@ pub fn summary(state: &State, id: &TenantId, now: Stamp) -> v1::BackupSummary {
     });
     v1::BackupSummary {
         tenant_id: id.to_string(),
-        slug: deleted::slug_of(state, id)
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        slug: deleted::slug_of(state, id).map(ToString::to_string).unwrap_or_default(),
         policy: Some(policy(policy::of(state, id))),
         own_policy: catalog.policy.is_some(),
         legal_hold: policy::is_held(state, id),
         store: store.map(|store| store.name.to_string()).unwrap_or_default(),
         backups: catalog.backups.len() as u32,
-        size_bytes: catalog
-            .backups
-            .iter()
-            .fold(0, |sum, b| b.size_bytes.saturating_add(sum)),
+        size_bytes: catalog.backups.iter().fold(0, |sum, b| b.size_bytes.saturating_add(sum)),
         latest: latest.map(|(one, kept_as)| backup(state, id, catalog, one, kept_as)),
-        next_time: tenant
-            .and_then(|t| schedule::next_backup(state, t))
-            .map(time::timestamp),
+        next_time: tenant.and_then(|t| schedule::next_backup(state, t)).map(time::timestamp),
         overdue: tenant.is_some_and(|tenant| schedule::is_overdue(state, tenant, now)),
         backup_error: error(&catalog.backup_failure),
         expiry_error: error(&catalog.expiry_failure),

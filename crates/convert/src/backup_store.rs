@@ -26,11 +26,7 @@ pub fn verdict(member: &Name, from: Verdict) -> v1::MemberStoreCheck {
         Verdict::Failed(why) => (CheckState::Failed, why),
         Verdict::NotChecked(why) => (CheckState::NotChecked, why),
     };
-    v1::MemberStoreCheck {
-        member: member.to_string(),
-        state: state.into(),
-        detail,
-    }
+    v1::MemberStoreCheck { member: member.to_string(), state: state.into(), detail }
 }
 
 /// `None` for a store that is not a copy.
@@ -87,18 +83,10 @@ pub fn copy_report_from_wire(
     let folders = set("copies.copied_archives", &wire.copied_archives, folder)?;
     let round = match wire.order_time.as_ref().map(time::micros) {
         None => Round::Backups { copied, lost },
-        Some(Some(micros)) => Round::Archives {
-            folders,
-            as_of: Stamp(micros.unsigned_abs() / 1_000),
-        },
+        Some(Some(micros)) => Round::Archives { folders, as_of: Stamp(micros.unsigned_abs() / 1_000) },
         Some(None) => return Err(BadField::new("copies.order_time", "is not a valid time")),
     };
-    Ok(store_copy::Report {
-        agent: agent.clone(),
-        store,
-        round,
-        error: message(&wire.error),
-    })
+    Ok(store_copy::Report { agent: agent.clone(), store, round, error: message(&wire.error) })
 }
 
 fn set<T: Ord, E: std::fmt::Display>(

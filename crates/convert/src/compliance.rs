@@ -14,11 +14,7 @@ pub fn check(check: Check) -> v1::ComplianceCheck {
         Outcome::Failed => v1::compliance_check::Outcome::Failed,
         Outcome::NotChecked => v1::compliance_check::Outcome::NotChecked,
     };
-    v1::ComplianceCheck {
-        name: check.name.to_owned(),
-        result: result as i32,
-        evidence: check.evidence,
-    }
+    v1::ComplianceCheck { name: check.name.to_owned(), result: result as i32, evidence: check.evidence }
 }
 
 /// The report on one tenant.

@@ -9,11 +9,7 @@ use reeve_proto::v1;
 /// A tenant's credential as the wire writes it.
 pub fn credential(state: &State, tenant: &Tenant, with_clients: bool) -> v1::Credential {
     let version = tenant.credential.version;
-    let holders = state
-        .holders
-        .get(&tenant.id)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let holders = state.holders.get(&tenant.id).map(Vec::as_slice).unwrap_or_default();
     let clients = holders.iter().filter(|_| with_clients).map(client);
     v1::Credential {
         tenant_id: tenant.id.to_string(),

@@ -17,35 +17,26 @@ pub fn fleet(state: &State) -> v1::Encryption {
     for group in state.groups.values() {
         let required = encryption::is_required_of(state, group);
         let providers = features::lacks(state, &group.name, Feature::EncryptionAtRest).then(providers_disks);
-        members.extend(group.members.iter().map(|member| {
-            v1::encryption::Member {
-                name: member.name.to_string(),
-                group: group.name.to_string(),
-                status: match encryption::status(state, member) {
-                    Status::Encrypted if state.is_silent(&member.name) => EncryptionStatus::NotChecked,
-                    known => status(known),
-                } as i32,
-                report: providers
-                    .as_ref()
-                    .or(member.facts.encryption.as_ref())
-                    .map(report),
-                attestation: state.encryption.attestations.get(&member.name).map(|made| {
-                    v1::encryption::Attestation {
-                        actor: made.actor.clone(),
-                        create_time: Some(timestamp(made.at)),
-                        evidence: made.evidence.clone(),
-                    }
-                }),
-                required,
-                held_back: encryption::is_held_back(state, group, &member.name),
-            }
+        members.extend(group.members.iter().map(|member| v1::encryption::Member {
+            name: member.name.to_string(),
+            group: group.name.to_string(),
+            status: match encryption::status(state, member) {
+                Status::Encrypted if state.is_silent(&member.name) => EncryptionStatus::NotChecked,
+                known => status(known),
+            } as i32,
+            report: providers.as_ref().or(member.facts.encryption.as_ref()).map(report),
+            attestation: state.encryption.attestations.get(&member.name).map(|made| {
+                v1::encryption::Attestation {
+                    actor: made.actor.clone(),
+                    create_time: Some(timestamp(made.at)),
+                    evidence: made.evidence.clone(),
+                }
+            }),
+            required,
+            held_back: encryption::is_held_back(state, group, &member.name),
         }));
     }
-    let tenants = state
-        .encryption
-        .tenants
-        .iter()
-        .filter_map(|id| state.tenants.get(id));
+    let tenants = state.encryption.tenants.iter().filter_map(|id| state.tenants.get(id));
     let mut tenants: Vec<String> = tenants.map(|tenant| tenant.slug.to_string()).collect();
     let tenant_count = u32::try_from(tenants.len()).unwrap_or(u32::MAX);
     tenants.sort();
@@ -59,15 +50,8 @@ pub fn fleet(state: &State) -> v1::Encryption {
 }
 
 fn providers_disks() -> Report {
-    let folder = Folder {
-        status: Status::NotChecked,
-        detail: "the disks are the provider's".to_owned(),
-    };
-    Report {
-        data: folder.clone(),
-        wal: folder.clone(),
-        scratch: folder,
-    }
+    let folder = Folder { status: Status::NotChecked, detail: "the disks are the provider's".to_owned() };
+    Report { data: folder.clone(), wal: folder.clone(), scratch: folder }
 }
 
 /// An agent's report.
@@ -96,11 +80,7 @@ pub(super) fn report_from_wire(wire: &v1::EncryptionReport) -> Report {
             detail: plain(&wire.detail).chars().take(DETAIL_CHARS_MAX).collect(),
         }
     };
-    Report {
-        data: folder(&wire.data),
-        wal: folder(&wire.wal),
-        scratch: folder(&wire.scratch),
-    }
+    Report { data: folder(&wire.data), wal: folder(&wire.wal), scratch: folder(&wire.scratch) }
 }
 
 fn status(from: Status) -> EncryptionStatus {

@@ -89,11 +89,7 @@ fn move_plan(
 }
 
 fn check(from: &Check) -> v1::evacuation::Check {
-    v1::evacuation::Check {
-        name: from.name.clone(),
-        warning: from.is_warning,
-        detail: from.detail.clone(),
-    }
+    v1::evacuation::Check { name: from.name.clone(), warning: from.is_warning, detail: from.detail.clone() }
 }
 
 fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<String>) -> v1::EvacuatedTenant {
@@ -102,24 +98,11 @@ fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<Str
         (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
         (Progress::Running, _) => (WireState::Running, "", String::new()),
         (Progress::Done, _) => (WireState::Done, "", String::new()),
-        (Progress::Refused(refusal), _) => (
-            WireState::Refused,
-            error::reason_name(crate::reason(refusal)),
-            refusal.to_string(),
-        ),
-        (
-            Progress::Failed {
-                is_undone,
-                reason,
-                detail,
-            },
-            _,
-        ) => {
-            let state = if *is_undone {
-                WireState::Undone
-            } else {
-                WireState::Stuck
-            };
+        (Progress::Refused(refusal), _) => {
+            (WireState::Refused, error::reason_name(crate::reason(refusal)), refusal.to_string())
+        }
+        (Progress::Failed { is_undone, reason, detail }, _) => {
+            let state = if *is_undone { WireState::Undone } else { WireState::Stuck };
             (state, reason.as_str(), detail.clone())
         }
     };
@@ -140,11 +123,7 @@ fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<Str
             Plan::Drain { .. } | Plan::Recover(_) => 0,
         },
         to_group: from.to.as_ref().map(ToString::to_string).unwrap_or_default(),
-        operation_id: from
-            .operation
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        operation_id: from.operation.as_ref().map(ToString::to_string).unwrap_or_default(),
         data_time: from.data_time.filter(|_| error.is_empty()).map(time::timestamp),
         reason: reason.to_owned(),
         error: stored_text::message(&error),

@@ -10,10 +10,7 @@ use reeve_proto::v1;
 
 /// A region as the wire writes it.
 pub fn region(region: &Region) -> v1::Region {
-    v1::Region {
-        name: region.name.to_string(),
-        display_name: region.display_name.clone(),
-    }
+    v1::Region { name: region.name.to_string(), display_name: region.display_name.clone() }
 }
 
 /// An endpoint as the wire writes it.
@@ -74,10 +71,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
                 .unwrap_or_default(),
         }
     });
-    let maintenance = state
-        .group_configs
-        .get(&group.name)
-        .map(|config| &config.maintenance);
+    let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     let site = state.offline_sites.get(&group.name);
     v1::Group {
         name: group.name.to_string(),
@@ -87,11 +81,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         fenced: group.fenced,
         cordoned: state.cordoned.contains(&group.name),
         offline_limit: site.map(|site| time::duration(std::time::Duration::from_millis(site.limit_ms))),
-        offline_services: site
-            .iter()
-            .flat_map(|site| &site.services)
-            .map(ToString::to_string)
-            .collect(),
+        offline_services: site.iter().flat_map(|site| &site.services).map(ToString::to_string).collect(),
         primary: group.primary.to_string(),
         members: members.collect(),
         databases: state.databases_in(&group.name) as u32,
@@ -101,13 +91,8 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
             let server = state.external_server(group);
             server.map(super::external::to_wire).unwrap_or_default()
         }),
-        features: features::of_group(state, group)
-            .into_iter()
-            .map(feature)
-            .collect(),
-        only_zone: policy::only_zone(state, group)
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        features: features::of_group(state, group).into_iter().map(feature).collect(),
+        only_zone: policy::only_zone(state, group).map(ToString::to_string).unwrap_or_default(),
         slow_statement_threshold: state
             .slow_statement_ms(&group.name)
             .map(|ms| time::duration(std::time::Duration::from_millis(ms.into()))),

@@ -17,14 +17,11 @@ const TEXT_CHARS_MAX: usize = 500;
 /// The desired state of a group; empty if nothing was ever set.
 pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
     let config = state.group_configs.get(group).cloned().unwrap_or_default();
-    let settings = config
-        .settings
-        .into_iter()
-        .map(|(name, setting)| v1::PostgresSetting {
-            name,
-            value: setting.value,
-            revision: setting.revision.0,
-        });
+    let settings = config.settings.into_iter().map(|(name, setting)| v1::PostgresSetting {
+        name,
+        value: setting.value,
+        revision: setting.revision.0,
+    });
     v1::GroupConfig {
         settings: settings.collect(),
         revision: config.revision.0,
@@ -70,12 +67,7 @@ pub fn config_update_from_wire(
         }
         unset.insert(name);
     }
-    Ok(Update {
-        group,
-        set,
-        unset,
-        reason,
-    })
+    Ok(Update { group, set, unset, reason })
 }
 
 /// A member's status as the wire writes it.
@@ -114,11 +106,8 @@ pub(super) fn config_status_from_wire(wire: &v1::ConfigStatus) -> Status {
             setting_status::State::Overridden => SettingState::Overridden,
             setting_status::State::Unspecified => return None,
         };
-        let status = SettingStatus {
-            state,
-            running: text(&setting.running),
-            message: text(&setting.message),
-        };
+        let status =
+            SettingStatus { state, running: text(&setting.running), message: text(&setting.message) };
         Some((setting_name(&setting.name).ok()?, status))
     };
     Status {

@@ -79,9 +79,7 @@ pub fn health_reports_from_wire(
             }
         };
         let tried_ago = one.tried.as_ref().and_then(time::length);
-        let inside = ProbeOutcome::In {
-            schema_version: one.schema_version,
-        };
+        let inside = ProbeOutcome::In { schema_version: one.schema_version };
         Ok(TenantHealthReport {
             tenant,
             tried: tried_ago.map(|_| not_ready.unwrap_or(inside)),
@@ -142,11 +140,7 @@ pub fn grade(from: Grade) -> v1::Grade {
 
 /// A condition as the wire writes it.
 pub fn condition(from: Condition) -> v1::Condition {
-    v1::Condition {
-        name: from.name.to_owned(),
-        grade: grade(from.grade) as i32,
-        told: from.message,
-    }
+    v1::Condition { name: from.name.to_owned(), grade: grade(from.grade) as i32, told: from.message }
 }
 
 #[cfg(test)]

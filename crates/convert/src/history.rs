@@ -10,12 +10,8 @@ use reeve_proto::v1;
 pub fn point(point: &Point) -> v1::LoadPoint {
     // Without the digits that the conversion from f32 adds.
     let rounded = |value: f32| (f64::from(value) * 10_000.0).round() / 10_000.0;
-    let figure = |figure: Figure| {
-        Some(v1::LoadFigure {
-            mean: rounded(figure.mean),
-            peak: rounded(figure.peak),
-        })
-    };
+    let figure =
+        |figure: Figure| Some(v1::LoadFigure { mean: rounded(figure.mean), peak: rounded(figure.peak) });
     v1::LoadPoint {
         first_sample_time: Some(time::timestamp(point.first)),
         last_sample_time: Some(time::timestamp(point.last)),
@@ -31,19 +27,13 @@ pub fn point(point: &Point) -> v1::LoadPoint {
 /// The points of 24 hours at most. Those with a missing or impossible value are left out.
 pub fn points_from_wire(wire: &[v1::LoadPoint], has_primary: bool) -> Vec<Point> {
     let points = wire.iter().take(INTERVALS as usize);
-    points
-        .filter_map(|wire| point_from_wire(wire, has_primary))
-        .collect()
+    points.filter_map(|wire| point_from_wire(wire, has_primary)).collect()
 }
 
 fn point_from_wire(wire: &v1::LoadPoint, has_primary: bool) -> Option<Point> {
     let value = |value: f64| (0.0..1e15).contains(&value).then_some(value as f32);
-    let figure = |wire: Option<v1::LoadFigure>| {
-        Some(Figure {
-            mean: value(wire?.mean)?,
-            peak: value(wire?.peak)?,
-        })
-    };
+    let figure =
+        |wire: Option<v1::LoadFigure>| Some(Figure { mean: value(wire?.mean)?, peak: value(wire?.peak)? });
     Some(Point {
         first: stamp(wire.first_sample_time)?,
         last: stamp(wire.last_sample_time)?,
@@ -94,10 +84,7 @@ mod tests {
         };
         let mut wire = [point(&known); 3];
         wire[1].lock_waits = None;
-        wire[2].connections = Some(v1::LoadFigure {
-            mean: f64::NAN,
-            peak: 1.0,
-        });
+        wire[2].connections = Some(v1::LoadFigure { mean: f64::NAN, peak: 1.0 });
         assert_eq!(points_from_wire(&wire, false), [known]);
     }
 }

@@ -52,9 +52,7 @@ pub fn database(
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
     // The caller would otherwise take the old damage for the result of the check that has just ended it.
-    let is_ending = check
-        .zip(damage)
-        .is_some_and(|(check, damage)| check.ends(damage));
+    let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {
             Some("page checksums and amcheck are the provider's")

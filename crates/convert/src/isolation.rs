@@ -18,9 +18,7 @@ pub fn finding(state: &State, from: &Finding) -> v1::Finding {
         isolation::Severity::Critical => v1::finding::Severity::Critical,
     };
     let tenant = from.tenant.as_ref();
-    let slug = tenant
-        .and_then(|id| state.tenants.get(id))
-        .map(|t| t.slug.to_string());
+    let slug = tenant.and_then(|id| state.tenants.get(id)).map(|t| t.slug.to_string());
     v1::Finding {
         id: from.id.to_string(),
         rule: from.rule.code().to_owned(),
@@ -47,19 +45,13 @@ pub fn audited(
     now: Stamp,
 ) -> v1::Audited {
     let last = liveness.agents.get(agent).and_then(|seen| seen.audited);
-    let open = state
-        .findings
-        .values()
-        .filter(|f| f.is_open() && &f.group == group);
+    let open = state.findings.values().filter(|f| f.is_open() && &f.group == group);
     v1::Audited {
         agent: agent.to_string(),
         group: group.to_string(),
         last_round: last.map(|at| time::duration(std::time::Duration::from_millis(now.millis_since(at)))),
         open_findings: open.count() as u32,
-        not_checked: isolation::not_checked(state, group)
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        not_checked: isolation::not_checked(state, group).iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -92,12 +84,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
                     .map_err(|e| BadField::new(format!("findings.found[{i}].tenant_id"), e))?,
             ),
         };
-        Ok(ObservedFinding {
-            rule,
-            tenant,
-            subject: plain(&one.subject),
-            detail: plain(&one.detail),
-        })
+        Ok(ObservedFinding { rule, tenant, subject: plain(&one.subject), detail: plain(&one.detail) })
     });
     read.collect()
 }
@@ -144,9 +131,6 @@ mod tests {
             ..Default::default()
         };
         let found = found_from_wire(vec![reported]).unwrap();
-        assert_eq!(
-            (found[0].subject.as_str(), found[0].detail.as_str()),
-            ("function ?x", "of ?c")
-        );
+        assert_eq!((found[0].subject.as_str(), found[0].detail.as_str()), ("function ?x", "of ?c"));
     }
 }

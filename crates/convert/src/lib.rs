@@ -79,10 +79,5 @@ pub fn freshness(
     stale: bool,
     node: reeve_domain::NodeId,
 ) -> v1::Freshness {
-    v1::Freshness {
-        revision: revision.0,
-        staleness: staleness.map(time::duration),
-        stale,
-        node_id: node.0,
-    }
+    v1::Freshness { revision: revision.0, staleness: staleness.map(time::duration), stale, node_id: node.0 }
 }

@@ -31,24 +31,15 @@ pub fn job_from_wire(wire: &v1::StartMaintenanceRequest) -> Result<Job, BadField
         ("full", wire.full && !is_vacuum && kind != Kind::Reindex),
         ("tables", !wire.tables.is_empty() && is_check),
         ("locks", wire.locks.is_some() && is_check),
-        (
-            "cost_delay",
-            wire.cost_delay.is_some() && (wire.full || is_check || kind == Kind::Reindex),
-        ),
+        ("cost_delay", wire.cost_delay.is_some() && (wire.full || is_check || kind == Kind::Reindex)),
     ] {
         if is_misplaced {
             let full = if wire.full && field != "full" { "full " } else { "" };
-            return Err(BadField::new(
-                field,
-                format!("does not apply to {full}{}", kind.as_str()),
-            ));
+            return Err(BadField::new(field, format!("does not apply to {full}{}", kind.as_str())));
         }
     }
     if wire.tables.len() > TABLES_MAX {
-        return Err(BadField::new(
-            "tables",
-            format!("at most {TABLES_MAX} are allowed"),
-        ));
+        return Err(BadField::new("tables", format!("at most {TABLES_MAX} are allowed")));
     }
     for (at, name) in wire.tables.iter().enumerate() {
         let field = format!("tables[{at}]");
@@ -58,10 +49,7 @@ pub fn job_from_wire(wire: &v1::StartMaintenanceRequest) -> Result<Job, BadField
         }
     }
     line("confirm", &wire.confirm, CONFIRM_BYTES_MAX)?;
-    let cost_delay = wire
-        .cost_delay
-        .as_ref()
-        .map_or(Some(COST_DELAY_DEFAULT), time::length);
+    let cost_delay = wire.cost_delay.as_ref().map_or(Some(COST_DELAY_DEFAULT), time::length);
     let cost_delay = cost_delay.filter(|delay| *delay <= COST_DELAY_MAX);
     let cost_delay = cost_delay.ok_or_else(|| BadField::new("cost_delay", "must be 0 to 100 ms"))?;
     Ok(Job {
@@ -116,10 +104,7 @@ pub(super) fn step(task: &Maintain) -> v1::Maintain {
         cost_delay_ms: job.cost_delay_ms,
         lock_timeout_ms: job.locks.timeout_ms,
         retry_for_ms: job.locks.retry_for_ms,
-        invalid_before: task
-            .invalid_before
-            .clone()
-            .map(|oids| v1::InvalidIndexes { oids }),
+        invalid_before: task.invalid_before.clone().map(|oids| v1::InvalidIndexes { oids }),
     }
 }
 

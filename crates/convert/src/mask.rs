@@ -54,13 +54,7 @@ pub(super) fn masking(from: &Masking, operation: &OperationId) -> v1::Masking {
 pub fn rules(from: &Rules) -> v1::MaskRules {
     let column = |(name, rule): (&String, &Rule)| {
         let (rule, value, days, by) = rule.fields();
-        v1::MaskColumn {
-            column: name.clone(),
-            rule: rule.to_owned(),
-            value,
-            days,
-            by: by.to_owned(),
-        }
+        v1::MaskColumn { column: name.clone(), rule: rule.to_owned(), value, days, by: by.to_owned() }
     };
     let table = |(name, rule): (&String, &TableRule)| v1::MaskTable {
         table: name.clone(),
@@ -70,9 +64,7 @@ pub fn rules(from: &Rules) -> v1::MaskRules {
             TableRule::Columns(columns) => columns.iter().map(column).collect(),
         },
     };
-    v1::MaskRules {
-        tables: from.tables.iter().map(table).collect(),
-    }
+    v1::MaskRules { tables: from.tables.iter().map(table).collect() }
 }
 
 /// Checks what can be checked without the database.
@@ -84,10 +76,7 @@ pub fn rules_from_wire(field: &'static str, wire: &v1::MaskRules) -> Result<Rule
     let mut tables = BTreeMap::new();
     for table in &wire.tables {
         let bad = |why: String| BadField::new(field, format!("table {:.130}: {why}", shown(&table.table)));
-        if tables
-            .insert(table.table.clone(), table_rule(table).map_err(bad)?)
-            .is_some()
-        {
+        if tables.insert(table.table.clone(), table_rule(table).map_err(bad)?).is_some() {
             return Err(bad("it is listed twice".to_owned()));
         }
     }
@@ -110,10 +99,7 @@ fn table_rule(table: &v1::MaskTable) -> Result<TableRule, String> {
             return Err(bad("a column's name has 1 to 63 bytes"));
         }
         let rule = Rule::parse(&column.rule, &column.value, column.days, &column.by);
-        if columns
-            .insert(column.column.clone(), rule.map_err(|why| bad(&why))?)
-            .is_some()
-        {
+        if columns.insert(column.column.clone(), rule.map_err(|why| bad(&why))?).is_some() {
             return Err(bad("it is listed twice"));
         }
     }
@@ -145,14 +131,8 @@ mod tests {
 
     #[test]
     fn rules_come_back_as_they_were_sent() {
-        let columns = [
-            ("a", "constant", "x", 0),
-            ("b", "fake", "city", 0),
-            ("c", "shift", "", 9),
-        ];
-        let wire = v1::MaskRules {
-            tables: vec![table("s.empty", &[]), table("s.t", &columns)],
-        };
+        let columns = [("a", "constant", "x", 0), ("b", "fake", "city", 0), ("c", "shift", "", 9)];
+        let wire = v1::MaskRules { tables: vec![table("s.empty", &[]), table("s.t", &columns)] };
         assert_eq!(rules(&rules_from_wire("rules", &wire).unwrap()), wire);
     }
 

@@ -27,10 +27,7 @@ pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate
         Some(Repair::MarkUndone) => v1::HalfAppliedAction::MarkUndone,
     };
     v1::ChangeSchema {
-        current_version: state
-            .tenants
-            .get(&operation.tenant)
-            .map_or(0, |tenant| tenant.schema.applied),
+        current_version: state.tenants.get(&operation.tenant).map_or(0, |tenant| tenant.schema.applied),
         target_version: task.target,
         down: task.is_down(),
         lock_timeout: Some(time::duration(Duration::from_millis(task.locks.timeout_ms))),
@@ -83,9 +80,9 @@ pub fn locks_from_wire(wire: Option<v1::LockLimits>) -> Result<LockLimits, BadFi
     let (wire, default) = (wire.unwrap_or_default(), LockLimits::default());
     let millis = |given: Option<prost_types::Duration>, default: u64, max: Duration| match given {
         None => Some(default),
-        Some(given) => time::length(&given)
-            .filter(|length| *length <= max)
-            .map(|length| length.as_millis() as u64),
+        Some(given) => {
+            time::length(&given).filter(|length| *length <= max).map(|length| length.as_millis() as u64)
+        }
     };
     let timeout_ms = millis(wire.lock_timeout, default.timeout_ms, LOCK_TIMEOUT_MAX).filter(|ms| *ms > 0);
     let retry_for_ms = millis(wire.retry_for, default.retry_for_ms, RETRY_FOR_MAX);
@@ -103,10 +100,7 @@ pub fn repair_from_wire(wire: i32) -> Result<Option<Repair>, BadField> {
         Ok(v1::HalfAppliedAction::Retry) => Ok(Some(Repair::Retry)),
         Ok(v1::HalfAppliedAction::MarkApplied) => Ok(Some(Repair::MarkApplied)),
         Ok(v1::HalfAppliedAction::MarkUndone) => Ok(Some(Repair::MarkUndone)),
-        Err(_) => Err(BadField::new(
-            "half_applied_action",
-            "must be retry, mark applied or mark undone",
-        )),
+        Err(_) => Err(BadField::new("half_applied_action", "must be retry, mark applied or mark undone")),
     }
 }
 
@@ -121,10 +115,7 @@ pub fn waves_from_wire(wire: &[String]) -> Result<Vec<WaveRule>, BadField> {
         return Ok(vec![WaveRule::Percent(10), WaveRule::Percent(50)]);
     }
     if wire.len() > WAVES_MAX {
-        return Err(BadField::new(
-            "waves",
-            format!("has {}; at most {WAVES_MAX} are allowed", wire.len()),
-        ));
+        return Err(BadField::new("waves", format!("has {}; at most {WAVES_MAX} are allowed", wire.len())));
     }
     let read = |(index, text): (usize, &String)| {
         let field = format!("waves[{index}]");
@@ -135,15 +126,8 @@ pub fn waves_from_wire(wire: &[String]) -> Result<Vec<WaveRule>, BadField> {
 }
 
 pub fn budget_from_wire(text: &str) -> Result<Option<Budget>, BadField> {
-    let bad = || {
-        BadField::new(
-            "max_failures",
-            "must be a number of tenants, or a percentage such as 2%",
-        )
-    };
-    (!text.is_empty())
-        .then(|| Budget::parse(text).ok_or_else(bad))
-        .transpose()
+    let bad = || BadField::new("max_failures", "must be a number of tenants, or a percentage such as 2%");
+    (!text.is_empty()).then(|| Budget::parse(text).ok_or_else(bad)).transpose()
 }
 
 /// One tenant's schema, without its restore points.
@@ -156,15 +140,12 @@ pub fn tenant_schema(state: &State, tenant: &Tenant) -> v1::TenantSchema {
         wanted_version: versions::wanted(state, tenant),
         pinned: tenant.schema.target != 0,
         behind: versions::is_behind(state, tenant),
-        half_applied: state
-            .migrations
-            .half_applied(&tenant.id)
-            .map(|half| v1::HalfApplied {
-                version: half.version,
-                down: half.down,
-                path: half.path.clone(),
-                start_time: Some(time::timestamp(half.started)),
-            }),
+        half_applied: state.migrations.half_applied(&tenant.id).map(|half| v1::HalfApplied {
+            version: half.version,
+            down: half.down,
+            path: half.path.clone(),
+            start_time: Some(time::timestamp(half.started)),
+        }),
         drift_check_time: last.map(|last| time::timestamp(last.at)),
         drift: last.map(|last| v1::DriftChecked {
             version: last.found.version,
@@ -180,17 +161,13 @@ pub fn tenant_schema(state: &State, tenant: &Tenant) -> v1::TenantSchema {
 /// A rollout without its tenants.
 pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
     let totals = from.totals.clone().unwrap_or_else(|| from.count(state));
-    let waves = from
-        .waves
-        .iter()
-        .zip(&totals.waves)
-        .map(|(name, counts)| v1::RolloutWave {
-            name: name.clone(),
-            waiting_count: counts.waiting,
-            running_count: counts.running,
-            done_count: counts.done,
-            failed_count: counts.failed,
-        });
+    let waves = from.waves.iter().zip(&totals.waves).map(|(name, counts)| v1::RolloutWave {
+        name: name.clone(),
+        waiting_count: counts.waiting,
+        running_count: counts.running,
+        done_count: counts.done,
+        failed_count: counts.failed,
+    });
     let status = match from.status {
         Status::Running => v1::rollout::State::Running,
         Status::Paused | Status::Halted => v1::rollout::State::Paused,

@@ -119,10 +119,7 @@ pub fn status(
         Some((from, to)) => (from.to_string(), to.to_string()),
         None => {
             known?;
-            let group = state
-                .tenants
-                .get(&operation.tenant)
-                .map(|t| t.placement.group.to_string());
+            let group = state.tenants.get(&operation.tenant).map(|t| t.placement.group.to_string());
             (String::new(), group.unwrap_or_default())
         }
     };
@@ -162,9 +159,7 @@ fn move_progress(
     waits_for: Option<String>,
     now: Stamp,
 ) -> Option<v1::MoveProgress> {
-    let (step, _) = operation
-        .open_step()
-        .filter(|_| operation.status == Status::Running)?;
+    let (step, _) = operation.open_step().filter(|_| operation.status == Status::Running)?;
     if online::is_following(operation) {
         let own = progress?.moving.as_deref()?;
         return Some(v1::MoveProgress {
@@ -181,13 +176,7 @@ fn move_progress(
             applied_rows: own.applied_rows,
         });
     }
-    let has_passed = |goal| {
-        operation
-            .steps
-            .iter()
-            .take(operation.cursor)
-            .any(|s| s.goal == goal)
-    };
+    let has_passed = |goal| operation.steps.iter().take(operation.cursor).any(|s| s.goal == goal);
     let current = match step.goal {
         _ if has_passed(Goal::SwitchGroup) => Phase::CleaningUp,
         Goal::TakeBackup => Phase::Copying,
@@ -201,10 +190,7 @@ fn move_progress(
     if total_bytes == 0 && current == Phase::Copying {
         // A dump's size is not known ahead. It is usually below that of its database, which has indexes.
         let plan = online::of(operation).and_then(|known| known.plan.as_ref());
-        total_bytes = plan
-            .map(|plan| plan.database_bytes)
-            .filter(|bytes| *bytes > done_bytes)
-            .unwrap_or(0);
+        total_bytes = plan.map(|plan| plan.database_bytes).filter(|bytes| *bytes > done_bytes).unwrap_or(0);
     }
     let elapsed_ms = u128::from(step.started.map_or(0, |started| now.millis_since(started)));
     let left = total_bytes.checked_sub(done_bytes).filter(|left| *left > 0);
@@ -311,17 +297,11 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             target: target(state, operation),
             max_pause: known.options.max_pause_ms.map(duration),
             transaction_wait: Some(duration(
-                known
-                    .options
-                    .transaction_wait_ms
-                    .unwrap_or(online::TRANSACTION_WAIT_MS),
+                known.options.transaction_wait_ms.unwrap_or(online::TRANSACTION_WAIT_MS),
             )),
             accept_differences: matches!(
                 operation.task.as_deref(),
-                Some(Task::Move(Move {
-                    accept_differences: true,
-                    ..
-                }))
+                Some(Task::Move(Move { accept_differences: true, .. }))
             ),
         }),
         Goal::FinishCopy => Input::FinishCopy(v1::FinishCopy {
@@ -330,9 +310,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         }),
         Goal::ReceiveChanges => Input::ReceiveChanges(v1::ReceiveChanges {
             database,
-            transfer: Some(v1::Transfer {
-                client: operation.actor.clone(),
-            }),
+            transfer: Some(v1::Transfer { client: operation.actor.clone() }),
         }),
         _ => return None,
     })
@@ -344,9 +322,8 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
     let primary = group.and_then(|group| group.primary_member());
     let trust = Trust::of(state, to);
     Some(v1::MoveTarget {
-        endpoints: primary.map_or_else(Vec::new, |member| {
-            member.facts.endpoints.iter().map(endpoint).collect()
-        }),
+        endpoints: primary
+            .map_or_else(Vec::new, |member| member.facts.endpoints.iter().map(endpoint).collect()),
         ca_pem: trust.pem(state).to_owned(),
         external: state.is_external(to),
         database: backup::staged_database(&operation.tenant, &operation.id),
@@ -357,10 +334,7 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
 pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHold, BadField> {
     let (key, operation, direction) = agent::key_from_wire(wire.key.as_ref())?;
     if direction != reeve_domain::operation::Direction::Forward {
-        return Err(BadField::new(
-            "key.direction",
-            "must be forward; an undo has ended the hold",
-        ));
+        return Err(BadField::new("key.direction", "must be forward; an undo has ended the hold"));
     }
     Ok(SetHold {
         agent: caller,

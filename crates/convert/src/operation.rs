@@ -33,10 +33,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
         Kind::Erase => v1::operation::Kind::Erase,
         Kind::Maintain => v1::operation::Kind::Maintain,
     };
-    let backup = from
-        .backups()
-        .first()
-        .filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
+    let backup = from.backups().first().filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
     let data_time = match from.task.as_deref() {
         Some(Task::Backup(take)) => take.data_time,
         Some(Task::Delete(delete)) => delete.take.data_time,
@@ -84,18 +81,10 @@ pub(super) fn warnings<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Vec<Str
 
 /// The progress of an operation's open step.
 pub fn progress(state: &State, operation: &Operation, from: &Progress) -> v1::Progress {
-    let primary = operation
-        .group(state)
-        .ok()
-        .and_then(|group| group.primary_member());
+    let primary = operation.group(state).ok().and_then(|group| group.primary_member());
     let listener = primary.filter(|_| from.transfer_port != 0);
-    let endpoints = listener
-        .into_iter()
-        .flat_map(|member| member.facts.endpoints.iter());
-    let with_port = |endpoint| v1::Endpoint {
-        port: from.transfer_port.into(),
-        ..super::endpoint(endpoint)
-    };
+    let endpoints = listener.into_iter().flat_map(|member| member.facts.endpoints.iter());
+    let with_port = |endpoint| v1::Endpoint { port: from.transfer_port.into(), ..super::endpoint(endpoint) };
     let transfer_endpoints = match from.transfer_host.is_empty() || from.transfer_port == 0 {
         true => endpoints.map(with_port).collect(),
         false => vec![v1::Endpoint {
@@ -147,10 +136,7 @@ pub fn scheduling_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions
         Ok(v1::operation::Priority::Unspecified | v1::operation::Priority::Normal) => Priority::Normal,
         Ok(v1::operation::Priority::Background) => Priority::Background,
         Err(_) => {
-            return Err(BadField::new(
-                "turn.priority",
-                "must be urgent, normal or background",
-            ));
+            return Err(BadField::new("turn.priority", "must be urgent, normal or background"));
         }
     };
     Ok(SchedulingOptions { queue, priority })
@@ -158,10 +144,7 @@ pub fn scheduling_from_wire(wire: Option<&v1::Turn>) -> Result<SchedulingOptions
 
 /// The limits, as they are.
 pub fn operation_limits(from: Limits) -> v1::OperationLimits {
-    v1::OperationLimits {
-        per_server: from.per_server,
-        per_region: from.per_region,
-    }
+    v1::OperationLimits { per_server: from.per_server, per_region: from.per_region }
 }
 
 /// Reads the limits that shall be.
@@ -180,10 +163,7 @@ pub fn wanted_limits_from_wire(wire: v1::OperationLimits) -> Result<Limits, BadF
 
 /// Limits as somebody has read them.
 pub fn operation_limits_from_wire(wire: v1::OperationLimits) -> Limits {
-    Limits {
-        per_server: wire.per_server,
-        per_region: wire.per_region,
-    }
+    Limits { per_server: wire.per_server, per_region: wire.per_region }
 }
 
 /// Reads a state to filter by; unset is none.

@@ -24,17 +24,11 @@ impl People {
     /// Adds a page, and returns the request for the next one.
     pub fn add_page(&mut self, page: v1::ListPeopleResponse) -> Option<v1::ListPeopleRequest> {
         for person in page.people {
-            let profile = Profile {
-                display_name: person.display_name,
-                email: person.email,
-            };
+            let profile = Profile { display_name: person.display_name, email: person.email };
             self.0.insert(short_id(&person.principal_id).to_owned(), profile);
         }
         let page_token = page.next_page_token;
-        (!page_token.is_empty()).then(|| v1::ListPeopleRequest {
-            page_token,
-            ..People::first_page()
-        })
+        (!page_token.is_empty()).then(|| v1::ListPeopleRequest { page_token, ..People::first_page() })
     }
 
     /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The id stays, because people may choose their names.

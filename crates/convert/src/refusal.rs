@@ -16,21 +16,17 @@ pub fn refusal(refusal: &Refusal) -> Status {
         ),
         Refusal::ClaimTaken(claim) => status(Reason::ClaimTaken, message, &[("claim", &claim.to_string())]),
         Refusal::EtagMismatch(etag) => status(Reason::EtagMismatch, message, &[("etag", etag)]),
-        Refusal::OperationEnded(operation) => status(
-            Reason::OperationEnded,
-            message,
-            &[("operation", operation.as_str())],
-        ),
+        Refusal::OperationEnded(operation) => {
+            status(Reason::OperationEnded, message, &[("operation", operation.as_str())])
+        }
         Refusal::NotIsolated { tenant, finding, .. } => status(
             Reason::NotIsolated,
             message,
             &[("tenant", tenant.as_str()), ("finding", finding.as_str())],
         ),
-        Refusal::Unauthenticated(_) => status(
-            Reason::Unauthenticated,
-            format!("{message}; enroll with a join token"),
-            &[],
-        ),
+        Refusal::Unauthenticated(_) => {
+            status(Reason::Unauthenticated, format!("{message}; enroll with a join token"), &[])
+        }
         _ => status(reason(refusal), message, &[]),
     }
 }
@@ -98,13 +94,7 @@ mod tests {
             (Refusal::DiskFull("1".into()), Code::ResourceExhausted),
             (Refusal::LastAdmin("x".into()), Code::FailedPrecondition),
             (Refusal::TooManyRequestsRemembered, Code::ResourceExhausted),
-            (
-                Refusal::QueueFull {
-                    of: "the fleet".into(),
-                    max: 9,
-                },
-                Code::ResourceExhausted,
-            ),
+            (Refusal::QueueFull { of: "the fleet".into(), max: 9 }, Code::ResourceExhausted),
             (Refusal::field("slug", "is empty"), Code::InvalidArgument),
             (Refusal::PolicyChanged, Code::PermissionDenied),
             (Refusal::EtagMismatch("t.1".into()), Code::Aborted),
@@ -124,9 +114,6 @@ mod tests {
         let message = "no tenant nobody; `reeve tenant ls` lists the tenants that you can access";
         assert_eq!(refusal(&missing).message(), message);
         let stranger = refusal(&Refusal::Unauthenticated("eve".into()));
-        assert_eq!(
-            stranger.message(),
-            "eve is not a principal of this cluster; enroll with a join token"
-        );
+        assert_eq!(stranger.message(), "eve is not a principal of this cluster; enroll with a join token");
     }
 }

@@ -45,12 +45,7 @@ pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::
         members: replicas.map_or_else(Vec::new, |r| in_network(&r.members)),
         changing_primary: from.is_changing_primary(),
         switching: from.is_switching(),
-        channel: from
-            .attributes
-            .channel
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        channel: from.attributes.channel.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels: from.attributes.labels.clone().into_iter().collect(),
         is_copy: from.attributes.is_copy,
         external: from.trust != Trust::Cluster,

@@ -23,10 +23,9 @@ const AGENTS_MAX: usize = 16;
 pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
     let list = |migrations: &[Migration]| migrations.iter().map(migration).collect();
     let former_texts = from.former_checksums.iter().flat_map(|(version, checksums)| {
-        checksums.iter().map(move |checksum| v1::FormerText {
-            version_name: version.clone(),
-            checksum: checksum.clone(),
-        })
+        checksums
+            .iter()
+            .map(move |checksum| v1::FormerText { version_name: version.clone(), checksum: checksum.clone() })
     });
     let baseline = from.baseline.as_ref();
     v1::SchemaChannel {
@@ -64,10 +63,7 @@ pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::Sche
     let folders: Vec<(&Name, u32)> = members
         .filter_map(|member| Some((&member.name, *member.facts.schemas.as_ref()?.folders.get(name)?)))
         .collect();
-    let agents = folders
-        .iter()
-        .take(AGENTS_MAX)
-        .map(|(agent, _)| agent.to_string());
+    let agents = folders.iter().take(AGENTS_MAX).map(|(agent, _)| agent.to_string());
     let summary = v1::SchemaSummary {
         name: name.to_string(),
         newest_version: folders.iter().map(|(_, newest)| *newest).max().unwrap_or(0),
@@ -83,11 +79,7 @@ pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::Sche
         new_tenant_version: Some(versions::for_new_tenants(state, name)),
         layout: channel.layout.clone(),
         newest_version: channel.versions.len() as u32,
-        newest_version_name: channel
-            .versions
-            .last()
-            .map(|last| last.name.clone())
-            .unwrap_or_default(),
+        newest_version_name: channel.versions.last().map(|last| last.name.clone()).unwrap_or_default(),
         repeatable_count: channel.repeatables.len() as u32,
         seed_count: channel.seeds.len() as u32,
         revision: channel.revision.0,
@@ -102,10 +94,7 @@ pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
     let channel = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
     required_line("layout", &wire.layout, LAYOUT_BYTES_MAX)?;
     if wire.remove_seeds && !wire.seeds.is_empty() {
-        return Err(BadField::new(
-            "remove_seeds",
-            "cannot be combined with seeds; send one of them",
-        ));
+        return Err(BadField::new("remove_seeds", "cannot be combined with seeds; send one of them"));
     }
     let seeds = list_from_wire("seeds", &wire.seeds)?;
     Ok(Push {
@@ -166,54 +155,36 @@ fn settings_from_wire(wire: &v1::PushSchemaRequest) -> Result<Settings, BadField
 fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField> {
     let one_of = |field: &str, text: &str, choices: &[&str]| match choices.contains(&text) {
         true => Ok(()),
-        false => Err(BadField::new(
-            field,
-            format!("must be one of {}", choices.join(", ")),
-        )),
+        false => Err(BadField::new(field, format!("must be one of {}", choices.join(", ")))),
     };
     for (field, count, max) in [
         ("roles", wire.roles.len(), options::ROLES_MAX),
         ("drift_ignore", wire.drift_ignore.len(), options::DRIFT_IGNORE_MAX),
-        (
-            "audited_tables",
-            wire.audited_tables.len(),
-            options::AUDITED_TABLES_MAX,
-        ),
+        ("audited_tables", wire.audited_tables.len(), options::AUDITED_TABLES_MAX),
     ] {
         if count > max {
-            return Err(BadField::new(
-                field,
-                format!("has {count}; at most {max} are allowed"),
-            ));
+            return Err(BadField::new(field, format!("has {count}; at most {max} are allowed")));
         }
     }
     for (name, role) in &wire.roles {
         required_line("roles", name, ROLE_BYTES_MAX)?;
         one_of("roles", role, &options::ROLES)?;
         if ["public", "none"].contains(&name.as_str()) || name.starts_with("pg_") {
-            return Err(BadField::new(
-                "roles",
-                "has a name that PostgreSQL reserves; leave it out",
-            ));
+            return Err(BadField::new("roles", "has a name that PostgreSQL reserves; leave it out"));
         }
     }
     for (field, text, choices) in [
         ("grants", &wire.grants, options::GRANTS),
-        (
-            "tables_without_policies",
-            &wire.tables_without_policies,
-            options::WITHOUT_POLICIES,
-        ),
+        ("tables_without_policies", &wire.tables_without_policies, options::WITHOUT_POLICIES),
     ] {
         if !text.is_empty() {
             one_of(field, text, &choices)?;
         }
     }
     let setting = |(name, value): (&String, &String)| match database_settings::check(name, value) {
-        Ok(name) if name == "search_path" => Err(BadField::new(
-            "database_settings",
-            "cannot hold the search_path; use --search-path",
-        )),
+        Ok(name) if name == "search_path" => {
+            Err(BadField::new("database_settings", "cannot hold the search_path; use --search-path"))
+        }
         Ok(name) => Ok((name, value.clone())),
         Err(error) => Err(BadField::new("database_settings", error)),
     };
@@ -226,11 +197,7 @@ fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField
         hold_until_rollout: wire.hold_until_rollout,
         drift_ignore: names_from_wire("drift_ignore", &wire.drift_ignore)?,
         audited_tables: names_from_wire("audited_tables", &wire.audited_tables)?,
-        database_settings: wire
-            .database_settings
-            .iter()
-            .map(setting)
-            .collect::<Result<_, _>>()?,
+        database_settings: wire.database_settings.iter().map(setting).collect::<Result<_, _>>()?,
     }))
 }
 
@@ -292,10 +259,7 @@ fn list_from_wire(field: &str, wire: &[v1::SchemaMigration]) -> Result<Vec<Migra
 
 fn migration_from_wire(wire: &v1::SchemaMigration) -> Result<Migration, BadField> {
     required_line("name", &wire.name, NAME_BYTES_MAX)?;
-    let file = wire
-        .file
-        .as_ref()
-        .ok_or_else(|| BadField::new("file", "is required"))?;
+    let file = wire.file.as_ref().ok_or_else(|| BadField::new("file", "is required"))?;
     let down_file = wire.down_file.as_ref().map(file_from_wire).transpose();
     Ok(Migration {
         name: wire.name.clone(),
@@ -309,16 +273,10 @@ fn file_from_wire(wire: &v1::SchemaFile) -> Result<File, BadField> {
     required_line("path", &wire.path, PATH_BYTES_MAX)?;
     let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if wire.checksum.len() != 64 || !wire.checksum.bytes().all(is_hex) {
-        return Err(BadField::new(
-            "checksum",
-            "must be a SHA-256 of 64 lowercase hex digits",
-        ));
+        return Err(BadField::new("checksum", "must be a SHA-256 of 64 lowercase hex digits"));
     }
     if wire.size_bytes > FILE_BYTES_MAX {
-        return Err(BadField::new(
-            "size_bytes",
-            format!("must be at most {FILE_BYTES_MAX}"),
-        ));
+        return Err(BadField::new("size_bytes", format!("must be at most {FILE_BYTES_MAX}")));
     }
     Ok(File {
         path: wire.path.clone(),

@@ -26,21 +26,12 @@ pub(super) fn to_wire(from: &Software) -> MemberSoftware {
 /// Cuts what is too long, so that no agent's session ends for it.
 pub(super) fn from_wire(wire: &MemberSoftware) -> Software {
     let cut = |text: &str, chars_max: usize| plain(text).chars().take(chars_max).collect::<String>();
-    let extension = |one: &Extension| {
-        (
-            cut(&one.name, NAME_CHARS_MAX),
-            cut(&one.default_version, NAME_CHARS_MAX),
-        )
-    };
+    let extension =
+        |one: &Extension| (cut(&one.name, NAME_CHARS_MAX), cut(&one.default_version, NAME_CHARS_MAX));
     Software {
         libc_collation: cut(&wire.libc_collation, NAME_CHARS_MAX),
         icu_collation: cut(&wire.icu_collation, NAME_CHARS_MAX),
-        extensions: wire
-            .extensions
-            .iter()
-            .take(EXTENSIONS_MAX)
-            .map(extension)
-            .collect(),
+        extensions: wire.extensions.iter().take(EXTENSIONS_MAX).map(extension).collect(),
         pgbackrest_error: cut(&wire.pgbackrest_error, ERROR_CHARS_MAX),
     }
 }

@@ -32,10 +32,9 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
     Some(match (operation.task.as_deref()?, goal) {
         (Task::Backup(take), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, take)),
-        (Task::Delete(delete), Goal::TakeBackup) => Input::TakeBackup(v1::TakeBackup {
-            is_final: true,
-            ..take_backup(state, &delete.take)
-        }),
+        (Task::Delete(delete), Goal::TakeBackup) => {
+            Input::TakeBackup(v1::TakeBackup { is_final: true, ..take_backup(state, &delete.take) })
+        }
         (Task::Delete(delete), Goal::LoadDatabase) => {
             Input::LoadDatabase(load_backup(staged(), &delete.take.backup))
         }
@@ -63,9 +62,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         (Task::Migrate(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
             client: operation.actor.clone(),
             target_version: task.target,
-            lock_timeout: Some(time::duration(std::time::Duration::from_millis(
-                task.locks.timeout_ms,
-            ))),
+            lock_timeout: Some(time::duration(std::time::Duration::from_millis(task.locks.timeout_ms))),
             extensions: Vec::new(),
         }),
         (Task::Template(task), Goal::RunCommand) => Input::RunCommand(v1::RunCommand {
@@ -81,10 +78,9 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             accept_differences: load.accept_differences,
         }),
         (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
-        (Task::CheckDrift(_), _) => Input::CheckDrift(migration::check_drift(
-            state,
-            state.tenants.get(&operation.tenant)?,
-        )),
+        (Task::CheckDrift(_), _) => {
+            Input::CheckDrift(migration::check_drift(state, state.tenants.get(&operation.tenant)?))
+        }
         (Task::Maintain(task), _) => Input::Maintain(super::maintenance::step(task)),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
@@ -103,10 +99,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
 fn export_input(operation: &Operation, export: &Export) -> Input {
     let masked = v1::MaskedExport {
         transfer: Some(transfer(operation)),
-        masking: export
-            .masking
-            .as_ref()
-            .map(|masking| mask::masking(masking, &operation.id)),
+        masking: export.masking.as_ref().map(|masking| mask::masking(masking, &operation.id)),
     };
     match (export.is_draft, &export.masking) {
         (true, _) => Input::DraftMaskRules(masked),
@@ -119,22 +112,16 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
     let staged = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match (&restore.source, goal) {
-        (
-            Source::Archive {
-                archive,
-                micros,
-                take,
-                or_end,
-            },
-            Goal::TakeBackup,
-        ) => Input::TakeBackup(v1::TakeBackup {
-            point_in_time: Some(v1::PointInTime {
-                archive: Some(wal_archive::archive_ref(archive)),
-                time: micros.map(time::from_micros),
-                or_end: *or_end,
-            }),
-            ..take_backup(state, take)
-        }),
+        (Source::Archive { archive, micros, take, or_end }, Goal::TakeBackup) => {
+            Input::TakeBackup(v1::TakeBackup {
+                point_in_time: Some(v1::PointInTime {
+                    archive: Some(wal_archive::archive_ref(archive)),
+                    time: micros.map(time::from_micros),
+                    or_end: *or_end,
+                }),
+                ..take_backup(state, take)
+            })
+        }
         (Source::Server(server), Goal::RestoreServer) => {
             Input::RestoreServer(restore_server(state, operation, server))
         }
@@ -155,10 +142,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             database: staged,
             source: Some(v1::load_database::Source::Masked(v1::MaskedBackup {
                 backup: Some(backup_ref(operation.backups().first()?)),
-                masking: restore
-                    .masking
-                    .as_ref()
-                    .map(|masking| mask::masking(masking, &operation.id)),
+                masking: restore.masking.as_ref().map(|masking| mask::masking(masking, &operation.id)),
             })),
             accept_differences: restore.accept_differences,
             ..Default::default()
@@ -167,17 +151,13 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             accept_differences: restore.accept_differences,
             ..load_backup(staged, operation.backups().first()?)
         }),
-        (Source::Kept(kept), Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
-            database: kept.name.clone(),
-            keep_as,
-        }),
-        (_, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase {
-            database: staged,
-            keep_as,
-        }),
-        (_, Goal::DropSideDatabase) => Input::DropSideDatabase(v1::DropSideDatabase {
-            databases: vec![keep_as],
-        }),
+        (Source::Kept(kept), Goal::SwapDatabase) => {
+            Input::SwapDatabase(v1::SwapDatabase { database: kept.name.clone(), keep_as })
+        }
+        (_, Goal::SwapDatabase) => Input::SwapDatabase(v1::SwapDatabase { database: staged, keep_as }),
+        (_, Goal::DropSideDatabase) => {
+            Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] })
+        }
         _ => return None,
     })
 }
@@ -201,9 +181,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
         return arrival_input(operation, &take.backup, task.accept_differences, goal);
     }
     Some(Input::TakeBackup(v1::TakeBackup {
-        hash_rows: ![&task.from, &task.to]
-            .iter()
-            .all(|group| differences::is_supported(state, group)),
+        hash_rows: ![&task.from, &task.to].iter().all(|group| differences::is_supported(state, group)),
         slot: match *take == task.take {
             true => String::new(),
             false => slot_name(&operation.id),
@@ -222,15 +200,12 @@ fn arrival_input(
     let database = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match goal {
-        Goal::LoadDatabase => Input::LoadDatabase(v1::LoadDatabase {
-            accept_differences,
-            ..load_backup(database, source)
-        }),
+        Goal::LoadDatabase => {
+            Input::LoadDatabase(v1::LoadDatabase { accept_differences, ..load_backup(database, source) })
+        }
         Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
-        Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase {
-            databases: vec![keep_as],
-        }),
+        Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] }),
         _ => return None,
     })
 }
@@ -265,9 +240,7 @@ fn backup_ref(from: &BackupRef) -> v1::BackupRef {
 }
 
 fn transfer(operation: &Operation) -> v1::Transfer {
-    v1::Transfer {
-        client: operation.actor.clone(),
-    }
+    v1::Transfer { client: operation.actor.clone() }
 }
 
 /// Reads a step's result.
@@ -307,20 +280,12 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
             StepResult::DriftChecked(migration::checked_from_wire(&checked))
         }
         v1::step_report::Result::DatabaseLoaded(loaded) => {
-            line(
-                "database_loaded.schema_checksum",
-                &loaded.schema_checksum,
-                CHECKSUM_BYTES_MAX,
-            )?;
+            line("database_loaded.schema_checksum", &loaded.schema_checksum, CHECKSUM_BYTES_MAX)?;
             StepResult::DatabaseLoaded(Loaded {
                 schema_version: loaded.schema_version,
                 schema_checksum: loaded.schema_checksum,
                 rows: loaded.rows,
-                later_versions: loaded
-                    .later_versions
-                    .into_iter()
-                    .take(LATER_VERSIONS_MAX)
-                    .collect(),
+                later_versions: loaded.later_versions.into_iter().take(LATER_VERSIONS_MAX).collect(),
                 differences: loaded
                     .differences
                     .iter()

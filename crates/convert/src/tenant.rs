@@ -52,20 +52,14 @@ pub fn tenant(state: &State, from: &Tenant) -> v1::Tenant {
         applied_version_name: version_name(from.schema.applied),
         target_version_name: version_name(from.schema.target),
         allowlist_cidrs: from.allowlist.iter().map(ToString::to_string).collect(),
-        limits: Some(v1::Limits {
-            connections: from.connections_max,
-        }),
+        limits: Some(v1::Limits { connections: from.connections_max }),
         quota: reeve_domain::usage::limits::quota_of(state, &from.id).map(super::usage::quota),
         settings: Some(crate::settings(&from.settings)),
         labels: from.labels.clone().into_iter().collect(),
         etag: from.etag(),
         create_time: Some(time::timestamp(from.created)),
         update_time: Some(time::timestamp(from.updated)),
-        current_operation: from
-            .operation
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        current_operation: from.operation.as_ref().map(ToString::to_string).unwrap_or_default(),
         credential_version: from.credential.version,
         mod_revision: from.modified.0,
         legal_hold: from.legal_hold,
@@ -192,20 +186,13 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
     let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
     let regions = regions_from_wire(wire.region_policy.as_ref())?;
     let claims = claims_from_wire("claims", &wire.claims)?;
-    let schema = wire
-        .schema
-        .as_ref()
-        .ok_or_else(|| BadField::new("schema.channel", "is required"))?;
+    let schema = wire.schema.as_ref().ok_or_else(|| BadField::new("schema.channel", "is required"))?;
     let channel = Name::parse(&schema.channel).map_err(|e| BadField::new("schema.channel", e))?;
     let allowlist = allowlist_from_wire(&wire.allowlist_cidrs)?;
     line("display_name", &wire.display_name, DISPLAY_NAME_BYTES_MAX)?;
     let connections = wire.limits.as_ref().map_or(0, |l| l.connections);
     Ok(NewTenantSpec {
-        display_name: if wire.display_name.is_empty() {
-            slug.to_string()
-        } else {
-            wire.display_name.clone()
-        },
+        display_name: if wire.display_name.is_empty() { slug.to_string() } else { wire.display_name.clone() },
         slug,
         regions,
         class: class_from_wire(wire.class)?,
@@ -213,11 +200,7 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
         channel,
         target: schema.target_version,
         allowlist,
-        connections_max: if connections == 0 {
-            CONNECTIONS_DEFAULT
-        } else {
-            connections
-        },
+        connections_max: if connections == 0 { CONNECTIONS_DEFAULT } else { connections },
         settings: settings_from_wire("settings", wire.settings.as_ref())?,
         labels: labels_from_wire("labels", &wire.labels)?,
         scheduling: scheduling_from_wire(wire.turn.as_ref())?,
@@ -248,10 +231,7 @@ mod tests {
                 home: "vn".into(),
                 allowed: vec!["vn".into(), "eu".into()],
             }),
-            schema: Some(v1::SchemaPolicy {
-                channel: "ehr".into(),
-                ..Default::default()
-            }),
+            schema: Some(v1::SchemaPolicy { channel: "ehr".into(), ..Default::default() }),
             ..Default::default()
         }
     }
@@ -279,16 +259,9 @@ mod tests {
             "allowlist_cidrs[1]"
         );
         assert_eq!(named(|r| r.claims = vec![v1::Claim::default()]), "claims[0].kind");
-        let odd = prost_types::Value {
-            kind: Some(Kind::NumberValue(0.5)),
-        };
-        let settings = prost_types::Struct {
-            fields: [("beds".to_owned(), odd)].into(),
-        };
-        assert_eq!(
-            settings_from_wire("settings", Some(&settings)).unwrap_err().field,
-            "settings.beds"
-        );
+        let odd = prost_types::Value { kind: Some(Kind::NumberValue(0.5)) };
+        let settings = prost_types::Struct { fields: [("beds".to_owned(), odd)].into() };
+        assert_eq!(settings_from_wire("settings", Some(&settings)).unwrap_err().field, "settings.beds");
     }
 
     #[test]

@@ -30,25 +30,16 @@ pub fn limits_from_wire(update: Update, from: &v1::Tenant, mask: &[String]) -> R
         regions: regions.transpose().map_err(within)?,
         class: class.transpose().map_err(within)?,
         connections: names("limits").then(|| from.limits.unwrap_or_default().connections),
-        quota: names("quota").then(|| SetQuota {
-            quota: from.quota.map(quota_from_wire),
-            size_bytes: None,
-        }),
+        quota: names("quota").then(|| SetQuota { quota: from.quota.map(quota_from_wire), size_bytes: None }),
     })
 }
 
 pub fn quota(from: Quota) -> v1::Quota {
-    v1::Quota {
-        size_bytes: from.bytes,
-        block_growth: from.blocks_growth,
-    }
+    v1::Quota { size_bytes: from.bytes, block_growth: from.blocks_growth }
 }
 
 pub fn quota_from_wire(wire: v1::Quota) -> Quota {
-    Quota {
-        bytes: wire.size_bytes,
-        blocks_growth: wire.block_growth,
-    }
+    Quota { bytes: wire.size_bytes, blocks_growth: wire.block_growth }
 }
 
 pub fn disk(from: &Disk) -> v1::Disk {
@@ -69,9 +60,7 @@ pub fn disk(from: &Disk) -> v1::Disk {
         size_bytes: from.size_bytes,
         free_bytes: from.free_bytes,
         min_free_bytes: from.min_free_bytes,
-        full_in: from
-            .full_in_s
-            .map(|seconds| time::duration(Duration::from_secs(seconds))),
+        full_in: from.full_in_s.map(|seconds| time::duration(Duration::from_secs(seconds))),
         state: state.into(),
     }
 }
@@ -88,11 +77,7 @@ fn disk_from_wire(wire: &v1::Disk) -> Option<Disk> {
         size_bytes: wire.size_bytes,
         free_bytes: wire.free_bytes.min(wire.size_bytes),
         min_free_bytes: wire.min_free_bytes,
-        full_in_s: wire
-            .full_in
-            .as_ref()
-            .and_then(time::length)
-            .map(|length| length.as_secs()),
+        full_in_s: wire.full_in.as_ref().and_then(time::length).map(|length| length.as_secs()),
     })
 }
 
@@ -142,12 +127,7 @@ pub fn report_from_wire(wire: &v1::UsageReport) -> Report {
     let database =
         |(id, load): (&String, &v1::DatabaseLoad)| Some((TenantId::parse(id).ok()?, load_from_wire(load)));
     Report {
-        disks: wire
-            .disks
-            .iter()
-            .filter_map(disk_from_wire)
-            .take(DISKS_MAX)
-            .collect(),
+        disks: wire.disks.iter().filter_map(disk_from_wire).take(DISKS_MAX).collect(),
         connections: wire.connections,
         connection_limit: wire.connection_limit,
         databases: wire.databases.iter().filter_map(database).collect(),
@@ -183,11 +163,7 @@ mod tests {
         let store = Purpose::Store(Name::parse("vn").unwrap());
         let id = TenantId::from_random(1);
         let sent = Report {
-            disks: vec![
-                disk(Purpose::Data, 1_000, 500),
-                disk(Purpose::Wal, 1_000, 10),
-                disk(store, 0, 0),
-            ],
+            disks: vec![disk(Purpose::Data, 1_000, 500), disk(Purpose::Wal, 1_000, 10), disk(store, 0, 0)],
             connections: 3,
             connection_limit: 290,
             databases: [(id.clone(), Load::default())].into(),

@@ -88,34 +88,22 @@ pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRe
             contents: report.contents.as_ref().map(contents_from_wire).transpose()?,
             error: Some(error).filter(|error| !error.is_empty()),
         };
-        all.push((
-            archive_ref_from_wire("report.archive", report.archive.as_ref())?,
-            news,
-        ));
+        all.push((archive_ref_from_wire("report.archive", report.archive.as_ref())?, news));
     }
     if wire.deleted.is_some() {
-        all.push((
-            archive_ref_from_wire("deleted", wire.deleted.as_ref())?,
-            News::Deleted,
-        ));
+        all.push((archive_ref_from_wire("deleted", wire.deleted.as_ref())?, News::Deleted));
     }
     Ok(all)
 }
 
 fn contents_from_wire(wire: &v1::WalArchiveContents) -> Result<Contents, BadField> {
-    line(
-        "report.contents.missing_segment",
-        &wire.missing_segment,
-        SEGMENT_NAME_BYTES,
-    )?;
+    line("report.contents.missing_segment", &wire.missing_segment, SEGMENT_NAME_BYTES)?;
     let stamp = |at: Option<prost_types::Timestamp>| Some(Stamp(time::micros(&at?)?.unsigned_abs() / 1_000));
     let ranges = wire.ranges.iter().map(|range| {
         let (from, until) = (stamp(range.start_time)?, stamp(range.end_time)?);
         (from <= until).then_some(Range { from, until })
     });
-    let ranges = ranges
-        .collect::<Option<Vec<_>>>()
-        .filter(|all| all.len() <= RANGES_MAX);
+    let ranges = ranges.collect::<Option<Vec<_>>>().filter(|all| all.len() <= RANGES_MAX);
     let why = format!("must be at most {RANGES_MAX}, each with a start and an end that is not before it");
     Ok(Contents {
         ranges: ranges.ok_or_else(|| BadField::new("report.contents.ranges", why))?,

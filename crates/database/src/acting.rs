@@ -60,11 +60,7 @@ impl Lock {
         let pid = within(TIMEOUT * 3, taking).await?;
         let holder = Holder::Session { pid, token };
         server.set_holder(holder);
-        Ok(Lock {
-            server: server.clone(),
-            session: Mutex::new(session),
-            holder,
-        })
+        Ok(Lock { server: server.clone(), session: Mutex::new(session), holder })
     }
 
     /// Fails if the lock's session has ended or does not answer, or the server accepts no writes.
@@ -134,9 +130,8 @@ async fn end_former_sessions(
     sharing: &Sharing,
     session: &mut PgConnection,
 ) -> Result<(), Error> {
-    let former = sqlx::query_scalar(server.fill(FORMER))
-        .bind(sharing.session_name("agent"))
-        .bind(&sharing.mark);
+    let former =
+        sqlx::query_scalar(server.fill(FORMER)).bind(sharing.session_name("agent")).bind(&sharing.mark);
     let pids: Vec<i32> = former.fetch_all(&mut *session).await?;
     let until = Instant::now() + TIMEOUT;
     loop {

@@ -25,10 +25,7 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
     if is_so(server, tenant, is_open).await? {
         return Ok(false);
     }
-    let database = format!(
-        "(SELECT oid FROM pg_database WHERE datname = {})",
-        literal(tenant.as_str())
-    );
+    let database = format!("(SELECT oid FROM pg_database WHERE datname = {})", literal(tenant.as_str()));
     let statements = [lock(tenant), change(tenant, &database, &is_open.to_string())];
     server.execute_ending_blockers("postgres", &statements).await?;
     // GRANT and REVOKE only warn if they have no effect.
@@ -79,11 +76,7 @@ pub async fn copy_statements(
         oids.push(format!("{}::oid", oid.unwrap_or(0)));
     }
     let (from, to) = (&oids[0], &oids[1]);
-    Ok(vec![
-        lock(tenant),
-        change(tenant, to, &is_admitted(tenant, from)),
-        change(tenant, from, "false"),
-    ])
+    Ok(vec![lock(tenant), change(tenant, to, &is_admitted(tenant, from)), change(tenant, from, "false")])
 }
 
 /// Gives a new reader role the tenant's present admission. Run [`lock`] first.

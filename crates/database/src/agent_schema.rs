@@ -96,8 +96,6 @@ pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String 
 pub(crate) fn is_own_trigger(create: &str) -> bool {
     let create = create.replace('"', "");
     [FREEZE_TRIGGER, QUOTA_TRIGGER].iter().any(|function| {
-        create.contains(&format!(
-            " FOR EACH STATEMENT EXECUTE FUNCTION {NAME}.{function}();"
-        ))
+        create.contains(&format!(" FOR EACH STATEMENT EXECUTE FUNCTION {NAME}.{function}();"))
     })
 }

@@ -23,12 +23,7 @@ impl Backoff {
 
     /// Pauses from `first` up to `longest`.
     pub fn between(first: Duration, longest: Duration) -> Backoff {
-        Backoff {
-            first,
-            longest,
-            times: 0,
-            until: None,
-        }
+        Backoff { first, longest, times: 0, until: None }
     }
 
     /// Whether the next attempt is due.

@@ -27,17 +27,11 @@ pub enum Error {
 
 impl Error {
     pub fn permanent(code: &str, message: impl ToString) -> Error {
-        Error::Permanent {
-            code: code.to_owned(),
-            message: message.to_string(),
-        }
+        Error::Permanent { code: code.to_owned(), message: message.to_string() }
     }
 
     pub fn retry(code: &str, message: impl ToString) -> Error {
-        Error::Retry {
-            code: code.to_owned(),
-            message: message.to_string(),
-        }
+        Error::Retry { code: code.to_owned(), message: message.to_string() }
     }
 
     /// Whether the connection limit of the role, the database or the instance is reached.
@@ -59,14 +53,10 @@ impl Error {
     /// Prefixes the message with `what`.
     pub fn of(self, what: impl std::fmt::Display) -> Error {
         match self {
-            Error::Permanent { code, message } => Error::Permanent {
-                code,
-                message: format!("{what}: {message}"),
-            },
-            Error::Retry { code, message } => Error::Retry {
-                code,
-                message: format!("{what}: {message}"),
-            },
+            Error::Permanent { code, message } => {
+                Error::Permanent { code, message: format!("{what}: {message}") }
+            }
+            Error::Retry { code, message } => Error::Retry { code, message: format!("{what}: {message}") },
         }
     }
 
@@ -83,9 +73,7 @@ impl Error {
 /// Whether a SQLSTATE is transient: connections, resources, locks, shutdowns, serialization, and a database that
 /// another session is creating.
 fn is_transient(code: &str) -> bool {
-    ["08", "40", "53", "57", "58"]
-        .iter()
-        .any(|class| code.starts_with(class))
+    ["08", "40", "53", "57", "58"].iter().any(|class| code.starts_with(class))
         || code == "42P04"
         || code == "55P03"
         || code == "55006"
@@ -175,10 +163,7 @@ impl From<Error> for sqlx::Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
-        Error::retry(
-            "DISK",
-            format!("a file or process of the instance failed: {error}"),
-        )
+        Error::retry("DISK", format!("a file or process of the instance failed: {error}"))
     }
 }
 
@@ -188,10 +173,9 @@ impl From<StoreError> for Error {
         let what = error.what.replace("backup.s3.", "");
         match error.reason {
             Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),
-            Reason::NoKey => Error::permanent(
-                NO_KEY,
-                format!("the tenant's backup key is not available: {what}"),
-            ),
+            Reason::NoKey => {
+                Error::permanent(NO_KEY, format!("the tenant's backup key is not available: {what}"))
+            }
             Reason::Registry => Error::retry("CREDENTIAL", what),
             _ => Error::retry("BACKUP_STORE", format!("cannot use the backup store: {what}")),
         }
@@ -211,19 +195,14 @@ mod tests {
             assert!(!is_transient(code), "{code}");
         }
         let error = Error::permanent("42P01", "refused").of("V003__x.sql");
-        assert_eq!(
-            (error.to_string().as_str(), error.code()),
-            ("V003__x.sql: refused", "42P01")
-        );
+        assert_eq!((error.to_string().as_str(), error.code()), ("V003__x.sql: refused", "42P01"));
         assert!(Error::retry("X", "y").for_good().is_permanent());
     }
 
     #[test]
     fn an_unreadable_result_is_not_reported_as_a_lost_connection() {
-        let undecodable = sqlx::Error::ColumnDecode {
-            index: "1".to_owned(),
-            source: "invalid value 'secret'".into(),
-        };
+        let undecodable =
+            sqlx::Error::ColumnDecode { index: "1".to_owned(), source: "invalid value 'secret'".into() };
         for error in [undecodable, sqlx::Error::RowNotFound].map(Error::from) {
             assert_eq!((error.code(), error.is_permanent()), (UNEXPECTED_RESULT, false));
             assert!(!error.to_string().contains("secret"), "{error}");

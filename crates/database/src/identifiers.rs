@@ -48,18 +48,13 @@ impl Ident {
             ("rw", digits) => (Access::ReadWrite, digits),
             _ => return None,
         };
-        let (tenant, id) = (
-            TenantId::parse(tenant).ok()?,
-            LoginId::parse(&format!("l_{digits}")).ok()?,
-        );
+        let (tenant, id) = (TenantId::parse(tenant).ok()?, LoginId::parse(&format!("l_{digits}")).ok()?);
         Some((Ident::login(&tenant, access, &id), tenant, access))
     }
 
     /// Whether a name is that of a role which exists only for personal logins or for dumps, of any tenant.
     pub fn is_for_logins(name: &str) -> bool {
-        let tenant = ["_read", "_login", "_dump"]
-            .into_iter()
-            .find_map(|suffix| name.strip_suffix(suffix));
+        let tenant = ["_read", "_login", "_dump"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
         tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
     }
 
@@ -149,19 +144,11 @@ mod tests {
     fn names_come_from_ids_alone_and_texts_cannot_end_their_literal() {
         let tenant = TenantId::from_random(1);
         assert_eq!(Ident::of(&tenant).quoted(), "\"t_000000000001\"");
-        assert_eq!(
-            Ident::role(&tenant, RoleSuffix::Mig).as_str(),
-            "t_000000000001_mig"
-        );
+        assert_eq!(Ident::role(&tenant, RoleSuffix::Mig).as_str(), "t_000000000001_mig");
         assert_eq!(quoted("a\"; DROP ROLE x; --"), "\"a\"\"; DROP ROLE x; --\"");
         assert_eq!(literal("it's"), "'it''s'");
         assert_eq!(literal("a\0'; DROP"), "'a''; DROP'");
-        for odd in [
-            "t_\"; DROP ROLE x; --",
-            "t_ABCDEFABCDEF",
-            "pg_read_all_data",
-            "t_00000000000é",
-        ] {
+        for odd in ["t_\"; DROP ROLE x; --", "t_ABCDEFABCDEF", "pg_read_all_data", "t_00000000000é"] {
             assert!(TenantId::parse(odd).is_err(), "{odd}");
         }
     }

@@ -59,10 +59,7 @@ pub fn set_key(secret: impl FnOnce() -> Vec<u8>, seen: &Seen) {
 
 /// An `application_name` for one connection.
 pub fn marked(name: &str) -> String {
-    SERIAL.fetch_max(
-        jiff::Timestamp::now().as_millisecond().unsigned_abs() * 1_000,
-        Ordering::Relaxed,
-    );
+    SERIAL.fetch_max(jiff::Timestamp::now().as_millisecond().unsigned_abs() * 1_000, Ordering::Relaxed);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
     let name: String = name.chars().filter(|c| *c != ' ').take(NAME_CHARS_MAX).collect();
     let operation = operation().unwrap_or_else(|| "-".to_owned());
@@ -130,9 +127,7 @@ pub(crate) fn announcement(script: &str) -> Option<String> {
         return None;
     }
     let statements = sql::statements(script, true, &|_| true);
-    let changes = statements
-        .iter()
-        .filter(|one| one.command.kind != Kind::Statement);
+    let changes = statements.iter().filter(|one| one.command.kind != Kind::Statement);
     let changes: Vec<&str> = changes.map(|one| one.text.as_str()).collect();
     let text = with_operation(changes.join("; ").replace(['\'', '\\', '$'], "?"));
     Some(format!(

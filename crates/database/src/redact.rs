@@ -76,11 +76,7 @@ impl Names {
 
     /// Whether a database's catalog was read within this time.
     pub fn was_read_within(&self, database: &str, period: Duration) -> bool {
-        self.0
-            .lock()
-            .read
-            .get(database)
-            .is_some_and(|at| at.elapsed() < period)
+        self.0.lock().read.get(database).is_some_and(|at| at.elapsed() < period)
     }
 
     /// Notes that a database's catalog was read now, and forgets the reads that are older than `period`.

@@ -112,9 +112,7 @@ pub struct DatabaseSize {
 /// Sizes, and how much waits to be vacuumed, by PostgreSQL's own statistics.
 pub async fn size_of(server: &Server, tenant: &TenantId) -> Result<DatabaseSize, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
-    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'")
-        .execute(&mut session)
-        .await?;
+    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '1s'").execute(&mut session).await?;
     let row = sqlx::query(
         "SELECT pg_database_size(current_database()), coalesce(sum(n_live_tup), 0)::bigint, \
          coalesce(sum(n_dead_tup), 0)::bigint FROM pg_stat_user_tables",
@@ -125,11 +123,7 @@ pub async fn size_of(server: &Server, tenant: &TenantId) -> Result<DatabaseSize,
         let value: i64 = row.try_get(at)?;
         Ok(u64::try_from(value).unwrap_or_default())
     };
-    Ok(DatabaseSize {
-        size_bytes: count(0)?,
-        live_rows: count(1)?,
-        dead_rows: count(2)?,
-    })
+    Ok(DatabaseSize { size_bytes: count(0)?, live_rows: count(1)?, dead_rows: count(2)? })
 }
 
 #[cfg(test)]

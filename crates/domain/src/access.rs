@@ -245,22 +245,14 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     if let Some(known) = state.principals.get(&redeemed.principal)
         && known.role != token.role
     {
-        return Err(Refusal::AlreadyExists(format!(
-            "{} as {}",
-            redeemed.principal,
-            known.role.as_str()
-        )));
+        return Err(Refusal::AlreadyExists(format!("{} as {}", redeemed.principal, known.role.as_str())));
     }
     if token.role == Role::Agent {
         let region = token.region.clone().ok_or(Refusal::TokenInvalid)?;
         let group = token.group.clone().unwrap_or_else(|| token.name.clone());
         group::enrol(state, &token.name, &region, &group, token.external)?;
     }
-    let scope = if token.tenants.is_empty() {
-        Scope::Fleet
-    } else {
-        Scope::Tenants(token.tenants.clone())
-    };
+    let scope = if token.tenants.is_empty() { Scope::Fleet } else { Scope::Tenants(token.tenants.clone()) };
     if enrollment::has_token(state, &redeemed.principal) {
         enrollment::check_same_scope(state, &redeemed.principal, &scope)?;
     }
@@ -268,11 +260,7 @@ pub fn redeem(state: &mut State, at: Stamp, order: RedeemToken) -> Result<(Chang
     admit(state, at, &redeemed.principal, token.role, scope);
 
     let mut token = token;
-    token.spent = Some(TokenRedemption {
-        csr_hash: order.csr_hash,
-        at,
-        node,
-    });
+    token.spent = Some(TokenRedemption { csr_hash: order.csr_hash, at, node });
     state.tokens.insert(order.id, token);
     let mut change = Change::of(format!("principal/{}", redeemed.principal));
     if let Some(group) = &redeemed.group {
@@ -322,13 +310,7 @@ fn add_node(state: &mut State, addresses: NodeAddresses) -> Result<NodeId, Refus
     state.next_node = id.next();
     state.nodes.insert(
         id,
-        Node {
-            id,
-            api: addresses.api,
-            peer: addresses.peer,
-            joined: state.clock,
-            successor: None,
-        },
+        Node { id, api: addresses.api, peer: addresses.peer, joined: state.clock, successor: None },
     );
     Ok(id)
 }

@@ -123,10 +123,7 @@ impl Statement {
             StatementBody::Group(hosting) => [
                 ("epoch", hosting.group.epoch.0),
                 ("group's revision", hosting.group.modified.0),
-                (
-                    "election's epoch",
-                    hosting.replication.as_ref().map_or(0, |r| r.epoch.0),
-                ),
+                ("election's epoch", hosting.replication.as_ref().map_or(0, |r| r.epoch.0)),
             ],
             StatementBody::Hosts(hosted) => [
                 ("placement number", hosted.placement.number.0),
@@ -135,10 +132,7 @@ impl Statement {
             ],
             StatementBody::Gone(_) => [("", 0); 3],
         };
-        let absurd = own
-            .into_iter()
-            .chain(body)
-            .find(|(_, number)| *number > NUMBER_MAX);
+        let absurd = own.into_iter().chain(body).find(|(_, number)| *number > NUMBER_MAX);
         absurd.map_or(Ok(()), |(what, number)| Err(NumberOutOfRange { what, number }))
     }
 }
@@ -217,10 +211,9 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
 /// What a tenant's host is to hear of it; nothing while this State does not know it: it may be behind.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
-        Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => Some((
-            tenant.modified,
-            StatementBody::Hosts(Box::new(HostedTenant::of(tenant))),
-        )),
+        Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
+            Some((tenant.modified, StatementBody::Hosts(Box::new(HostedTenant::of(tenant)))))
+        }
         Some(_) => None,
         None if state.tombstones.contains_key(id) => Some((state.revision, StatementBody::Gone(id.clone()))),
         None => None,

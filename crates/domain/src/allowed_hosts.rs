@@ -41,9 +41,7 @@ pub struct Destination {
 impl AllowedHosts {
     /// From the rules as [`AllowedHosts::rules`] lists them. One that cannot be parsed allows nothing.
     pub fn from_rules<S: AsRef<str>>(rules: impl IntoIterator<Item = S>) -> AllowedHosts {
-        let parsed = rules
-            .into_iter()
-            .filter_map(|rule| parse_rule(rule.as_ref()).ok());
+        let parsed = rules.into_iter().filter_map(|rule| parse_rule(rule.as_ref()).ok());
         AllowedHosts(parsed.collect())
     }
 
@@ -89,10 +87,7 @@ impl AllowedHosts {
         let kept = self.0.iter().filter(|rule| !remove.contains(rule));
         let rules: BTreeSet<String> = kept.chain(add).cloned().collect();
         if rules.len() > RULES_MAX {
-            return Err((
-                "add",
-                format!("at most {RULES_MAX} hosts can be allowed; remove some first"),
-            ));
+            return Err(("add", format!("at most {RULES_MAX} hosts can be allowed; remove some first")));
         }
         let has_changed = rules != self.0;
         self.0 = rules;
@@ -108,7 +103,7 @@ pub fn parse_rule(text: &str) -> Result<String, String> {
     }
     if text.contains(['/', '@']) {
         return Err(
-            "a rule is a host and an optional port, such as billing.example.com:8443, not a URL".to_owned(),
+            "a rule is a host and an optional port, such as billing.example.com:8443, not a URL".to_owned()
         );
     }
     let (host, port) = match text.parse::<Ipv6Addr>() {
@@ -155,9 +150,7 @@ impl Destination {
             );
         }
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        let known = SCHEMES
-            .into_iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(scheme));
+        let known = SCHEMES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(scheme));
         let (scheme, default_port) =
             known.ok_or("expected a URL such as https://billing.example.com/events")?;
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -238,10 +231,7 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 }
 
 fn parse_port(text: &str) -> Result<u16, String> {
-    let port = text
-        .parse()
-        .ok()
-        .filter(|port| *port != 0 && !text.starts_with('+'));
+    let port = text.parse().ok().filter(|port| *port != 0 && !text.starts_with('+'));
     port.ok_or_else(|| "a port is a number from 1 to 65535".to_owned())
 }
 
@@ -264,9 +254,7 @@ fn parse_host(text: &str) -> Result<String, String> {
         (1..=63).contains(&label.len()) && label.bytes().all(is_plain)
     };
     if host.len() > 253 || !host.split('.').all(is_label) {
-        return Err(
-            "the host must be a DNS name, an IPv4 address, or an IPv6 address in brackets".to_owned(),
-        );
+        return Err("the host must be a DNS name, an IPv4 address, or an IPv6 address in brackets".to_owned());
     }
     // Resolvers read 2130706433, 0x7f.1 and 0177.0.0.1 as addresses.
     let last = host.rsplit('.').next().unwrap_or_default();
@@ -322,10 +310,7 @@ mod tests {
             "[2001:db8::1]",
         ]);
         for (url, normal) in [
-            (
-                "HTTPS://Billing.Example.com.:443/A?b=@c",
-                "https://billing.example.com/A?b=@c",
-            ),
+            ("HTTPS://Billing.Example.com.:443/A?b=@c", "https://billing.example.com/A?b=@c"),
             ("https://erp.example.com:8443?x", "https://erp.example.com:8443?x"),
             ("tls://a.b.apps.example.org:7", "tls://a.b.apps.example.org:7"),
             ("nats://billing.example.com", "nats://billing.example.com"),
@@ -339,10 +324,7 @@ mod tests {
         for (url, why) in [
             ("https://billing.example.com:8443/", "not an allowed host"),
             ("https://erp.example.com/", "not an allowed host"),
-            (
-                "https://billing.example.com.other.example/",
-                "not an allowed host",
-            ),
+            ("https://billing.example.com.other.example/", "not an allowed host"),
             ("https://apps.example.org/", "not an allowed host"),
             ("https://xapps.example.org/", "not an allowed host"),
             ("https://other.example/billing.example.com", "not an allowed host"),
@@ -378,23 +360,12 @@ mod tests {
             "tls://a.example,b.example:7,[::1]/ehr",
             "TLS://A.example:4222, tls://b.example:7,[::1],a.example/ehr",
         ] {
-            let urls: Vec<String> = hosts
-                .check_all(url)
-                .unwrap()
-                .iter()
-                .map(Destination::url)
-                .collect();
-            assert_eq!(
-                urls,
-                ["tls://a.example/ehr", "tls://b.example:7/ehr", "tls://[::1]/ehr"]
-            );
+            let urls: Vec<String> = hosts.check_all(url).unwrap().iter().map(Destination::url).collect();
+            assert_eq!(urls, ["tls://a.example/ehr", "tls://b.example:7/ehr", "tls://[::1]/ehr"]);
         }
         assert_eq!(hosts.check_all("https://a.example/x,y").unwrap().len(), 1);
         for (url, why) in [
-            (
-                "tls://a.example,b.example/ehr",
-                "b.example:4222 is not an allowed host",
-            ),
+            ("tls://a.example,b.example/ehr", "b.example:4222 is not an allowed host"),
             ("tls://a.example,nats://b.example:7/ehr", "same scheme"),
             ("tls://a.example,/ehr", "DNS name"),
             ("https://a.example,a.example/", "DNS name"),
@@ -410,11 +381,7 @@ mod tests {
         for url in ["http://localhost:9", "http://127.1.2.3:8080/x", "nats://[::1]"] {
             assert!(hosts.check(url).is_ok(), "{url}");
         }
-        for url in [
-            "https://loopback/",
-            "https://localhost.example.com/",
-            "https://0.0.0.0/",
-        ] {
+        for url in ["https://loopback/", "https://localhost.example.com/", "https://0.0.0.0/"] {
             assert!(hosts.check(url).is_err(), "{url}");
         }
     }

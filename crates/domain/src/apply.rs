@@ -105,9 +105,9 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
             }
             Some(_) => match &entry.seed.approval {
                 Some(used) => approval::check_usable(state, id, used),
-                None if approval::is_access_request(state, id, &entry.command) => Err(Refusal::Forbidden(
-                    "your role gets a login only with an admin's approval".to_owned(),
-                )),
+                None if approval::is_access_request(state, id, &entry.command) => {
+                    Err(Refusal::Forbidden("your role gets a login only with an admin's approval".to_owned()))
+                }
                 None => Ok(()),
             },
         },
@@ -254,10 +254,7 @@ fn record(
             let summary = format!("{summary}{}{approved}", beside(turned));
             summary.trim_start_matches("; ").to_owned()
         },
-        request_id: entry
-            .request
-            .as_ref()
-            .map_or_else(String::new, |k| k.id.as_str().to_owned()),
+        request_id: entry.request.as_ref().map_or_else(String::new, |k| k.id.as_str().to_owned()),
         trace_id: entry.seed.trace_id.clone(),
         before: salted(&salt, before.object),
         after: salted(&salt, object(state, change)),
@@ -272,12 +269,7 @@ fn record(
 
 fn personal_bytes(sealed: &crate::secret::Sealed) -> Vec<u8> {
     let sealed = sealed.parts();
-    let parts = [
-        sealed.kid.as_bytes(),
-        sealed.nonce,
-        sealed.aad.as_bytes(),
-        sealed.ciphertext,
-    ];
+    let parts = [sealed.kid.as_bytes(), sealed.nonce, sealed.aad.as_bytes(), sealed.ciphertext];
     audit::with_lengths(&[], &parts)
 }
 
@@ -351,21 +343,16 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
     let all = state.open.iter().chain(ended.map(|(_, id)| id));
     let known = all.filter_map(|id| state.operations.get(id));
     let now = known.filter(|operation| operation.modified == state.revision);
-    now.filter(|operation| Some(&operation.id) != change.operation.as_ref())
-        .cloned()
-        .collect()
+    now.filter(|operation| Some(&operation.id) != change.operation.as_ref()).cloned().collect()
 }
 
 /// What came with a change besides, as the audit log tells it.
 fn beside(turned: &[Arc<Operation>]) -> String {
-    let summary = turned
-        .iter()
-        .take(BESIDE_MAX)
-        .map(|operation| match operation.status {
-            operation::Status::Undone => format!("; {} not possible", operation.id),
-            operation::Status::Undoing => format!("; {} cancelled", operation.id),
-            _ => format!("; {} begun", operation.id),
-        });
+    let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
+        operation::Status::Undone => format!("; {} not possible", operation.id),
+        operation::Status::Undoing => format!("; {} cancelled", operation.id),
+        _ => format!("; {} begun", operation.id),
+    });
     let mut summary: String = summary.collect();
     if turned.len() > BESIDE_MAX {
         summary.push_str(&format!("; {} more", turned.len() - BESIDE_MAX));
@@ -374,11 +361,5 @@ fn beside(turned: &[Arc<Operation>]) -> String {
 }
 
 fn answer(revision: Revision, outcome: Result<Answer, Refusal>) -> Applied {
-    Applied {
-        revision,
-        outcome,
-        events: Arc::default(),
-        record: None,
-        retired: Vec::new(),
-    }
+    Applied { revision, outcome, events: Arc::default(), record: None, retired: Vec::new() }
 }

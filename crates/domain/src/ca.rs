@@ -192,20 +192,12 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
         None => enrollment::has_token(state, id),
     };
     // Tokens have no certificate, and a session gets a new one at the next sign-in.
-    let principals = state
-        .principals
-        .values()
-        .filter(|known| crate::identity::is_enrolled(state, &known.id));
+    let principals = state.principals.values().filter(|known| crate::identity::is_enrolled(state, &known.id));
     let principals = principals
         .filter(|p| !p.revoked && !rotation.confirmed.contains(&p.id) && !has_no_certificate(&p.id));
-    let principals = principals.map(|principal| Behind::Principal {
-        id: principal.id.clone(),
-        role: principal.role,
-    });
-    let tokens = state
-        .tokens
-        .values()
-        .filter(|_| rotation.stage == Stage::Trusting);
+    let principals =
+        principals.map(|principal| Behind::Principal { id: principal.id.clone(), role: principal.role });
+    let tokens = state.tokens.values().filter(|_| rotation.stage == Stage::Trusting);
     let tokens = tokens.filter(|token| token.spent.is_none() && token.expires > now);
     let tokens = tokens.map(|token| Behind::Token {
         name: token.name.to_string(),
@@ -239,18 +231,14 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
             return Err(refuse("a rotation is in progress; finish or revert it first"));
         }
         (_, None) => {
-            return Err(refuse(
-                "no rotation is in progress; start one with `reeve ca rotate start`",
-            ));
+            return Err(refuse("no rotation is in progress; start one with `reeve ca rotate start`"));
         }
         (Order::Switch(gate), Some(Trusting | Reverting)) => {
             gate.check(state, at)?;
             swap(state, at, Issuing);
         }
         (Order::Switch(_), Some(Issuing)) => {
-            return Err(refuse(
-                "the new root issues already; run `reeve ca rotate finish`",
-            ));
+            return Err(refuse("the new root issues already; run `reeve ca rotate finish`"));
         }
         (Order::Finish(gate), Some(Issuing)) | (Order::Revert(gate), Some(Reverting)) => {
             gate.check(state, at)?;
@@ -259,9 +247,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
             }
         }
         (Order::Finish(_), Some(Trusting | Reverting)) => {
-            return Err(refuse(
-                "the new root does not issue; run `reeve ca rotate switch` first",
-            ));
+            return Err(refuse("the new root does not issue; run `reeve ca rotate switch` first"));
         }
         // Going back never waits: the old root has been trusted all along.
         (Order::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
@@ -276,9 +262,7 @@ fn refuse(why: &str) -> Refusal {
 
 fn renew(state: &mut State, order: Renew) -> Result<(), Refusal> {
     if order.replaces_pem != state.cluster.issuing_chain_pem {
-        return Err(refuse(
-            "the issuing CA has just been replaced; see `reeve ca status`",
-        ));
+        return Err(refuse("the issuing CA has just been replaced; see `reeve ca status`"));
     }
     state.cluster.issuing_chain_pem = order.issuing_chain_pem;
     state.cluster.issuing_key = Some(order.issuing_key);
@@ -311,13 +295,7 @@ fn swap(state: &mut State, at: Stamp, stage: Stage) {
         issuing_key,
     };
     state.cluster.issuing_key = Some(next.issuing_key);
-    let rotation = Rotation {
-        stage,
-        since: at,
-        root_pem: next.root_pem,
-        other,
-        confirmed: OrdSet::new(),
-    };
+    let rotation = Rotation { stage, since: at, root_pem: next.root_pem, other, confirmed: OrdSet::new() };
     begin_stage(state, rotation);
 }
 

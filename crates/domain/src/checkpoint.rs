@@ -106,10 +106,8 @@ impl Checkpoints {
 
     /// The settings in force.
     pub fn settings(&self) -> Settings {
-        self.settings.unwrap_or(Settings {
-            retention_days: RETENTION_DAYS_DEFAULT,
-            every_ms: EVERY_MS_DEFAULT,
-        })
+        self.settings
+            .unwrap_or(Settings { retention_days: RETENTION_DAYS_DEFAULT, every_ms: EVERY_MS_DEFAULT })
     }
 
     /// For how long the store keeps an audit record at least.
@@ -138,38 +136,28 @@ impl Order {
     /// The field that is wrong, and why.
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         match self {
-            Order::Configure {
-                retention_days: Some(days),
-                ..
-            } if !(1..=RETENTION_DAYS_MAX).contains(days) => Err((
-                "retention_days",
-                format!("must be from 1 to {RETENTION_DAYS_MAX}"),
-            )),
-            Order::Configure {
-                every_ms: Some(ms), ..
-            } if !(EVERY_MS_MIN..=DAY_MS).contains(ms) => Err((
-                "checkpoint_every",
-                "must be from one second to one day".to_owned(),
-            )),
+            Order::Configure { retention_days: Some(days), .. }
+                if !(1..=RETENTION_DAYS_MAX).contains(days) =>
+            {
+                Err(("retention_days", format!("must be from 1 to {RETENTION_DAYS_MAX}")))
+            }
+            Order::Configure { every_ms: Some(ms), .. } if !(EVERY_MS_MIN..=DAY_MS).contains(ms) => {
+                Err(("checkpoint_every", "must be from one second to one day".to_owned()))
+            }
             _ => Ok(()),
         }
     }
 
     pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
         let (before, revision) = (state.checkpoints.clone(), state.revision.next());
-        self.validate()
-            .map_err(|(field, why)| Refusal::field(field, why))?;
+        self.validate().map_err(|(field, why)| Refusal::field(field, why))?;
         let has_changed_stores = match &self {
             Order::Configure { stores, .. } => stores.apply(state, at)?,
             _ => false,
         };
         let known = &mut state.checkpoints;
         match self {
-            Order::Configure {
-                retention_days,
-                every_ms,
-                ..
-            } => {
+            Order::Configure { retention_days, every_ms, .. } => {
                 let old = known.settings();
                 let new = Settings {
                     retention_days: retention_days.unwrap_or(old.retention_days),
@@ -188,11 +176,7 @@ impl Order {
                 known.key.get_or_insert(key);
             }
             Order::Record(written) => {
-                if known
-                    .last
-                    .as_ref()
-                    .is_none_or(|last| last.number < written.number)
-                {
+                if known.last.as_ref().is_none_or(|last| last.number < written.number) {
                     known.requested = known.requested.filter(|wanted| *wanted > written.revision);
                     (known.last, known.failure) = (Some(written), None);
                 }

@@ -73,11 +73,7 @@ pub enum Order {
     /// Without evidence it withdraws the attestation.
     Attest { member: Name, evidence: Option<String> },
     /// With `force` also while data is on members that are not encrypted.
-    Require {
-        subject: Subject,
-        required: bool,
-        force: bool,
-    },
+    Require { subject: Subject, required: bool, force: bool },
 }
 
 /// What requires encryption.
@@ -140,9 +136,8 @@ pub fn status(state: &State, member: &Member) -> Status {
     // The folders of an external group's agent say nothing about the provider's disks.
     let report = member.facts.encryption.as_ref();
     let report = report.filter(|_| member.facts.external.is_none());
-    let detected = report.map_or(Status::NotChecked, |r| {
-        r.data.status.min(r.wal.status).min(r.scratch.status)
-    });
+    let detected =
+        report.map_or(Status::NotChecked, |r| r.data.status.min(r.wal.status).min(r.scratch.status));
     match state.encryption.attestations.contains_key(&member.name) {
         true => detected.max(Status::Attested),
         false => detected,
@@ -156,9 +151,7 @@ pub fn is_required_by(state: &State, tenant: &Tenant) -> bool {
 
 /// Whether the first of a tenant's regions requires it.
 pub(crate) fn is_required_at_home(state: &State, regions: &[Name]) -> bool {
-    regions
-        .first()
-        .is_some_and(|home| state.encryption.regions.contains(home))
+    regions.first().is_some_and(|home| state.encryption.regions.contains(home))
 }
 
 /// Whether a group must be encrypted: for one of its members' regions, or for a tenant that it holds or is receiving.
@@ -174,11 +167,7 @@ pub fn is_required_of(state: &State, group: &Group) -> bool {
 }
 
 fn is_in_requiring_region(state: &State, group: &Group) -> bool {
-    let members = state
-        .replication
-        .get(&group.name)
-        .into_iter()
-        .flat_map(|r| r.regions.values());
+    let members = state.replication.get(&group.name).into_iter().flat_map(|r| r.regions.values());
     let mut regions = std::iter::once(&group.region).chain(members);
     regions.any(|region| state.encryption.regions.contains(region))
 }
@@ -189,28 +178,19 @@ pub(crate) fn obstacle(state: &State, group: &Group, data_requires: bool) -> Opt
         return None;
     }
     let gap = gap(state, group)?;
-    let why = format!(
-        "encryption at rest is required, but in group {} {gap}",
-        group.name
-    );
-    Some(
-        match features::lacks(state, &group.name, Feature::EncryptionAtRest) {
-            true => format!("{why} (its disks are the provider's; see `reeve encryption attest --help`)"),
-            false => why,
-        },
-    )
+    let why = format!("encryption at rest is required, but in group {} {gap}", group.name);
+    Some(match features::lacks(state, &group.name, Feature::EncryptionAtRest) {
+        true => format!("{why} (its disks are the provider's; see `reeve encryption attest --help`)"),
+        false => why,
+    })
 }
 
 /// Names the members that are neither encrypted nor attested.
 fn gap(state: &State, group: &Group) -> Option<String> {
-    let members = group
-        .members
-        .iter()
-        .map(|member| (&member.name, status(state, member)));
+    let members = group.members.iter().map(|member| (&member.name, status(state, member)));
     let lacking = members.filter(|(_, status)| !status.suffices());
-    let lacking: Vec<String> = lacking
-        .map(|(name, status)| format!("{name} is {}", status.as_str()))
-        .collect();
+    let lacking: Vec<String> =
+        lacking.map(|(name, status)| format!("{name} is {}", status.as_str())).collect();
     (!lacking.is_empty()).then(|| lacking.join(", "))
 }
 
@@ -233,10 +213,7 @@ pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     if !is_new_standby {
         return;
     }
-    match state
-        .group_of_agent(agent)
-        .is_some_and(|group| is_required_of(state, group))
-    {
+    match state.group_of_agent(agent).is_some_and(|group| is_required_of(state, group)) {
         true => state.encryption.unproven.insert(agent.clone()),
         false => state.encryption.unproven.remove(agent),
     };
@@ -261,18 +238,10 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
     admit_standbys(state);
     let change = match order {
         Order::Attest { member, evidence } => attest(state, at, actor, member, evidence)?,
-        Order::Require {
-            subject,
-            required,
-            force,
-        } => require(state, subject, required, force)?,
+        Order::Require { subject, required, force } => require(state, subject, required, force)?,
     };
     admit_standbys(state);
-    Ok(if state.encryption == before {
-        Change::none()
-    } else {
-        change
-    })
+    Ok(if state.encryption == before { Change::none() } else { change })
 }
 
 fn attest(
@@ -290,10 +259,7 @@ fn attest(
     match evidence {
         Some(evidence) => {
             let actor = actor.to_owned();
-            state
-                .encryption
-                .attestations
-                .insert(member, Attestation { actor, at, evidence })
+            state.encryption.attestations.insert(member, Attestation { actor, at, evidence })
         }
         None => state.encryption.attestations.remove(&member),
     };
@@ -313,10 +279,8 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
         Subject::Tenant(id) => {
             crate::backup::deleted::slug_of(state, id)?;
             set(&mut next.encryption.tenants, id, required);
-            let change = Change {
-                tenant: Some(id.clone()),
-                ..Change::of(format!("{RESOURCE_PREFIX}tenant/{id}"))
-            };
+            let change =
+                Change { tenant: Some(id.clone()), ..Change::of(format!("{RESOURCE_PREFIX}tenant/{id}")) };
             ("tenant", change)
         }
     };

@@ -223,15 +223,7 @@ impl Family {
 
     /// A sink that ever got unmasked rows is listed only as such.
     fn insert_sink(&mut self, name: String, sink: Destination) {
-        let with = |masked| {
-            (
-                name.clone(),
-                Destination {
-                    masked,
-                    ..sink.clone()
-                },
-            )
-        };
+        let with = |masked| (name.clone(), Destination { masked, ..sink.clone() });
         self.sinks.insert(with(sink.masked));
         if self.sinks.contains(&with(false)) {
             self.sinks.remove(&with(true));
@@ -242,10 +234,7 @@ impl Family {
     pub fn possible_imports(&self) -> Vec<&str> {
         let unmasked = self.exports.iter().filter(|((_, masked), _)| !masked);
         let first = unmasked.map(|(_, exports)| exports.first).min();
-        let later = self
-            .imported
-            .iter()
-            .filter(|(_, at)| first.is_some_and(|first| *at >= first));
+        let later = self.imported.iter().filter(|(_, at)| first.is_some_and(|first| *at >= first));
         later.map(|(name, _)| name.as_str()).collect()
     }
 }
@@ -263,8 +252,7 @@ impl Destination {
 pub fn original_of(record: &RecordFields) -> Option<TenantId> {
     let is_clone = matches!(record.action.as_str(), "tenant.clone" | "tenant.clone_masked");
     let (_, rest) = record.reason.split_once(" of ").filter(|_| is_clone)?;
-    rest.split([' ', ',', ';'])
-        .find_map(|word| TenantId::parse(word).ok())
+    rest.split([' ', ',', ';']).find_map(|word| TenantId::parse(word).ok())
 }
 
 /// Rules may keep every column of every table.
@@ -276,19 +264,11 @@ fn masks_something(record: &RecordFields) -> bool {
 /// Reads "to URL in REGION, …".
 fn destination(reason: &str, masked: bool) -> Option<Destination> {
     let (url, rest) = reason.strip_prefix("to ")?.split_once(" in ")?;
-    Some(Destination {
-        url: url.to_owned(),
-        region: Name::parse(rest.split(',').next()?).ok()?,
-        masked,
-    })
+    Some(Destination { url: url.to_owned(), region: Name::parse(rest.split(',').next()?).ok()?, masked })
 }
 
 fn present_sinks<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = Destination> + 'a {
-    let streams = state
-        .cdc
-        .streams
-        .values()
-        .filter(move |stream| stream.tenant == *tenant);
+    let streams = state.cdc.streams.values().filter(move |stream| stream.tenant == *tenant);
     streams.filter_map(|stream| destination_of(state, stream))
 }
 
@@ -306,19 +286,9 @@ pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::cdc:
     if state.cluster.version < version::RELEASE_0_3 {
         return;
     }
-    for stream in state
-        .cdc
-        .streams
-        .clone()
-        .values()
-        .filter(|stream| is_removed(stream))
-    {
+    for stream in state.cdc.streams.clone().values().filter(|stream| is_removed(stream)) {
         if let Some(sink) = destination_of(state, stream) {
-            state
-                .former_sinks
-                .entry(stream.tenant.clone())
-                .or_default()
-                .insert(sink);
+            state.former_sinks.entry(stream.tenant.clone()).or_default().insert(sink);
         }
     }
 }

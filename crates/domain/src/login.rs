@@ -227,18 +227,13 @@ impl Order {
 
 fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
     let owner = state.principals.get(actor);
-    let owner_role = owner
-        .ok_or_else(|| Refusal::Unauthenticated(actor.to_owned()))?
-        .role;
+    let owner_role = owner.ok_or_else(|| Refusal::Unauthenticated(actor.to_owned()))?.role;
     let (longest_ms, longest) = match owner_role {
         Role::Service => (SERVICE_MS_MAX, "30 days"),
         _ => (PERSON_MS_MAX, "24 hours"),
     };
     if !(1_000..=longest_ms).contains(&order.duration_ms) {
-        return Err(Refusal::field(
-            "duration",
-            format!("must be 1 second to {longest}"),
-        ));
+        return Err(Refusal::field("duration", format!("must be 1 second to {longest}")));
     }
     if state.logins.contains_key(&order.id) {
         return Err(Refusal::AlreadyExists(format!("login {}", order.id)));
@@ -261,15 +256,9 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
         )));
     }
     // It does not outlast the credential that asked for it.
-    let session = order
-        .session
-        .as_ref()
-        .and_then(|id| state.identities.sessions.get(id));
+    let session = order.session.as_ref().and_then(|id| state.identities.sessions.get(id));
     let token = state.identities.tokens.get(actor);
-    let limits = session
-        .map(|session| session.expires)
-        .into_iter()
-        .chain(token.map(|token| token.expires));
+    let limits = session.map(|session| session.expires).into_iter().chain(token.map(|token| token.expires));
     let expires = limits.fold(at.plus_millis(order.duration_ms), Stamp::min);
     let change = Change::tenant(&order.tenant);
     let login = Login {
@@ -293,19 +282,14 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
 fn check_agents(group: &Group) -> Result<(), Refusal> {
     let mut members = group.members.iter();
     match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
-        Some(old) => Err(Refusal::AgentTooOld {
-            agent: old.name.clone(),
-            step: CAPABILITY.to_owned(),
-        }),
+        Some(old) => Err(Refusal::AgentTooOld { agent: old.name.clone(), step: CAPABILITY.to_owned() }),
         None => Ok(()),
     }
 }
 
 fn end(state: &mut State, id: &LoginId, may_end: impl Fn(&Login) -> bool) -> Result<Change, Refusal> {
     let login = state.logins.remove(id).filter(may_end);
-    login
-        .map(|login| Change::tenant(&login.tenant))
-        .ok_or_else(|| not_found(id))
+    login.map(|login| Change::tenant(&login.tenant)).ok_or_else(|| not_found(id))
 }
 
 fn not_found(id: &LoginId) -> Refusal {

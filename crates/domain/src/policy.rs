@@ -19,14 +19,8 @@ pub enum Role {
 
 impl Role {
     /// All of them.
-    pub const ALL: [Role; 6] = [
-        Role::Node,
-        Role::Agent,
-        Role::Service,
-        Role::Operator,
-        Role::Auditor,
-        Role::Admin,
-    ];
+    pub const ALL: [Role; 6] =
+        [Role::Node, Role::Agent, Role::Service, Role::Operator, Role::Auditor, Role::Admin];
 
     /// The word operators read.
     pub fn as_str(self) -> &'static str {
@@ -162,10 +156,7 @@ pub fn allows(role: Role, action: Action) -> bool {
     match role {
         Role::Node => matches!(action, ReadCluster | KnowSelf),
         Role::Agent => matches!(action, ServeAsAgent | ReadCredential | ReadSchema | KnowSelf),
-        Role::Service => matches!(
-            action,
-            ResolveTenant | ReadCredential | CreateReadOnlyLogin | KnowSelf
-        ),
+        Role::Service => matches!(action, ResolveTenant | ReadCredential | CreateReadOnlyLogin | KnowSelf),
         Role::Auditor => {
             matches!(
                 action,
@@ -257,11 +248,8 @@ mod tests {
     fn the_table_is_this_one() {
         let mut table = String::new();
         for action in Action::ALL {
-            let roles: Vec<_> = Role::ALL
-                .into_iter()
-                .filter(|r| allows(*r, action))
-                .map(Role::as_str)
-                .collect();
+            let roles: Vec<_> =
+                Role::ALL.into_iter().filter(|r| allows(*r, action)).map(Role::as_str).collect();
             table.push_str(&format!("{}: {}\n", action.as_str(), roles.join(" ")));
         }
         assert_eq!(
@@ -302,9 +290,6 @@ mod tests {
         assert_eq!(ask(Some(&own)), Decision::Permit);
         assert_eq!(ask(Some(&other)), Decision::OutOfScope);
         assert_eq!(ask(None), Decision::OutOfScope);
-        assert_eq!(
-            decide(Role::Service, &scope, Action::CreateTenant, Some(&own)),
-            Decision::WrongRole
-        );
+        assert_eq!(decide(Role::Service, &scope, Action::CreateTenant, Some(&own)), Decision::WrongRole);
     }
 }

@@ -223,9 +223,6 @@ pub enum Refusal {
 impl Refusal {
     /// A field that cannot be, with why.
     pub fn field(field: &str, why: impl ToString) -> Refusal {
-        Refusal::BadField {
-            field: field.to_owned(),
-            why: why.to_string(),
-        }
+        Refusal::BadField { field: field.to_owned(), why: why.to_string() }
     }
 }

@@ -129,10 +129,7 @@ impl Resolution {
 
 /// Looks a claim up.
 pub fn by_claim(state: &State, claim: &Claim) -> Result<Resolution, Refusal> {
-    let id = state
-        .claims
-        .get(claim)
-        .ok_or_else(|| Refusal::TenantNotFound(claim.to_string()))?;
+    let id = state.claims.get(claim).ok_or_else(|| Refusal::TenantNotFound(claim.to_string()))?;
     let tenant = state.tenant(id)?;
     Ok(of(state, tenant))
 }
@@ -141,9 +138,7 @@ pub fn by_claim(state: &State, claim: &Claim) -> Result<Resolution, Refusal> {
 pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     let group = state.groups.get(&tenant.placement.group);
     let open = group.filter(|_| tenant.access_mode != AccessMode::Fenced && tenant.dispute.is_none());
-    let mut write = open
-        .map(|group| write_endpoints(state, group, &tenant.id))
-        .unwrap_or_default();
+    let mut write = open.map(|group| write_endpoints(state, group, &tenant.id)).unwrap_or_default();
     let mut replicas = open.and_then(|group| replicas(state, group, &tenant.id));
     if tenant.operation.is_some() && !write.is_empty() && switch::is_held(state, &tenant.id) {
         write = Arc::default();
@@ -258,15 +253,9 @@ pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     if !state.has_primary(&group.name) {
         lines.push(format!("NO PRIMARY: group {} is electing one", group.name));
     } else if lacks_ca(state, group) {
-        lines.push(format!(
-            "NO CA: agent {} has yet to report the provider's CA",
-            group.primary
-        ));
+        lines.push(format!("NO CA: agent {} has yet to report the provider's CA", group.primary));
     } else if opening::is_awaited(state, group, id) {
-        lines.push(format!(
-            "NOT ADMITTED: agent {} has yet to confirm the tenant's logins",
-            group.primary
-        ));
+        lines.push(format!("NOT ADMITTED: agent {} has yet to confirm the tenant's logins", group.primary));
     }
     let is_held = switch::is_held(state, id);
     if is_held {

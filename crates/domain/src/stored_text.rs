@@ -19,23 +19,14 @@ const PHRASES: [(&str, &str); 15] = [
         "being worked on; only a stuck operation is tried again by a person",
         "busy; only a stuck operation can be retried",
     ),
-    (
-        "offboarding cannot be taken back",
-        "a deletion cannot be cancelled",
-    ),
+    ("offboarding cannot be taken back", "a deletion cannot be cancelled"),
     (
         "it is published and in use; it goes on until the former one is retired",
         "the new one is already in use, so the rotation continues until the old one is retired",
     ),
     ("was drawn; ask again", "was generated; retry the request"),
-    (
-        "leaked, nobody is waited for",
-        "not waited for, because the credential leaked",
-    ),
-    (
-        "nobody holds anything before v",
-        "none holds a credential older than v",
-    ),
+    ("leaked, nobody is waited for", "not waited for, because the credential leaked"),
+    ("nobody holds anything before v", "none holds a credential older than v"),
     (
         "it waited for its turn in the copy; say it again if it is still wanted",
         "it was queued in the backup that the registry was restored from; start it again if you still need it",
@@ -44,18 +35,9 @@ const PHRASES: [(&str, &str); 15] = [
         "it ended behind the snapshot, as the records of agents say",
         "it ended after the snapshot was taken, according to the agents' records",
     ),
-    (
-        "nothing is left to look after",
-        "a resolved alert needs no acknowledgement",
-    ),
-    (
-        ", which is over within a minute, exists already",
-        " is still open; it resolves within a minute",
-    ),
-    (
-        "is not known to know version",
-        "has not reported that it supports version",
-    ),
+    ("nothing is left to look after", "a resolved alert needs no acknowledgement"),
+    (", which is over within a minute, exists already", " is still open; it resolves within a minute"),
+    ("is not known to know version", "has not reported that it supports version"),
 ];
 
 /// Returns a stored message in the wording that users see.
@@ -84,18 +66,12 @@ mod tests {
     fn stored_phrases_are_reworded_and_other_text_is_kept() {
         let refusal = Refusal::AlreadyExists("the test al_1, which is over within a minute,".to_owned());
         let cases = [
-            (
-                refusal.to_string(),
-                "the test al_1 is still open; it resolves within a minute",
-            ),
+            (refusal.to_string(), "the test al_1 is still open; it resolves within a minute"),
             (
                 "waits for a person: drop_database: 55006".to_owned(),
                 "needs an operator: drop_database: 55006",
             ),
-            (
-                "column \"nobody's \" does not exist".to_owned(),
-                "column \"nobody's \" does not exist",
-            ),
+            ("column \"nobody's \" does not exist".to_owned(), "column \"nobody's \" does not exist"),
         ];
         for (stored, shown) in cases {
             assert_eq!(message(&stored), shown);

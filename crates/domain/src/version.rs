@@ -28,9 +28,7 @@ pub fn entry_format(version: u32) -> u16 {
 
 /// Whether a program that knows these versions can read an entry of this layout.
 pub fn reads_entry(known: Versions, format: u16) -> bool {
-    ENTRY_FORMATS
-        .iter()
-        .any(|(since, written)| *written == format && *since <= known.max)
+    ENTRY_FORMATS.iter().any(|(since, written)| *written == format && *since <= known.max)
 }
 
 /// Since which version a command may be proposed. One that uses a later field needs that field's version.
@@ -50,12 +48,7 @@ pub fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     if needs <= is {
         return Ok(());
     }
-    Err(Refusal::ClusterVersionTooLow {
-        command: name(command),
-        needs,
-        is,
-        behind: String::new(),
-    })
+    Err(Refusal::ClusterVersionTooLow { command: name(command), needs, is, behind: String::new() })
 }
 
 /// An order to let the commands of a version in.
@@ -74,10 +67,7 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     }
     let knows = |id: &NodeId| order.known.get(id).is_some_and(|known| known.holds(order.to));
     if let Some(behind) = state.nodes.keys().find(|id| !knows(id)) {
-        let why = format!(
-            "node {behind} is not known to know version {}; upgrade it first",
-            order.to
-        );
+        let why = format!("node {behind} is not known to know version {}; upgrade it first", order.to);
         return Err(Refusal::Fenced(why));
     }
     state.cluster.version = order.to;

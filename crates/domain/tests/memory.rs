@@ -1,9 +1,6 @@
 //! Measures, with a counting allocator, the memory that a tenant and its creating request take in State.
 
-#![allow(
-    unsafe_code,
-    reason = "an allocator that counts is one line around the system's"
-)]
+#![allow(unsafe_code, reason = "an allocator that counts is one line around the system's")]
 
 #[path = "integration/fixture/mod.rs"]
 mod world;

@@ -6,11 +6,8 @@
 use reeve_database::backup::restore::computed::CatalogEdits;
 
 /// For a restore on a server that the agent runs itself.
-pub const FOR_RESTORE: CatalogEdits = CatalogEdits {
-    make_ordinary: MAKE_ORDINARY,
-    make_generated: MAKE_GENERATED,
-    set_query,
-};
+pub const FOR_RESTORE: CatalogEdits =
+    CatalogEdits { make_ordinary: MAKE_ORDINARY, make_generated: MAKE_GENERATED, set_query };
 
 /// Puts `nextval` and `setval` back in a database that release 0.2 froze for a move. It changes no other database.
 pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \

@@ -30,10 +30,7 @@ impl DesiredLogins {
     pub fn open(folder: &Path) -> io::Result<DesiredLogins> {
         let path = folder.join("logins.json");
         let wanted = disk::read_state(&path, None)?.unwrap_or_default();
-        Ok(DesiredLogins {
-            path,
-            wanted: Mutex::new(wanted),
-        })
+        Ok(DesiredLogins { path, wanted: Mutex::new(wanted) })
     }
 
     fn keep(&self, next: BTreeMap<String, String>) -> io::Result<()> {
@@ -72,10 +69,7 @@ impl DesiredLogins {
         let taken = there.into_iter().filter(|(tenant, _, _)| is_open(tenant));
         let taken: BTreeMap<String, String> = taken.map(|(_, role, sum)| (role, sum)).collect();
         if !taken.is_empty() {
-            tracing::warn!(
-                count = taken.len(),
-                "found no saved list of logins; adopted the existing logins"
-            );
+            tracing::warn!(count = taken.len(), "found no saved list of logins; adopted the existing logins");
         }
         Ok(self.keep(taken)?)
     }

@@ -25,13 +25,8 @@ const PERIOD: Duration = Duration::from_secs(30);
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 const DEPTH_MAX: u8 = 16;
 /// How cryptsetup's device-mapper UUIDs begin. Those of dm-verity and dm-integrity begin with `CRYPT-` too, and do not encrypt.
-const CRYPT_UUIDS: [&str; 5] = [
-    "CRYPT-LUKS1-",
-    "CRYPT-LUKS2-",
-    "CRYPT-PLAIN-",
-    "CRYPT-TCRYPT-",
-    "CRYPT-BITLK-",
-];
+const CRYPT_UUIDS: [&str; 5] =
+    ["CRYPT-LUKS1-", "CRYPT-LUKS2-", "CRYPT-PLAIN-", "CRYPT-TCRYPT-", "CRYPT-BITLK-"];
 
 /// The last reading. Clones share it.
 #[derive(Clone, Default)]
@@ -47,11 +42,7 @@ impl Detector {
             loop {
                 let host = host.clone();
                 let read = move || {
-                    report(
-                        Path::new(SYSFS),
-                        &host.settings().data_dir,
-                        &host.installation().work_folder(),
-                    )
+                    report(Path::new(SYSFS), &host.settings().data_dir, &host.installation().work_folder())
                 };
                 let reading = tokio::task::spawn_blocking(read).await.ok();
                 *last.lock() = reading;
@@ -71,21 +62,14 @@ fn report(sysfs: &Path, data_dir: &Path, work_folder: &Path) -> Report {
     let check = |folder: &Path| of_folder(sysfs, folder);
     // Each of these may be a link or a mount point.
     let scratch = ["", "scratch", "clone", "restored", "archive"].map(|name| check(&work_folder.join(name)));
-    Report {
-        data: check(data_dir),
-        wal: check(&data_dir.join("pg_wal")),
-        scratch: worst(scratch),
-    }
+    Report { data: check(data_dir), wal: check(&data_dir.join("pg_wal")), scratch: worst(scratch) }
 }
 
 /// A folder that does not exist yet will be created on its parent's device.
 fn of_folder(sysfs: &Path, folder: &Path) -> Folder {
     let is_missing =
         |path: &Path| fs::symlink_metadata(path).is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
-    let existing = folder
-        .ancestors()
-        .find(|path| !is_missing(path))
-        .unwrap_or(folder);
+    let existing = folder.ancestors().find(|path| !is_missing(path)).unwrap_or(folder);
     let device = match fs::metadata(existing) {
         Ok(metadata) => metadata.dev(),
         Err(error) => return not_checked(format!("the folder cannot be read: {error}")),
@@ -106,10 +90,7 @@ fn of_device(device: &Path, depth: u8) -> Folder {
     let text = |file: &str| fs::read_to_string(device.join(file)).unwrap_or_default();
     let uuid = text("dm/uuid");
     if CRYPT_UUIDS.iter().any(|prefix| uuid.starts_with(prefix)) {
-        return Folder {
-            status: Status::Encrypted,
-            detail: format!("dm-crypt {}", text("dm/name").trim()),
-        };
+        return Folder { status: Status::Encrypted, detail: format!("dm-crypt {}", text("dm/name").trim()) };
     }
     if let Some(disk) = device.parent().filter(|_| device.join("partition").exists()) {
         return of_device(disk, depth);
@@ -118,25 +99,19 @@ fn of_device(device: &Path, depth: u8) -> Folder {
         return not_checked(format!("sysfs does not show what is below {name}"));
     };
     // A loop device or a network disk may be backed by anything.
-    let is_virtual = device
-        .parent()
-        .is_some_and(|parent| parent.ends_with("virtual/block"));
+    let is_virtual = device.parent().is_some_and(|parent| parent.ends_with("virtual/block"));
     let is_opaque = is_virtual && !name.starts_with("nvme") || name.starts_with("rbd");
     match below.is_empty() {
         false => worst(below.iter().map(|device| of_device(device, depth))),
         true if is_opaque => not_checked(format!("sysfs does not show what is below {name}")),
-        true => Folder {
-            status: Status::NotEncrypted,
-            detail: format!("no dm-crypt above {name}"),
-        },
+        true => Folder { status: Status::NotEncrypted, detail: format!("no dm-crypt above {name}") },
     }
 }
 
 fn devices_below(device: &Path) -> std::io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(device.join("slaves"))?;
-    let mut below = entries
-        .map(|entry| fs::canonicalize(entry?.path()))
-        .collect::<std::io::Result<Vec<_>>>()?;
+    let mut below =
+        entries.map(|entry| fs::canonicalize(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     below.sort();
     Ok(below)
 }
@@ -147,10 +122,7 @@ fn worst(all: impl IntoIterator<Item = Folder>) -> Folder {
 }
 
 fn not_checked(detail: String) -> Folder {
-    Folder {
-        status: Status::NotChecked,
-        detail,
-    }
+    Folder { status: Status::NotChecked, detail }
 }
 
 #[cfg(test)]
@@ -217,10 +189,7 @@ mod tests {
             let sysfs = tempfile::tempdir().unwrap();
             write_tree(sysfs.path(), devices);
             let found = of_folder(sysfs.path(), &sysfs.path().join("not/created/yet"));
-            assert!(
-                found.status == status && found.detail.contains(detail),
-                "{name}: {found:?}"
-            );
+            assert!(found.status == status && found.detail.contains(detail), "{name}: {found:?}");
         }
     }
 
@@ -233,9 +202,6 @@ mod tests {
         symlink(sysfs.path().join("unmounted"), data.join("pg_wal")).unwrap();
         let found = report(sysfs.path(), &data, &sysfs.path().join("data.reeve"));
         let statuses = [found.data.status, found.wal.status, found.scratch.status];
-        assert_eq!(
-            statuses,
-            [Status::Encrypted, Status::NotChecked, Status::Encrypted]
-        );
+        assert_eq!(statuses, [Status::Encrypted, Status::NotChecked, Status::Encrypted]);
     }
 }

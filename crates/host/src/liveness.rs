@@ -74,16 +74,10 @@ mod tests {
     #[test]
     fn timeouts_are_tolerated_for_a_while_and_a_refusal_is_not() {
         assert_eq!(felt(&[Answered, Silent, Silent, Answered]), [true; 4]);
-        assert_eq!(
-            felt(&[Answered, Silent, Silent, Silent]),
-            [true, true, true, false]
-        );
+        assert_eq!(felt(&[Answered, Silent, Silent, Silent]), [true, true, true, false]);
         assert_eq!(felt(&[Answered, Refused, Answered]), [true, false, true]);
         // Each response resets the count, and a timeout never makes a down instance count as up.
-        assert_eq!(
-            felt(&[Answered, Silent, Silent, Answered, Silent, Silent]),
-            [true; 6]
-        );
+        assert_eq!(felt(&[Answered, Silent, Silent, Answered, Silent, Silent]), [true; 6]);
         assert_eq!(felt(&[Silent, Silent]), [false, false]);
         assert_eq!(felt(&[Answered, Refused, Silent]), [true, false, false]);
     }

@@ -35,13 +35,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
 /// Commands with which an operator locks catalogs. No tenant is at fault then.
-const OPERATOR_COMMANDS: [&str; 5] = [
-    "LOCK TABLE",
-    "VACUUM",
-    "CLUSTER",
-    "REINDEX",
-    "idle in transaction",
-];
+const OPERATOR_COMMANDS: [&str; 5] = ["LOCK TABLE", "VACUUM", "CLUSTER", "REINDEX", "idle in transaction"];
 
 /// Process titles by pid.
 type ProcessTitles = BTreeMap<i32, ProcessTitle>;
@@ -54,8 +48,7 @@ impl KnownLockers {
     fn note(&mut self, title: &ProcessTitle) {
         // Skip common commands, which innocent clients with the same login run too.
         if title.is_in_a_statement() && !title.is_everyday() {
-            self.0
-                .insert((title.role.clone(), title.command.clone()), Instant::now());
+            self.0.insert((title.role.clone(), title.command.clone()), Instant::now());
         }
     }
 
@@ -73,11 +66,7 @@ pub struct LockWatchdog {
 
 impl LockWatchdog {
     pub(crate) fn new(postmaster: Arc<Postmaster>, server: Server) -> LockWatchdog {
-        LockWatchdog {
-            postmaster,
-            server,
-            ended: AtomicU32::new(0),
-        }
+        LockWatchdog { postmaster, server, ended: AtomicU32::new(0) }
     }
 
     /// Starts its task, which runs until the watchdog is dropped.
@@ -95,8 +84,7 @@ impl LockWatchdog {
         let postmaster = self.postmaster.clone();
         let read = tokio::task::spawn_blocking(move || {
             let all = postmaster.children().unwrap_or_default().into_iter();
-            all.filter_map(|pid| Some((pid, ProcessTitle::of(pid)?)))
-                .collect()
+            all.filter_map(|pid| Some((pid, ProcessTitle::of(pid)?))).collect()
         });
         read.await.unwrap_or_default()
     }
@@ -127,10 +115,7 @@ impl LockWatchdog {
                 continue;
             };
             let ProcessTitle { role, command, .. } = &title;
-            warn!(
-                role,
-                command, is_guess, "terminating a session that locks a system catalog"
-            );
+            warn!(role, command, is_guess, "terminating a session that locks a system catalog");
             self.end_locker(pid);
             if !is_guess {
                 found.note(&title);
@@ -149,12 +134,7 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
     let (mut last_poll, mut last_query) = (Instant::now(), None::<Instant>);
     loop {
         found.0.retain(|_, last| last.elapsed() < REMEMBERED_FOR);
-        tokio::time::sleep(if found.0.is_empty() {
-            POLL_INTERVAL
-        } else {
-            OFFENDER_POLL_INTERVAL
-        })
-        .await;
+        tokio::time::sleep(if found.0.is_empty() { POLL_INTERVAL } else { OFFENDER_POLL_INTERVAL }).await;
         let Some(watchdog) = watchdog.upgrade() else {
             return;
         };
@@ -190,10 +170,7 @@ fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<
     if now.values().any(is_by_hand) || !now.values().any(is_login_blocked) {
         return Vec::new();
     }
-    let suspects = || {
-        now.iter()
-            .filter(|(_, title)| title.is_tenants() && title.is_in_a_statement())
-    };
+    let suspects = || now.iter().filter(|(_, title)| title.is_tenants() && title.is_in_a_statement());
     let rank = |title: &ProcessTitle| (title.is_everyday(), !title.is_waiting);
     let first = suspects().map(|(_, title)| rank(title)).min();
     let those =
@@ -227,20 +204,13 @@ mod tests {
 
     #[test]
     fn the_likeliest_locker_is_ended_first_and_an_idle_session_never() {
-        let mut all = vec![
-            KEPT_OUT.to_owned(),
-            "monitoring postgres [local] CREATE RULE waiting".to_owned(),
-        ];
+        let mut all = vec![KEPT_OUT.to_owned(), "monitoring postgres [local] CREATE RULE waiting".to_owned()];
         all.extend(["idle", "idle in transaction", "startup waiting"].map(tenants));
         assert_eq!(ended(&all), NO_PIDS);
         for command in ["SELECT", "UPDATE waiting", "CREATE INDEX", "CREATE RULE waiting"] {
             let before = titles(&all);
             all.push(tenants(command));
-            assert_eq!(
-                likeliest(&before, &titles(&all), false),
-                NO_PIDS,
-                "it has just come"
-            );
+            assert_eq!(likeliest(&before, &titles(&all), false), NO_PIDS, "it has just come");
             assert_eq!(ended(&all), [all.len() as i32 - 1], "{command}");
         }
     }
@@ -267,11 +237,7 @@ mod tests {
         assert_eq!(ended(&connecting("authentication waiting")), [0]);
         let all = titles(&connecting("startup waiting"));
         assert_eq!(likeliest(&all, &all, true), [0]);
-        assert_eq!(
-            likeliest(&all, &all, false),
-            NO_PIDS,
-            "its database may be about to go"
-        );
+        assert_eq!(likeliest(&all, &all, false), NO_PIDS, "its database may be about to go");
     }
 
     #[test]

@@ -37,9 +37,7 @@ fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             result => result?,
         };
-        found.since_time = first_ms
-            .map(|ms| time::from_micros(ms * 1_000))
-            .or(found.since_time);
+        found.since_time = first_ms.map(|ms| time::from_micros(ms * 1_000)).or(found.since_time);
         found.errors.extend(errors.into_iter().rev());
         if found.errors.len() >= ERRORS_MAX {
             found.errors.truncate(ERRORS_MAX);
@@ -96,9 +94,7 @@ fn is_failure(line: &Line) -> bool {
 
 fn to_wire(line: Line) -> DatabaseError {
     let shown = |text: &str| {
-        let one_line = text
-            .chars()
-            .map(|c| if c == '\n' { ' ' } else { sql::visible(c) });
+        let one_line = text.chars().map(|c| if c == '\n' { ' ' } else { sql::visible(c) });
         one_line.take(CHARS_MAX).collect()
     };
     DatabaseError {

@@ -21,10 +21,7 @@ pub struct Proof {
 
 impl Proof {
     pub fn of(line: impl Into<String>) -> Proof {
-        Proof {
-            lines: vec![line.into()],
-            ..Proof::default()
-        }
+        Proof { lines: vec![line.into()], ..Proof::default() }
     }
 
     /// Adds what the operation's result shows as warnings.

@@ -10,10 +10,7 @@ pub(crate) const RELEASE_0_3: &str = "36594f30";
 pub(crate) const RELEASES: [&str; 3] = ["32243215", RELEASE_0_2, RELEASE_0_3];
 
 pub(crate) fn agent_folder(release: &str, member: &str) -> TempDir {
-    let archive = format!(
-        "{}/../../tests/releases/{release}.tar.gz",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let archive = format!("{}/../../tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let folder = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
     tar.args(["-xzf", &archive, "--strip-components=2", &format!("./{member}")]);

@@ -15,10 +15,7 @@ pub fn open(access: &v1::StoreAccess) -> Result<Store, StoreError> {
     if let Location::Folder(path) = &location
         && !path.is_dir()
     {
-        let why = format!(
-            "{} is not a folder on this host; create or mount it",
-            path.display()
-        );
+        let why = format!("{} is not a folder on this host; create or mount it", path.display());
         return Err(StoreError::new(Reason::Folder, why));
     }
     let options = access.s3.clone().unwrap_or_default();
@@ -34,10 +31,7 @@ pub fn open(access: &v1::StoreAccess) -> Result<Store, StoreError> {
         settings.region = options.region;
     }
     let inline = Inline {
-        keys: access
-            .keys
-            .clone()
-            .map(|keys| (keys.access_key.into(), keys.secret_key.into())),
+        keys: access.keys.clone().map(|keys| (keys.access_key.into(), keys.secret_key.into())),
         ca_pem: options.ca_pem,
     };
     Store::open_with(&location, &settings, &inline)

@@ -20,10 +20,8 @@ macro_rules! of_slots {
         )
     };
 }
-const END_SENDERS: &str = of_slots!(
-    "SELECT pg_terminate_backend(active_pid, 5000)",
-    "active_pid IS NOT NULL"
-);
+const END_SENDERS: &str =
+    of_slots!("SELECT pg_terminate_backend(active_pid, 5000)", "active_pid IS NOT NULL");
 /// A temporary slot ends with its sender.
 const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
 /// A standby drops its temporary copy of a dropped slot within about two seconds; see `replication/slot_sync.rs`.

@@ -21,10 +21,7 @@ pub struct Tasks {
 
 impl Default for Tasks {
     fn default() -> Tasks {
-        Tasks {
-            running: Arc::new(Mutex::new(Some(JoinSet::new()))),
-            dead: watch::Sender::default(),
-        }
+        Tasks { running: Arc::new(Mutex::new(Some(JoinSet::new()))), dead: watch::Sender::default() }
     }
 }
 

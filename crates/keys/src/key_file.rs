@@ -119,10 +119,7 @@ impl KeyFile {
 }
 
 fn unreadable(path: &Path, source: std::io::Error) -> Error {
-    Error::Read {
-        path: path.to_owned(),
-        source,
-    }
+    Error::Read { path: path.to_owned(), source }
 }
 
 #[cfg(test)]

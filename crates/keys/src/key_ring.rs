@@ -49,11 +49,7 @@ pub struct Edit {
 
 impl Inner {
     fn key(&self, id: &str) -> Option<&RootKey> {
-        let bodies = self
-            .active
-            .iter()
-            .map(|(_, body)| body)
-            .chain(self.others.values());
+        let bodies = self.active.iter().map(|(_, body)| body).chain(self.others.values());
         let mut keys = bodies.flat_map(|body| &body.keys).chain(&self.file.roots);
         keys.find(|key| key.id() == id)
     }
@@ -75,24 +71,14 @@ impl Inner {
 
 impl From<RootKey> for KeyRing {
     fn from(key: RootKey) -> KeyRing {
-        KeyRing::new(KeyFile {
-            roots: vec![key],
-            ..KeyFile::default()
-        })
+        KeyRing::new(KeyFile { roots: vec![key], ..KeyFile::default() })
     }
 }
 
 impl KeyRing {
     fn new(file: KeyFile) -> KeyRing {
-        let inner = Inner {
-            file,
-            active: None,
-            others: HashMap::new(),
-        };
-        KeyRing {
-            inner: RwLock::new(inner),
-            failures: Mutex::default(),
-        }
+        let inner = Inner { file, active: None, others: HashMap::new() };
+        KeyRing { inner: RwLock::new(inner), failures: Mutex::default() }
     }
 
     /// The one loader. `active` and `pending` are the rings in a node's folder; offline commands have none.
@@ -161,11 +147,7 @@ impl KeyRing {
         if ring.provider.kind == ProviderKind::File
             && file.roots.iter().any(|key| key.id() == ring.provider.key)
         {
-            return open(provider::unwrap_key(
-                &ring.provider,
-                &file.roots,
-                &ring.wrapped_key,
-            )?);
+            return open(provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key)?);
         }
         let own = active.as_ref().map(|active| &active.provider);
         let mut candidates: Vec<&Provider> = file.provider.iter().chain(own).chain(trusted).collect();
@@ -234,10 +216,7 @@ impl KeyRing {
     /// Forgets every key that is not in the active ring, the pending ring or the key file.
     pub fn forget_others(&self, pending: Option<&Ring>) {
         let pending = pending.map(digest::of);
-        self.inner
-            .write()
-            .others
-            .retain(|digest, _| Some(*digest) == pending);
+        self.inner.write().others.retain(|digest, _| Some(*digest) == pending);
     }
 
     /// Forgets the keys of a key file that was removed, except that of the provider.
@@ -269,12 +248,7 @@ impl KeyRing {
                 kind => format!("{}/{}", kind.as_str(), fingerprint(&key)),
             };
             body.keys.push(RootKey::with_id(id.clone(), &key));
-            ring.keys.push(KeyInfo {
-                id,
-                kind,
-                generation,
-                created: now,
-            });
+            ring.keys.push(KeyInfo { id, kind, generation, created: now });
         }
         if let Some(provider) = edit.provider {
             replace_provider(&mut ring, provider)?;
@@ -308,9 +282,7 @@ impl KeyRing {
             None => self.inner.read().first_id().unwrap_or("root.key").to_owned(),
         };
         let key = self.key_from(&wal_key_id(&first, wal_key), ring)?;
-        Ok(Zeroizing::new(hex::encode(
-            &*key.derive(&passphrase_purpose(folder)),
-        )))
+        Ok(Zeroizing::new(hex::encode(&*key.derive(&passphrase_purpose(folder)))))
     }
 
     fn key_from(&self, id: &str, ring: Option<&Ring>) -> Result<RootKey, Error> {
@@ -345,11 +317,7 @@ impl KeyProvider for KeyRing {
     }
 
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {
-        self.inner
-            .read()
-            .current()
-            .ok_or_else(no_current)?
-            .seal(aad, plain)
+        self.inner.read().current().ok_or_else(no_current)?.seal(aad, plain)
     }
 
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
@@ -399,10 +367,7 @@ fn first_ring(key: &RootKey) -> (Ring, Body) {
         recovery: None,
         body: String::new(),
     };
-    let body = Body {
-        keys: vec![key.clone()],
-        recovery: None,
-    };
+    let body = Body { keys: vec![key.clone()], recovery: None };
     (ring, body)
 }
 
@@ -415,10 +380,7 @@ fn replace_provider(ring: &mut Ring, mut provider: Provider) -> Result<(), Error
     }
     let former = std::mem::replace(&mut ring.provider, provider);
     if former.kind == ProviderKind::File {
-        ring.former_files.push(FormerFile {
-            id: former.key,
-            path: former.secret_file,
-        });
+        ring.former_files.push(FormerFile { id: former.key, path: former.secret_file });
     }
     ring.former_files.retain(|file| file.id != ring.provider.key);
     Ok(())

@@ -56,9 +56,7 @@ impl RootKey {
     /// Reads 64 hex digits from a file that only its owner may read.
     pub fn read(path: &Path) -> Result<RootKey, Error> {
         let file = KeyFile::read(path)?;
-        file.plain_key()
-            .cloned()
-            .ok_or_else(|| Error::NoKey(path.to_owned()))
+        file.plain_key().cloned().ok_or_else(|| Error::NoKey(path.to_owned()))
     }
 
     /// Takes the key of a key file.
@@ -67,11 +65,7 @@ impl RootKey {
     }
 
     pub(crate) fn with_id(kid: String, key: &[u8; 32]) -> RootKey {
-        RootKey {
-            secret: Zeroizing::new(*key),
-            sealer: EnvelopeKey::new(key),
-            kid,
-        }
+        RootKey { secret: Zeroizing::new(*key), sealer: EnvelopeKey::new(key), kid }
     }
 
     pub fn id(&self) -> &str {
@@ -106,13 +100,7 @@ impl KeyProvider for RootKey {
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error> {
         let mut bytes = self.sealer.seal(aad.as_bytes(), plain)?;
         let ciphertext = bytes.split_off(NONCE_LEN);
-        let parts = Parts {
-            kid: &self.kid,
-            version: VERSION,
-            nonce: &bytes,
-            aad,
-            ciphertext: &ciphertext,
-        };
+        let parts = Parts { kid: &self.kid, version: VERSION, nonce: &bytes, aad, ciphertext: &ciphertext };
         Sealed::new(parts).ok_or_else(|| envelope::Error::Broken(aad.to_owned()).into())
     }
 
@@ -136,22 +124,12 @@ mod tests {
     fn a_secret_opens_at_its_own_place_only() {
         let root = RootKey::new(&[3; 32]);
         let sealed = root.seal("credential/t_1/a/1", b"secret").unwrap();
-        assert_eq!(
-            root.open(&sealed, "credential/t_1/a/1").unwrap().as_slice(),
-            b"secret"
-        );
+        assert_eq!(root.open(&sealed, "credential/t_1/a/1").unwrap().as_slice(), b"secret");
         assert!(root.open(&sealed, "credential/t_2/a/1").is_err());
-        let moved = Parts {
-            aad: "credential/t_2/a/1",
-            ..sealed.parts()
-        };
+        let moved = Parts { aad: "credential/t_2/a/1", ..sealed.parts() };
         let moved = Sealed::new(moved).unwrap();
         assert!(root.open(&moved, "credential/t_2/a/1").is_err());
-        assert!(
-            RootKey::new(&[4; 32])
-                .open(&sealed, "credential/t_1/a/1")
-                .is_err()
-        );
+        assert!(RootKey::new(&[4; 32]).open(&sealed, "credential/t_1/a/1").is_err());
     }
 
     #[test]

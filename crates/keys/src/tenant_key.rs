@@ -65,11 +65,7 @@ pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKe
 
 /// The same object under the active ring, with a key for each of the ring's backup keys. No key is ever dropped.
 pub fn rewrap(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<u8>, Error> {
-    seal(
-        keys,
-        tenant,
-        with_derived(keys, stored_keys(keys, tenant, object)?)?,
-    )
+    seal(keys, tenant, with_derived(keys, stored_keys(keys, tenant, object)?)?)
 }
 
 fn parse(object: &[u8]) -> Option<Object> {
@@ -88,13 +84,7 @@ fn stored_keys(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<S
     };
     let aad = key_aad(tenant);
     let (nonce, ciphertext) = bytes.split_at_checked(NONCE_LEN).ok_or_else(|| damaged(tenant))?;
-    let sealed = Sealed::new(Parts {
-        kid: &kid,
-        version: VERSION,
-        nonce,
-        aad: &aad,
-        ciphertext,
-    });
+    let sealed = Sealed::new(Parts { kid: &kid, version: VERSION, nonce, aad: &aad, ciphertext });
     let plain = keys.open_export(&sealed.ok_or_else(|| damaged(tenant))?, ring.as_ref(), &aad)?;
     Ok(plain.chunks(32).filter_map(secret).collect())
 }
@@ -104,10 +94,7 @@ fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, 
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);
     };
-    let purpose = Zeroizing::new(format!(
-        "tenant_key/{}",
-        *Zeroizing::new(hex::encode(first.as_slice()))
-    ));
+    let purpose = Zeroizing::new(format!("tenant_key/{}", *Zeroizing::new(hex::encode(first.as_slice()))));
     for info in ring.keys.iter().filter(|key| key.kind == Kind::Backup) {
         let derived = secret(&keys.key(&info.id)?.derive(&purpose)).ok_or(Error::DamagedRing)?;
         if !stored.contains(&derived) {

@@ -23,13 +23,8 @@ fn aad(ring: &Ring) -> Vec<u8> {
 
 impl Body {
     pub(crate) fn seal(&self, ring: &Ring, ring_key: &[u8; 32]) -> Result<String, Error> {
-        let parts: Vec<&[u8]> = self
-            .keys
-            .iter()
-            .map(RootKey::secret)
-            .chain(&self.recovery)
-            .map(|key| key.as_slice())
-            .collect();
+        let parts: Vec<&[u8]> =
+            self.keys.iter().map(RootKey::secret).chain(&self.recovery).map(|key| key.as_slice()).collect();
         let plain = Zeroizing::new(parts.concat());
         Ok(STANDARD.encode(EnvelopeKey::new(ring_key).seal(&aad(ring), &plain)?))
     }

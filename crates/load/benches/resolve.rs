@@ -128,11 +128,7 @@ fn read(number: u64) -> Arc<Resolution> {
 fn subjects(tenants: u64) -> Vec<Arc<dyn Subject>> {
     let (fleet, feed) = stand::fleet();
     feed.list((0..tenants).map(|number| stand::hospital(number, 5)), 9);
-    let reeve = Reeve {
-        fleet,
-        feed,
-        revision: AtomicU64::new(9),
-    };
+    let reeve = Reeve { fleet, feed, revision: AtomicU64::new(9) };
     let moka = Moka(moka::sync::Cache::new(2 * tenants));
     let all = (0..tenants).map(|number| (stand::domain(number), read(number)));
     let plain = Plain(RwLock::new(all.collect()));
@@ -152,10 +148,7 @@ enum Distribution {
     Anybody,
 }
 
-const ALL: [(Distribution, &str); 2] = [
-    (Distribution::Busiest, "zipf"),
-    (Distribution::Anybody, "uniform"),
-];
+const ALL: [(Distribution, &str); 2] = [(Distribution::Busiest, "zipf"), (Distribution::Anybody, "uniform")];
 
 /// Draws who is asked for, and names them as a request does: anew each time.
 struct Requests {
@@ -167,11 +160,7 @@ struct Requests {
 impl Requests {
     fn of(worker: u64, tenants: u64, whom: Distribution) -> Requests {
         let chance = 0x9e37_79b9_7f4a_7c15 ^ (worker + 1);
-        Requests {
-            tenants,
-            whom,
-            chance,
-        }
+        Requests { tenants, whom, chance }
     }
 
     fn next(&mut self) -> (Selector, String) {
@@ -215,10 +204,7 @@ impl Changes {
             }
             changes
         });
-        Changes {
-            ended,
-            thread: Some(thread),
-        }
+        Changes { ended, thread: Some(thread) }
     }
 
     fn end(mut self) -> u64 {
@@ -263,10 +249,7 @@ fn times(
 
 fn percentiles(subjects: &[Arc<dyn Subject>], tenants: u64, calls: u64) {
     println!("\n{tenants} tenants, one change every {CHANGE_EVERY:?}, {calls} calls in total; nanoseconds\n");
-    println!(
-        "| {:<26} | tenants | threads | p50 | p90 | p99 | p99.9 | changes |",
-        "what"
-    );
+    println!("| {:<26} | tenants | threads | p50 | p90 | p99 | p99.9 | changes |", "what");
     println!("|---|---|---|---|---|---|---|---|");
     let nothing: Arc<dyn Subject> = Arc::new(Nothing);
     for subject in std::iter::once(&nothing).chain(subjects) {
@@ -331,11 +314,7 @@ fn main() {
     let says = |word: &str| arguments.iter().any(|argument| argument == word);
     // As a test it only shows that everything is found.
     let is_test = says("--test") || !says("--bench");
-    let (tenants, calls) = if is_test {
-        (1_000, 10_000)
-    } else {
-        (TENANTS, 4_000_000)
-    };
+    let (tenants, calls) = if is_test { (1_000, 10_000) } else { (TENANTS, 4_000_000) };
     let subjects = subjects(tenants);
     for subject in &subjects {
         subject.change(0);

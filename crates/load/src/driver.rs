@@ -127,29 +127,19 @@ mod tests {
     #[test]
     fn an_open_run_keeps_to_the_clock_and_a_closed_one_to_the_answers() {
         let open = load(1_000);
-        assert_eq!(
-            open.begins(0, 5 * MS),
-            Some(Duration::ZERO),
-            "late, and counted so"
-        );
+        assert_eq!(open.begins(0, 5 * MS), Some(Duration::ZERO), "late, and counted so");
         assert_eq!(open.begins(250, MS), Some(250 * MS));
         assert_eq!(open.begins(60_000, MS), None, "behind the end");
         let closed = load(0);
         assert_eq!(closed.begins(250, MS), Some(MS));
         assert_eq!(closed.begins(0, Duration::from_secs(60)), None);
-        let light = Load {
-            calls_max: Some(2),
-            ..closed
-        };
+        let light = Load { calls_max: Some(2), ..closed };
         assert_eq!((light.begins(1, MS), light.begins(2, MS)), (Some(MS), None));
     }
 
     #[tokio::test]
     async fn a_slow_answer_counts_against_those_it_kept_waiting() {
-        let five = Load {
-            calls_max: Some(5),
-            ..load(1_000)
-        };
+        let five = Load { calls_max: Some(5), ..load(1_000) };
         let slow = drive(&five, |_| {
             |_| async {
                 tokio::time::sleep(20 * MS).await;
@@ -164,11 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn failures_are_counted_by_reason_and_the_warm_up_not_at_all() {
-        let some = Load {
-            in_flight: 4,
-            calls_max: Some(40),
-            ..load(0)
-        };
+        let some = Load { in_flight: 4, calls_max: Some(40), ..load(0) };
         let odd = |number: u64| async move {
             match number % 2 {
                 0 => Ok(()),
@@ -177,10 +163,7 @@ mod tests {
         };
         let tally = drive(&some, |_| odd).await;
         assert_eq!((tally.count(), tally.errors()["NO_LEADER"]), (20, 20));
-        let warm = Load {
-            warm_up: Duration::from_secs(60),
-            ..some
-        };
+        let warm = Load { warm_up: Duration::from_secs(60), ..some };
         assert_eq!(drive(&warm, |_| odd).await.count(), 0);
     }
 }

@@ -50,10 +50,9 @@ pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     let claim = |tenant: &v1::Tenant| {
         let mut claims = tenant.claims.iter();
         let domain = claims.find(|claim| claim.kind() == v1::claim::Kind::Domain);
-        domain.cloned().unwrap_or_else(|| v1::Claim {
-            kind: v1::claim::Kind::Slug.into(),
-            key: tenant.slug.clone(),
-        })
+        domain
+            .cloned()
+            .unwrap_or_else(|| v1::Claim { kind: v1::claim::Kind::Slug.into(), key: tenant.slug.clone() })
     };
     tenants.iter().map(claim).collect()
 }
@@ -74,10 +73,7 @@ pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Leve
                 ..Default::default()
             };
             async move {
-                let answer = client
-                    .resolve(request)
-                    .await
-                    .map_err(|status| reason_of(&status))?;
+                let answer = client.resolve(request).await.map_err(|status| reason_of(&status))?;
                 if let Some(resolution) = &mut answer.into_inner().resolution {
                     server_ca.complete(resolution, &ca);
                 }
@@ -94,15 +90,8 @@ mod tests {
 
     #[test]
     fn a_tenant_is_asked_for_by_its_domain_or_else_by_its_slug() {
-        let claim = |kind: v1::claim::Kind, key: &str| v1::Claim {
-            kind: kind.into(),
-            key: key.into(),
-        };
-        let tenant = |claims| v1::Tenant {
-            slug: "a".into(),
-            claims,
-            ..Default::default()
-        };
+        let claim = |kind: v1::claim::Kind, key: &str| v1::Claim { kind: kind.into(), key: key.into() };
+        let tenant = |claims| v1::Tenant { slug: "a".into(), claims, ..Default::default() };
         let slug = claim(v1::claim::Kind::Slug, "a");
         let domain = claim(v1::claim::Kind::Domain, "a.example");
         let found = claims(&[tenant(vec![slug.clone(), domain.clone()]), tenant(vec![])]);

@@ -58,11 +58,7 @@ impl Tally {
     /// Good calls a second, until the last one ended.
     pub fn per_second(&self) -> f64 {
         let span = self.until.saturating_sub(self.from).as_secs_f64();
-        if span > 0.0 {
-            self.count() as f64 / span
-        } else {
-            0.0
-        }
+        if span > 0.0 { self.count() as f64 / span } else { 0.0 }
     }
 
     /// The latency that this part of the calls did not exceed: 0.5 is the median.

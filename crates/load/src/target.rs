@@ -25,15 +25,9 @@ pub struct Target {
 impl Target {
     /// Nothing is dialled yet.
     pub fn new(nodes: Vec<String>, credentials: Credentials) -> Result<Target, Error> {
-        let connector = connector(&credentials, ExpectedNode::AnyNode).map_err(|error| Error::Invalid {
-            what: "credentials",
-            why: error.to_string(),
-        })?;
-        Ok(Target {
-            api: Api::over(&nodes, &connector, &Tuning::default())?,
-            nodes,
-            connector,
-        })
+        let connector = connector(&credentials, ExpectedNode::AnyNode)
+            .map_err(|error| Error::Invalid { what: "credentials", why: error.to_string() })?;
+        Ok(Target { api: Api::over(&nodes, &connector, &Tuning::default())?, nodes, connector })
     }
 
     pub fn nodes(&self) -> &[String] {
@@ -49,10 +43,8 @@ impl Target {
     pub fn channels(&self, count: usize) -> Result<Vec<Channel>, Error> {
         let nodes = self.nodes.iter().cycle().take(count);
         let dial = |node: &String| {
-            channel(node, self.connector.clone(), &Tuning::default()).map_err(|_| Error::Invalid {
-                what: "nodes",
-                why: format!("{node:?} is not host:port"),
-            })
+            channel(node, self.connector.clone(), &Tuning::default())
+                .map_err(|_| Error::Invalid { what: "nodes", why: format!("{node:?} is not host:port") })
         };
         nodes.map(dial).collect()
     }
@@ -96,9 +88,6 @@ mod tests {
     fn a_failure_is_counted_under_its_reason_or_its_code() {
         let known = error::status(v1::ErrorReason::NoLeader, "nobody leads", &[]);
         assert_eq!(reason_of(&known), "NO_LEADER");
-        assert_eq!(
-            reason_of(&Status::unavailable("connection refused")),
-            "Unavailable"
-        );
+        assert_eq!(reason_of(&Status::unavailable("connection refused")), "Unavailable");
     }
 }

@@ -122,13 +122,8 @@ pub async fn follow(
 
 /// Where watchers begin: what is there already need not be sent to each of them.
 async fn revision(channel: &Channel, tenant: &v1::Tenant) -> Result<u64, Error> {
-    let request = v1::GetTenantRequest {
-        tenant: tenant.id.clone(),
-        ..Default::default()
-    };
-    let answer = TenantServiceClient::new(channel.clone())
-        .get_tenant(request)
-        .await?;
+    let request = v1::GetTenantRequest { tenant: tenant.id.clone(), ..Default::default() };
+    let answer = TenantServiceClient::new(channel.clone()).get_tenant(request).await?;
     Ok(answer.into_inner().freshness.unwrap_or_default().revision)
 }
 
@@ -137,10 +132,7 @@ async fn open(
     count: usize,
     after_revision: u64,
 ) -> Result<Vec<Streaming<v1::WatchResponse>>, Error> {
-    let request = v1::WatchRequest {
-        after_revision,
-        ..Default::default()
-    };
+    let request = v1::WatchRequest { after_revision, ..Default::default() };
     let opening = channels.iter().cycle().take(count).map(|channel| {
         let (mut client, request) = (ResolverServiceClient::new(channel.clone()), request.clone());
         async move {
@@ -149,10 +141,7 @@ async fn open(
             Ok::<_, Error>(opened.map_err(silent)??.into_inner())
         }
     });
-    stream::iter(opening)
-        .buffer_unordered(OPENING)
-        .try_collect()
-        .await
+    stream::iter(opening).buffer_unordered(OPENING).try_collect().await
 }
 
 async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSender<WatcherEvent>) {
@@ -164,10 +153,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
         };
         let at = Instant::now();
         let change = match received.event {
-            Some(Event::Delta(delta)) => tell.send(WatcherEvent::Change {
-                revision: delta.revision,
-                at,
-            }),
+            Some(Event::Delta(delta)) => tell.send(WatcherEvent::Change { revision: delta.revision, at }),
             Some(Event::Lagged(_)) => break "LAGGED".to_owned(),
             Some(Event::Compacted(_)) => break "COMPACTED".to_owned(),
             _ => Ok(()),
@@ -244,19 +230,13 @@ mod tests {
     fn each_watcher_is_held_to_each_change() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
-        let made = |called, acknowledged| ChangeTimes {
-            called: at(called),
-            acknowledged: at(acknowledged),
-        };
+        let made = |called, acknowledged| ChangeTimes { called: at(called), acknowledged: at(acknowledged) };
         let made = BTreeMap::from([(7, made(980, 1_000)), (9, made(1_990, 2_000))]);
         // One heard early, one late, one not at all; and somebody else's change in between.
         let received = [(7, at(990)), (7, at(1_040)), (8, at(1_500)), (9, at(2_010))];
         let mut watched = WatchLatencies::default();
         settle(&mut watched, begun, &made, &received, 2);
-        let WatchLatencies {
-            from_ack: tally,
-            from_call,
-        } = watched;
+        let WatchLatencies { from_ack: tally, from_call } = watched;
         assert_eq!((tally.count(), tally.errors()[NOT_RECEIVED]), (3, 1));
         assert!((39.9..40.1).contains(&tally.max_ms()), "{}", tally.max_ms());
         assert!(tally.quantile_ms(0.3) < 1.0);

@@ -18,11 +18,7 @@ pub fn changes(tenants: Vec<v1::Tenant>) -> Arc<[v1::UpdateTenantRequest]> {
 fn change(tenant: v1::Tenant) -> v1::UpdateTenantRequest {
     v1::UpdateTenantRequest {
         request_id: String::new(),
-        tenant: Some(v1::Tenant {
-            id: tenant.id,
-            display_name: tenant.display_name,
-            ..Default::default()
-        }),
+        tenant: Some(v1::Tenant { id: tenant.id, display_name: tenant.display_name, ..Default::default() }),
         update_mask: vec!["display_name".to_owned()],
         ..Default::default()
     }
@@ -30,10 +26,7 @@ fn change(tenant: v1::Tenant) -> v1::UpdateTenantRequest {
 
 /// The n-th change, going round, under an id that was never used.
 pub fn nth(changes: &[v1::UpdateTenantRequest], number: u64) -> v1::UpdateTenantRequest {
-    v1::UpdateTenantRequest {
-        request_id: request_id(),
-        ..changes[number as usize % changes.len()].clone()
-    }
+    v1::UpdateTenantRequest { request_id: request_id(), ..changes[number as usize % changes.len()].clone() }
 }
 
 /// Writes for a while. There must be a change.
@@ -71,10 +64,7 @@ mod tests {
         assert_ne!(one.request_id, two.request_id);
         assert_eq!(one.tenant, two.tenant);
         let sent = one.tenant.unwrap();
-        assert_eq!(
-            (sent.id.as_str(), sent.display_name.as_str()),
-            ("t_1", "A Hospital")
-        );
+        assert_eq!((sent.id.as_str(), sent.display_name.as_str()), ("t_1", "A Hospital"));
         assert_eq!(
             (sent.etag.as_str(), one.update_mask.as_slice()),
             ("", ["display_name".to_owned()].as_slice())

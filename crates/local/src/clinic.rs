@@ -36,11 +36,7 @@ impl Clinic {
         let mut env = identity(fleet).await?;
         env.push(("CLINIC_LISTEN".to_owned(), addr.clone()));
         env.push(("CLINIC_NODES".to_owned(), fleet.addresses().join(",")));
-        env.extend(
-            settings
-                .iter()
-                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
-        );
+        env.extend(settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
         let log = fleet.dir().join("clinic.log");
         let process = Process::new(NAME, program, Vec::new(), log, fleet.ledger().clone()).with_env(env);
         process.start()?;

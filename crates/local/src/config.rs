@@ -45,10 +45,7 @@ impl AgentConfig {
         let mut top = Table::new();
         top.insert("name".into(), self.name.clone().into());
         top.insert("data_dir".into(), text(&self.data_dir()));
-        top.insert(
-            "registry".into(),
-            table([("nodes".to_owned(), self.nodes.clone().into())]),
-        );
+        top.insert("registry".into(), table([("nodes".to_owned(), self.nodes.clone().into())]));
         let mut postgres = match &self.external {
             Some(address) => {
                 top.insert("external".into(), section(external(address)));
@@ -60,15 +57,9 @@ impl AgentConfig {
             postgres.push(("run_as", user.clone().into()));
         }
         top.insert("postgres".into(), section(postgres));
-        let schemas = self
-            .schemas
-            .iter()
-            .map(|(channel, dir)| (channel.clone(), text(dir)));
+        let schemas = self.schemas.iter().map(|(channel, dir)| (channel.clone(), text(dir)));
         top.insert("schemas".into(), table(schemas));
-        top.insert(
-            "http".into(),
-            table([("listen".to_owned(), self.http.clone().into())]),
-        );
+        top.insert("http".into(), table([("listen".to_owned(), self.http.clone().into())]));
         merge(&mut top, &self.settings);
         let path = self.dir.join("agent.toml");
         os::write(&path, &toml::to_string_pretty(&top)?)?;
@@ -89,10 +80,8 @@ impl AgentConfig {
             ("advertise_port", Value::from(i64::from(self.advertise_port))),
         ];
         if let Some(port) = self.replication_port {
-            let address = table([
-                ("host".to_owned(), "127.0.0.1".into()),
-                ("port".to_owned(), i64::from(port).into()),
-            ]);
+            let address =
+                table([("host".to_owned(), "127.0.0.1".into()), ("port".to_owned(), i64::from(port).into())]);
             postgres.push(("networks", table([("replication".to_owned(), address)])));
         }
         postgres

@@ -26,10 +26,7 @@ pub async fn sign_in_path(node: &Node, person: &Credentials) -> Result<String> {
 impl Console {
     /// A visitor who has not signed in.
     pub fn anonymous(node: &Node) -> Console {
-        Console {
-            address: node.web().to_owned(),
-            cookie: String::new(),
-        }
+        Console { address: node.web().to_owned(), cookie: String::new() }
     }
 
     pub async fn sign_in(node: &Node, person: &Credentials) -> Result<Console> {
@@ -43,16 +40,13 @@ impl Console {
 
     /// Redirects are not followed.
     pub async fn get(&self, path: &str) -> Result<Response<String>> {
-        let request = Request::get(path)
-            .header(HOST, &self.address)
-            .header(COOKIE, &self.cookie);
+        let request = Request::get(path).header(HOST, &self.address).header(COOKIE, &self.cookie);
         exchange(&self.address, request.body(String::new())?).await
     }
 
     /// Sends a form as a page of the console does.
     pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> Result<Response<String>> {
-        self.post_from(&format!("http://{}", self.address), path, fields)
-            .await
+        self.post_from(&format!("http://{}", self.address), path, fields).await
     }
 
     /// Sends a form as a page at `origin` would.
@@ -62,15 +56,9 @@ impl Console {
         path: &str,
         fields: &[(&str, &str)],
     ) -> Result<Response<String>> {
-        let encode = |text: &str| {
-            text.bytes()
-                .map(|byte| format!("%{byte:02X}"))
-                .collect::<String>()
-        };
-        let pairs: Vec<String> = fields
-            .iter()
-            .map(|(name, value)| format!("{name}={}", encode(value)))
-            .collect();
+        let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+        let pairs: Vec<String> =
+            fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
         let request = Request::post(path)
             .header(HOST, &self.address)
             .header(COOKIE, &self.cookie)

@@ -69,11 +69,7 @@ impl Consumer {
                 connections.spawn(serve(socket, shared.clone()));
             }
         });
-        Ok(Consumer {
-            url,
-            received,
-            _server: server,
-        })
+        Ok(Consumer { url, received, _server: server })
     }
 
     pub fn url(&self) -> &str {
@@ -91,11 +87,7 @@ impl Consumer {
 
     /// A copy of what it has of a tenant.
     pub fn replica(&self, tenant_id: &str) -> Replica {
-        self.received()
-            .replicas
-            .get(tenant_id)
-            .cloned()
-            .unwrap_or_default()
+        self.received().replicas.get(tenant_id).cloned().unwrap_or_default()
     }
 }
 
@@ -172,10 +164,7 @@ impl Replica {
 
     /// The events of a kind such as `gap` or `snapshot_begin`.
     pub fn announced(&self, kind: &str) -> Vec<&Value> {
-        self.events
-            .iter()
-            .filter(|event| event["event"] == kind)
-            .collect()
+        self.events.iter().filter(|event| event["event"] == kind).collect()
     }
 
     fn follow(&mut self, event: &Value) -> Result<()> {
@@ -193,9 +182,7 @@ impl Replica {
                 let (old, new) = (&event["old_table"], &event["table"]);
                 self.outdated.remove(&name(old));
                 let mut rows = self.tables.remove(&name(old)).unwrap_or_default();
-                let Some(columns) = new["columns"]
-                    .as_array()
-                    .filter(|_| new["not_streamed"].is_null())
+                let Some(columns) = new["columns"].as_array().filter(|_| new["not_streamed"].is_null())
                 else {
                     return Ok(());
                 };

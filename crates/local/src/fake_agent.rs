@@ -34,16 +34,10 @@ type RecordRevisions = BTreeMap<String, u64>;
 
 /// A region with so many hands, each of a group of its own. They work until what is given back is dropped.
 pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet<()>> {
-    ensure!(
-        count <= HANDS_MAX as usize,
-        "{count} fake agents; at most {HANDS_MAX} are supported"
-    );
+    ensure!(count <= HANDS_MAX as usize, "{count} fake agents; at most {HANDS_MAX} are supported");
     let order = CreateRegionRequest {
         request_id: reeve_client::request_id(),
-        region: Some(Region {
-            name: region.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(Region { name: region.to_owned(), ..Default::default() }),
         ..Default::default()
     };
     fleet.api().groups().create_region(order).await?;
@@ -56,10 +50,7 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
         let listed = fleet
             .api()
             .groups()
-            .list_groups(ListGroupsRequest {
-                page_size: HANDS_MAX,
-                ..Default::default()
-            })
+            .list_groups(ListGroupsRequest { page_size: HANDS_MAX, ..Default::default() })
             .await?;
         let groups = listed.into_inner().groups;
         let ready = groups
@@ -96,10 +87,7 @@ async fn work(api: Api) {
 async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
     let (up, outbound) = mpsc::unbounded_channel();
     up.send(session_request(Up::Hello(hello(held))))?;
-    let dialled = api
-        .agents()
-        .session(UnboundedReceiverStream::new(outbound))
-        .await?;
+    let dialled = api.agents().session(UnboundedReceiverStream::new(outbound)).await?;
     let mut inbound = dialled.into_inner();
     let mut beat = tokio::time::interval(BEAT);
     let mut sequence = 0;
@@ -125,9 +113,7 @@ async fn session(api: &Api, held: &mut RecordRevisions) -> Result<()> {
 }
 
 fn session_request(message: Up) -> SessionRequest {
-    SessionRequest {
-        message: Some(message),
-    }
+    SessionRequest { message: Some(message) }
 }
 
 fn hello(held: &RecordRevisions) -> Hello {
@@ -147,11 +133,7 @@ fn hello(held: &RecordRevisions) -> Hello {
 
 fn facts() -> MemberFacts {
     MemberFacts {
-        endpoints: vec![Endpoint {
-            network: "default".to_owned(),
-            host: "127.0.0.1".to_owned(),
-            port: PORT,
-        }],
+        endpoints: vec![Endpoint { network: "default".to_owned(), host: "127.0.0.1".to_owned(), port: PORT }],
         postgres_version: "16.4".to_owned(),
         postgres_up: true,
         system_identifier: "1".to_owned(),

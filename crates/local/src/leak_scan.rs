@@ -25,9 +25,7 @@ const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 /// Searches these files and folders. `root_key` is the key provider's, which has no shape.
 pub fn search(paths: impl IntoIterator<Item = PathBuf>, root_key: Option<&str>) -> ScanResult {
     let mut search = ScanResult::default();
-    paths
-        .into_iter()
-        .for_each(|path| search.scan_path(&path, root_key));
+    paths.into_iter().for_each(|path| search.scan_path(&path, root_key));
     search
 }
 
@@ -127,9 +125,8 @@ fn is_secret(word: &[u8]) -> bool {
     // A name may be as long, or a piece of a checksum, but is not written like that.
     let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
     // Capitalized words with underscores, as PostGIS names its datums. Fewer than one in 5,000 secrets look like that.
-    let inner_capitals = word
-        .windows(2)
-        .filter(|pair| pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase());
+    let inner_capitals =
+        word.windows(2).filter(|pair| pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase());
     let is_name = count(|byte| *byte == b'_') >= inner_capitals.count() + 3;
     is_mixed && !is_name && count(u8::is_ascii_digit) > 0 && count(|byte| b"+/".contains(byte)) == 0
 }
@@ -149,10 +146,7 @@ mod tests {
             (format!(r#"{{"password":"{SECRET}"}}"#), 13),
             (format!("postgres://t_01_a:{SECRET}@db"), 18),
             (format!("a new node came with {token}"), 21),
-            (
-                reeve_client::KeyRequest::generate().unwrap().key_pem.to_string(),
-                28,
-            ),
+            (reeve_client::KeyRequest::generate().unwrap().key_pem.to_string(), 28),
             (format!("root key {}", "1e".repeat(32)), 9),
             (format!("{}{SECRET}", "\0".repeat(2_040)), 2_040),
         ] {
@@ -190,18 +184,11 @@ mod tests {
     fn every_file_is_searched_but_a_secrets_home_and_the_secret_is_not_repeated() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("wal")).unwrap();
-        for (name, text) in [
-            ("n1.log", "it starts"),
-            ("token", SECRET),
-            ("wal/000.wal", SECRET),
-        ] {
+        for (name, text) in [("n1.log", "it starts"), ("token", SECRET), ("wal/000.wal", SECRET)] {
             fs::write(folder.path().join(name), text).unwrap();
         }
         let ScanResult { files, found, .. } = search([folder.path().to_owned()], None);
         assert_eq!((files, found.lines().count()), (2, 1), "{found}");
-        assert!(
-            found.contains("wal/000.wal at byte 0") && !found.contains(SECRET),
-            "{found}"
-        );
+        assert!(found.contains("wal/000.wal at byte 0") && !found.contains(SECRET), "{found}");
     }
 }

@@ -110,11 +110,7 @@ impl Node {
         if !identity.has_expired() {
             return Ok(());
         }
-        let args = vec![
-            "--config".into(),
-            self.config.clone().into(),
-            "renew-certificate".into(),
-        ];
+        let args = vec!["--config".into(), self.config.clone().into(), "renew-certificate".into()];
         self.process.run_once(args).await
     }
 

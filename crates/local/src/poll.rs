@@ -64,12 +64,9 @@ mod tests {
     #[test]
     fn only_a_slow_check_in_a_long_wait_is_repeated_less_often() {
         let ms = Duration::from_millis;
-        for (check_took, waited, expected) in [
-            (1, 60_000, 20),
-            (100, 100, 20),
-            (100, 1_000, 200),
-            (100, 60_000, 900),
-        ] {
+        for (check_took, waited, expected) in
+            [(1, 60_000, 20), (100, 100, 20), (100, 1_000, 200), (100, 60_000, 900)]
+        {
             assert_eq!(pause(ms(check_took), ms(waited)), ms(expected));
         }
     }

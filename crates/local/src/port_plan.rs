@@ -133,11 +133,7 @@ impl PortPlan {
             postgres: next()?,
             client_hop: next()?,
             replication_hop: Some(next()?),
-            node_hops: self
-                .nodes
-                .iter()
-                .map(|node| Ok((node.id, next()?)))
-                .collect::<Result<_>>()?,
+            node_hops: self.nodes.iter().map(|node| Ok((node.id, next()?))).collect::<Result<_>>()?,
         };
         if peer.client_hop == peer.postgres {
             member.make_direct(self.api_ports());
@@ -157,11 +153,7 @@ impl PortPlan {
             postgres: 0,
             client_hop: 0,
             replication_hop: None,
-            node_hops: self
-                .nodes
-                .iter()
-                .map(|node| Ok((node.id, next()?)))
-                .collect::<Result<_>>()?,
+            node_hops: self.nodes.iter().map(|node| Ok((node.id, next()?))).collect::<Result<_>>()?,
         };
         if self.nodes.iter().all(|node| node.client_hop == node.api) {
             agent.make_direct(self.api_ports());
@@ -189,10 +181,7 @@ impl PortPlan {
     /// Adds the missing links between the members of each group.
     pub(crate) fn link_peers(&self, dir: &Path, hops: &mut FaultProxies) {
         for to in &self.agents {
-            let peers = self
-                .agents
-                .iter()
-                .filter(|from| from.group() == to.group() && from.name != to.name);
+            let peers = self.agents.iter().filter(|from| from.group() == to.group() && from.name != to.name);
             for from in peers {
                 let name = format!("pg {}->pg {}", from.name, to.name);
                 if let (Err(_), Ok(shared)) = (hops.get(&name), hops.get(&to.replication_link())) {
@@ -249,14 +238,10 @@ impl PortPlan {
 
     /// Waits until everybody could listen: a fleet that just ended takes a moment to let go.
     pub(crate) async fn wait_ports(&self) -> Result<()> {
-        until(
-            "the ports this fleet was created with",
-            PORTS_TIMEOUT,
-            async || {
-                let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
-                taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))
-            },
-        )
+        until("the ports this fleet was created with", PORTS_TIMEOUT, async || {
+            let taken = self.ports().into_iter().find(|port| !ports::is_free(*port));
+            taken.map_or(Ok(Some(())), |port| Err(anyhow!("port {port} is in use")))
+        })
         .await
     }
 
@@ -278,11 +263,7 @@ impl PortPlan {
     fn links_of_agent(&self, agent: &AgentPorts) -> Vec<ProxyRoute> {
         let (name, api_of) = (&agent.name, self.api_ports());
         let mut links = vec![(format!("client->pg {name}"), agent.client_hop, agent.postgres)];
-        links.extend(
-            agent
-                .replication_hop
-                .map(|port| (agent.replication_link(), port, agent.postgres)),
-        );
+        links.extend(agent.replication_hop.map(|port| (agent.replication_link(), port, agent.postgres)));
         for (id, port) in &agent.node_hops {
             let Some(api) = api_of.get(id) else { continue };
             links.push((format!("agent {name}->n{id}"), *port, *api));
@@ -390,13 +371,7 @@ mod tests {
         ports.dedup();
         assert_eq!(ports.len(), count);
         let hops = plan.open_hops().await.unwrap();
-        for name in [
-            "n1->n2",
-            "n3->n1",
-            "client->n2",
-            "agent vn-1->n3",
-            "client->pg eu-1",
-        ] {
+        for name in ["n1->n2", "n3->n1", "client->n2", "agent vn-1->n3", "client->pg eu-1"] {
             assert!(hops.get(name).is_ok(), "{name}");
         }
         assert_eq!(hops.names().count(), 6 + 3 + 6 + 2);

@@ -63,19 +63,11 @@ impl Postgres {
     /// A command line that opens it as its owner, over the socket.
     pub fn psql_hint(&self) -> String {
         let user = if os::is_root() {
-            format!(
-                "setpriv --reuid {0} --regid {0} --init-groups ",
-                os::POSTGRES_USER
-            )
+            format!("setpriv --reuid {0} --regid {0} --init-groups ", os::POSTGRES_USER)
         } else {
             String::new()
         };
-        format!(
-            "{user}psql -h {} -p {} -U {} postgres",
-            self.socket_dir.display(),
-            self.port,
-            self.superuser
-        )
+        format!("{user}psql -h {} -p {} -U {} postgres", self.socket_dir.display(), self.port, self.superuser)
     }
 
     /// The postmaster's number; none while it is down.
@@ -96,10 +88,7 @@ impl Postgres {
         // The postmaster goes first, so that it forks no more. The guard names the data folder too, but works elsewhere.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
-        for process in processes
-            .iter()
-            .filter(|process| works_in(process.pid, &self.data_dir))
-        {
+        for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {
             process.signal(Signal::STOP);
         }
     }
@@ -125,28 +114,13 @@ impl Postgres {
     pub async fn ask(&self, database: &str, sql: &str) -> Result<String> {
         let mut command = owner_command("psql");
         command
-            .args([
-                "-X",
-                "-A",
-                "-t",
-                "-q",
-                "-v",
-                "ON_ERROR_STOP=1",
-                "-U",
-                self.superuser,
-                "-d",
-                database,
-            ])
+            .args(["-X", "-A", "-t", "-q", "-v", "ON_ERROR_STOP=1", "-U", self.superuser, "-d", database])
             .args(["-p", &self.port.to_string(), "-c", sql])
             .arg("-h")
             .arg(&self.socket_dir);
         let output = command.output().await.context("starting psql")?;
         if !output.status.success() {
-            bail!(
-                "{}: {}",
-                self.name,
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
+            bail!("{}: {}", self.name, String::from_utf8_lossy(&output.stderr).trim());
         }
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }

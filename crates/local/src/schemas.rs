@@ -44,24 +44,16 @@ pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>>
     for (path, text) in EXAMPLE_FILES {
         os::write(&dir.join(path), text)?;
     }
-    Ok(EXAMPLE_CHANNELS
-        .map(|channel| (channel.to_owned(), dir.join(channel)))
-        .into())
+    Ok(EXAMPLE_CHANNELS.map(|channel| (channel.to_owned(), dir.join(channel))).into())
 }
 
 /// Finds `deploy/examples`: above the executable, above the working folder, or in the sources built from.
 pub fn examples_dir() -> Result<PathBuf> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).to_owned();
-    let starts = [
-        std::env::current_exe().ok(),
-        std::env::current_dir().ok(),
-        Some(sources),
-    ];
+    let starts = [std::env::current_exe().ok(), std::env::current_dir().ok(), Some(sources)];
     for start in starts.iter().flatten() {
-        let found = start
-            .ancestors()
-            .map(|dir| dir.join("deploy/examples"))
-            .find(|dir| dir.join("ehr").is_dir());
+        let found =
+            start.ancestors().map(|dir| dir.join("deploy/examples")).find(|dir| dir.join("ehr").is_dir());
         if let Some(found) = found {
             return Ok(found);
         }

@@ -27,18 +27,9 @@ pub fn order(slug: &str, domain: &str, region: &str, channel: &str) -> CreateTen
         request_id: uuid::Uuid::new_v4().to_string(),
         slug: slug.to_owned(),
         display_name: slug.to_owned(),
-        region_policy: Some(RegionPolicy {
-            home: region.to_owned(),
-            allowed: vec![region.to_owned()],
-        }),
-        claims: vec![Claim {
-            kind: claim::Kind::Domain.into(),
-            key: domain.to_owned(),
-        }],
-        schema: Some(SchemaPolicy {
-            channel: channel.to_owned(),
-            ..Default::default()
-        }),
+        region_policy: Some(RegionPolicy { home: region.to_owned(), allowed: vec![region.to_owned()] }),
+        claims: vec![Claim { kind: claim::Kind::Domain.into(), key: domain.to_owned() }],
+        schema: Some(SchemaPolicy { channel: channel.to_owned(), ..Default::default() }),
         ..Default::default()
     }
 }
@@ -48,15 +39,8 @@ pub async fn create(api: &Api, order: CreateTenantRequest) -> Result<Operation> 
     let slug = order.slug.clone();
     let mut order = Request::new(order);
     order.set_timeout(WRITE_TIMEOUT);
-    let answer = api
-        .tenants()
-        .create_tenant(order)
-        .await
-        .with_context(|| format!("creating {slug}"))?;
-    answer
-        .into_inner()
-        .operation
-        .with_context(|| format!("creating {slug} returned no operation"))
+    let answer = api.tenants().create_tenant(order).await.with_context(|| format!("creating {slug}"))?;
+    answer.into_inner().operation.with_context(|| format!("creating {slug} returned no operation"))
 }
 
 /// Whether it will not change any more by itself.
@@ -83,12 +67,7 @@ pub async fn follow(
         }
     };
     let ended = tokio::time::timeout(timeout, watching).await.ok();
-    ended.with_context(|| {
-        format!(
-            "operation {id} did not finish in {} s ({last})",
-            timeout.as_secs()
-        )
-    })
+    ended.with_context(|| format!("operation {id} did not finish in {} s ({last})", timeout.as_secs()))
 }
 
 /// One stream of changes; none when it broke off or fell silent before the end.
@@ -97,9 +76,7 @@ async fn watch(
     id: &str,
     on_change: &mut impl FnMut(&Operation),
 ) -> Result<Option<Operation>, Status> {
-    let request = WatchOperationRequest {
-        operation: id.to_owned(),
-    };
+    let request = WatchOperationRequest { operation: id.to_owned() };
     let mut stream = api.operations().watch_operation(request).await?.into_inner();
     while let Ok(message) = tokio::time::timeout(SILENCE_MAX, stream.message()).await {
         let Some(operation) = message?.and_then(|answer| answer.operation) else {

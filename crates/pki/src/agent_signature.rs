@@ -26,10 +26,7 @@ pub fn signer(message: &[u8], signature: &[u8], chain: &[Vec<u8>]) -> Option<Str
 
 /// Whether the chain leads to one of these roots, and was valid at this time.
 pub fn is_issued_under(chain: &[Vec<u8>], roots_pem: &str, at_ms: u64) -> bool {
-    let chain: Vec<_> = chain
-        .iter()
-        .map(|der| CertificateDer::from(der.as_slice()))
-        .collect();
+    let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     let (Some((leaf, above)), Ok(roots)) = (chain.split_first(), chain_verifier(roots_pem)) else {
         return false;
     };

@@ -44,10 +44,7 @@ pub fn is_current(chain_pem: &str, trusted_pem: &str, issuing_pem: &str, roots_p
 
 /// The readable certificates of a PEM text.
 pub fn certificates(pem: &str) -> Vec<Certificate> {
-    blocks(pem)
-        .iter()
-        .filter_map(|block| Certificate::read(&block.der).ok())
-        .collect()
+    blocks(pem).iter().filter_map(|block| Certificate::read(&block.der).ok()).collect()
 }
 
 /// Whether one of the roots has the key that a join token pins.
@@ -58,11 +55,7 @@ pub fn has_pin(roots_pem: &str, pin: &SpkiPin) -> bool {
 /// The roots of `before_pem` that `after_pem` lacks.
 pub fn dropped(before_pem: &str, after_pem: &str) -> String {
     let (before, after) = (blocks(before_pem), blocks(after_pem));
-    join(
-        before
-            .iter()
-            .filter(|old| after.iter().all(|new| new.der != old.der)),
-    )
+    join(before.iter().filter(|old| after.iter().all(|new| new.der != old.der)))
 }
 
 /// The certificates of a PEM text, without keys or comments.
@@ -71,9 +64,7 @@ pub(crate) fn only_certificates(pem: &str) -> String {
 }
 
 fn blocks(pem: &str) -> Vec<Block<'_>> {
-    let texts = pem
-        .split_inclusive(END)
-        .filter_map(|piece| Some(&piece[piece.rfind(BEGIN)?..]));
+    let texts = pem.split_inclusive(END).filter_map(|piece| Some(&piece[piece.rfind(BEGIN)?..]));
     let read = texts.filter_map(|text| {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).ok()?;
         Some(Block { text, der })
@@ -88,21 +79,13 @@ fn join<'a, 'b: 'a>(blocks: impl Iterator<Item = &'a Block<'b>>) -> String {
 /// Splits roots into those of the same cluster as `roots`, and the others.
 fn split<'a>(trusted_pem: &'a str, roots: &[Block<'_>]) -> (Vec<Block<'a>>, Vec<Block<'a>>) {
     let cluster = roots.first().and_then(organization);
-    blocks(trusted_pem)
-        .into_iter()
-        .partition(|block| organization(block) == cluster)
+    blocks(trusted_pem).into_iter().partition(|block| organization(block) == cluster)
 }
 
 /// A root names its cluster as its organization.
 fn organization(block: &Block<'_>) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(&block.der).ok()?;
-    let name = certificate
-        .subject()
-        .iter_organization()
-        .next()?
-        .as_str()
-        .ok()?
-        .to_owned();
+    let name = certificate.subject().iter_organization().next()?.as_str().ok()?.to_owned();
     Some(name)
 }
 
@@ -118,14 +101,9 @@ mod tests {
         let now = SystemTime::now();
         let issuing = ca::issuing(roots[0], "hospital", now).unwrap();
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &pem(roots)).unwrap();
-        let (key, id) = (
-            KeyRequest::generate().unwrap(),
-            SpiffeId::parse("spiffe://hospital/svc/ehr").unwrap(),
-        );
-        let chain = issuer
-            .issue(&key.csr_pem, &id, &Usage::Client, ca::SERVICE_TTL, now)
-            .unwrap()
-            .chain_pem;
+        let (key, id) =
+            (KeyRequest::generate().unwrap(), SpiffeId::parse("spiffe://hospital/svc/ehr").unwrap());
+        let chain = issuer.issue(&key.csr_pem, &id, &Usage::Client, ca::SERVICE_TTL, now).unwrap().chain_pem;
         Credentials::from_pem(&chain, &key.key_pem, &of_chain(&chain)).unwrap();
         (chain, issuing.cert_pem)
     }
@@ -137,10 +115,7 @@ mod tests {
     #[test]
     fn a_chain_replaces_the_clusters_roots_and_leaves_others() {
         let now = SystemTime::now();
-        let (old, new) = (
-            ca::root("hospital", now).unwrap(),
-            ca::next_root("hospital", now).unwrap(),
-        );
+        let (old, new) = (ca::root("hospital", now).unwrap(), ca::next_root("hospital", now).unwrap());
         let foreign = ca::root("bank", now).unwrap();
         let mut trusted = format!("# ours and theirs\n{}", pem(&[&foreign, &old]));
         assert_eq!(updated(&trusted, &chain(&[&old]).0), trusted);
@@ -171,17 +146,8 @@ mod tests {
         let issuing = ca::issuing_for(&root, "hospital", now, ca::ROOT_TTL * 2).unwrap();
         assert_eq!(end(&issuing.cert_pem), end(&root.cert_pem));
         let late = now + ca::ROOT_TTL + Duration::from_secs(1);
-        assert!(matches!(
-            ca::issuing(&root, "hospital", late),
-            Err(ca::Error::RootExpired)
-        ));
-        let mixed = Authority {
-            key_pem: issuing.key_pem,
-            ..root
-        };
-        assert!(matches!(
-            ca::issuing(&mixed, "hospital", now),
-            Err(ca::Error::WrongRootKey)
-        ));
+        assert!(matches!(ca::issuing(&root, "hospital", late), Err(ca::Error::RootExpired)));
+        let mixed = Authority { key_pem: issuing.key_pem, ..root };
+        assert!(matches!(ca::issuing(&mixed, "hospital", now), Err(ca::Error::WrongRootKey)));
     }
 }

@@ -125,10 +125,7 @@ fn named_root(name: &str, cluster: &str, now: SystemTime) -> Result<Authority, E
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let params = authority_params(name, cluster, 1, now, now + ROOT_TTL)?;
     let cert = params.self_signed(&key)?;
-    Ok(Authority {
-        cert_pem: cert.pem(),
-        key_pem: Zeroizing::new(key.serialize_pem()),
-    })
+    Ok(Authority { cert_pem: cert.pem(), key_pem: Zeroizing::new(key.serialize_pem()) })
 }
 
 /// Makes an issuing CA under a root. It can sign leaves and no further CA.
@@ -156,10 +153,7 @@ pub fn issuing_for(
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let params = authority_params(&format!("{cluster} issuing"), cluster, 0, now, not_after)?;
     let cert = params.signed_by(&key, &signer)?;
-    Ok(Authority {
-        cert_pem: cert.pem(),
-        key_pem: Zeroizing::new(key.serialize_pem()),
-    })
+    Ok(Authority { cert_pem: cert.pem(), key_pem: Zeroizing::new(key.serialize_pem()) })
 }
 
 /// An issuing CA that is open for signing, with the roots that its chains carry.
@@ -175,11 +169,7 @@ impl Issuer {
         let cert = credentials::certificates(issuing_cert_pem, "issuing CA")?;
         let not_after = Certificate::read(&cert[0])?.not_after;
         let signer = rcgen::Issuer::from_ca_cert_pem(issuing_cert_pem, KeyPair::from_pem(issuing_key_pem)?)?;
-        Ok(Issuer {
-            signer,
-            not_after,
-            above_pem: join_pem(&[issuing_cert_pem, root_pem]),
-        })
+        Ok(Issuer { signer, not_after, above_pem: join_pem(&[issuing_cert_pem, root_pem]) })
     }
 
     /// Signs a leaf for an identity. Of the request only the public key is used, once its signature holds:

@@ -55,17 +55,12 @@ impl Certificate {
         if !rest.is_empty() {
             return Err(malformed("there is data after the certificate".to_owned()));
         }
-        let names = cert
-            .subject_alternative_name()
-            .map_err(|e| malformed(e.to_string()))?;
+        let names = cert.subject_alternative_name().map_err(|e| malformed(e.to_string()))?;
         let uses = cert.extended_key_usage().map_err(|e| malformed(e.to_string()))?;
-        let uris = names
-            .iter()
-            .flat_map(|n| &n.value.general_names)
-            .filter_map(|name| match name {
-                GeneralName::URI(uri) => Some((*uri).to_owned()),
-                _ => None,
-            });
+        let uris = names.iter().flat_map(|n| &n.value.general_names).filter_map(|name| match name {
+            GeneralName::URI(uri) => Some((*uri).to_owned()),
+            _ => None,
+        });
         Ok(Certificate {
             uris: uris.collect(),
             client_auth: uses.as_ref().is_some_and(|u| u.value.client_auth),
@@ -101,10 +96,7 @@ impl Certificate {
         }
         let found = self.spiffe()?;
         if !matches!(found.kind(), Kind::Node(_)) {
-            return Err(Error::Peer {
-                found: found.to_string(),
-                expected: "a node".to_owned(),
-            });
+            return Err(Error::Peer { found: found.to_string(), expected: "a node".to_owned() });
         }
         match cluster {
             Some(cluster) => of_cluster(found, cluster),
@@ -133,18 +125,12 @@ pub fn hosts(chain_pem: &str) -> Result<Vec<String>, Error> {
     let malformed = |why: String| Error::Malformed(why);
     let der = CertificateDer::from_pem_slice(chain_pem.as_bytes()).map_err(|e| malformed(e.to_string()))?;
     let (_, cert) = X509Certificate::from_der(&der).map_err(|e| malformed(e.to_string()))?;
-    let names = cert
-        .subject_alternative_name()
-        .map_err(|e| malformed(e.to_string()))?;
+    let names = cert.subject_alternative_name().map_err(|e| malformed(e.to_string()))?;
     let host = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => match bytes.len() {
-            4 => <[u8; 4]>::try_from(*bytes)
-                .ok()
-                .map(|b| IpAddr::from(b).to_string()),
-            _ => <[u8; 16]>::try_from(*bytes)
-                .ok()
-                .map(|b| IpAddr::from(b).to_string()),
+            4 => <[u8; 4]>::try_from(*bytes).ok().map(|b| IpAddr::from(b).to_string()),
+            _ => <[u8; 16]>::try_from(*bytes).ok().map(|b| IpAddr::from(b).to_string()),
         },
         _ => None,
     };
@@ -154,10 +140,7 @@ pub fn hosts(chain_pem: &str) -> Result<Vec<String>, Error> {
 
 fn of_cluster(id: SpiffeId, cluster: &str) -> Result<SpiffeId, Error> {
     if id.cluster() != cluster {
-        return Err(Error::Cluster {
-            found: id.cluster().to_owned(),
-            expected: cluster.to_owned(),
-        });
+        return Err(Error::Cluster { found: id.cluster().to_owned(), expected: cluster.to_owned() });
     }
     Ok(id)
 }

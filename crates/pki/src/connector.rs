@@ -76,9 +76,7 @@ pub fn connector(credentials: &Credentials, expect: ExpectedNode) -> Result<Conn
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    Ok(Connector::new(builder.with_client_cert_resolver(Arc::new(
-        OwnCertificate(credentials.clone()),
-    ))))
+    Ok(Connector::new(builder.with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone())))))
 }
 
 /// Dials a cluster that we do not belong to yet: no certificate of our own, and the answerer's chain must
@@ -144,10 +142,7 @@ impl Connector {
     /// Dials one address outside of tonic, under the same checks.
     pub async fn dial(&self, host: &str, port: u16) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-            io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("{host:?} is not a valid host name"),
-            )
+            io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is not a valid host name"))
         })?;
         let dialing = async {
             let tcp = TcpStream::connect((host, port)).await?;

@@ -38,11 +38,7 @@ pub(crate) struct Held {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{what} {path:?} cannot be read")]
-    File {
-        what: &'static str,
-        path: String,
-        source: io::Error,
-    },
+    File { what: &'static str, path: String, source: io::Error },
     #[error("{0} holds no readable PEM; expected {1}")]
     Pem(&'static str, &'static str),
     #[error("certificate is refused")]
@@ -91,10 +87,7 @@ impl Credentials {
     fn replace(&self, new: Held) -> Result<(), Error> {
         let expected = self.spiffe();
         if new.spiffe != expected {
-            return Err(Error::Identity {
-                found: new.spiffe,
-                expected,
-            });
+            return Err(Error::Identity { found: new.spiffe, expected });
         }
         self.0.rcu(|old| new.with_revoked(old.revoked.clone()));
         Ok(())
@@ -154,10 +147,7 @@ impl Credentials {
     /// Signs with this process's own key; the chain that proves whose it is comes with it, the root left out.
     pub fn sign(&self, message: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
         let held = self.held();
-        let signer = held
-            .key
-            .key
-            .choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
+        let signer = held.key.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
         let signer =
             signer.ok_or_else(|| Error::Tls(rustls::Error::General("the key is not P-256".into())))?;
         let chain = held.key.cert.iter().take(2).map(|der| der.to_vec()).collect();
@@ -249,30 +239,17 @@ fn leads_to_roots(
     leaf: &Certificate,
     verifier: &dyn ClientCertVerifier,
 ) -> Result<(), Error> {
-    let begin = leaf
-        .not_before
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
+    let begin = leaf.not_before.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
     let moment = UnixTime::since_unix_epoch(begin + life / 2);
-    verifier
-        .verify_client_cert(&chain[0], &chain[1..], moment)
-        .map_err(Error::Chain)?;
+    verifier.verify_client_cert(&chain[0], &chain[1..], moment).map_err(Error::Chain)?;
     Ok(())
 }
 
 fn read_all(chain: &Path, key: &Path, roots: &Path) -> Result<[String; 3], Error> {
     let read = |what, path: &Path| {
         let path_text = path.display().to_string();
-        std::fs::read_to_string(path).map_err(|source| Error::File {
-            what,
-            path: path_text,
-            source,
-        })
+        std::fs::read_to_string(path).map_err(|source| Error::File { what, path: path_text, source })
     };
-    Ok([
-        read("certificate chain", chain)?,
-        read("key", key)?,
-        read("root certificates", roots)?,
-    ])
+    Ok([read("certificate chain", chain)?, read("key", key)?, read("root certificates", roots)?])
 }

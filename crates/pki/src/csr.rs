@@ -19,18 +19,12 @@ impl KeyRequest {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let csr_pem = params.serialize_request(&key)?.pem()?;
-        Ok(KeyRequest {
-            key_pem: Zeroizing::new(key.serialize_pem()),
-            csr_pem,
-        })
+        Ok(KeyRequest { key_pem: Zeroizing::new(key.serialize_pem()), csr_pem })
     }
 }
 
 impl std::fmt::Debug for KeyRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeyRequest")
-            .field("key_pem", &"***")
-            .field("csr_pem", &self.csr_pem)
-            .finish()
+        f.debug_struct("KeyRequest").field("key_pem", &"***").field("csr_pem", &self.csr_pem).finish()
     }
 }

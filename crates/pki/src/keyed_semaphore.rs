@@ -38,15 +38,8 @@ impl<K: Hash + Eq> Clone for KeyedSemaphore<K> {
 
 impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
     pub fn new(all: PermitLimit, each: PermitLimit) -> KeyedSemaphore<K> {
-        let taken = PermitCounts {
-            all: 0,
-            each: HashMap::new(),
-        };
-        KeyedSemaphore(Arc::new(Shared {
-            all,
-            each,
-            taken: Mutex::new(taken),
-        }))
+        let taken = PermitCounts { all: 0, each: HashMap::new() };
+        KeyedSemaphore(Arc::new(Shared { all, each, taken: Mutex::new(taken) }))
     }
 
     /// Takes a seat for a holder; it is free again when it is dropped.
@@ -58,11 +51,7 @@ impl<K: Hash + Eq + Clone> KeyedSemaphore<K> {
 
     /// A seat that takes no room yet; it grows with what it is for.
     pub fn none(&self, holder: K) -> KeyedPermit<K> {
-        KeyedPermit {
-            seats: self.clone(),
-            holder,
-            size: 0,
-        }
+        KeyedPermit { seats: self.clone(), holder, size: 0 }
     }
 
     /// How many are taken.

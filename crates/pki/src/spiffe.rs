@@ -62,10 +62,7 @@ impl SpiffeId {
             }
             _ => {}
         }
-        Ok(SpiffeId {
-            cluster: cluster.to_owned(),
-            kind,
-        })
+        Ok(SpiffeId { cluster: cluster.to_owned(), kind })
     }
 
     /// Reads `spiffe://<cluster>/<kind>/<name>`; nothing may stand before, between or after.
@@ -127,13 +124,7 @@ impl Kind {
 
 impl fmt::Display for SpiffeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{SCHEME}{}/{}/{}",
-            self.cluster,
-            self.kind.as_str(),
-            self.kind.name()
-        )
+        write!(f, "{SCHEME}{}/{}/{}", self.cluster, self.kind.as_str(), self.kind.name())
     }
 }
 
@@ -147,9 +138,7 @@ impl FromStr for SpiffeId {
 
 fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
-        && text
-            .bytes()
-            .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 fn parse_node(text: &str) -> Result<u64, Error> {

@@ -45,12 +45,7 @@ impl JoinToken {
         let mut secret = Zeroizing::new([0u8; 32]);
         rand::fill(&mut id).map_err(|_| Error::Randomness)?;
         rand::fill(secret.as_mut()).map_err(|_| Error::Randomness)?;
-        Ok(JoinToken {
-            id: hex::encode(id),
-            secret,
-            pin,
-            second_pin: None,
-        })
+        Ok(JoinToken { id: hex::encode(id), secret, pin, second_pin: None })
     }
 
     /// Reads a token. Only the one spelling that `Display` writes is accepted.
@@ -75,9 +70,7 @@ impl JoinToken {
             id: id.to_owned(),
             secret,
             pin: parse_pin(pin).ok_or(Error::Part("pin"))?,
-            second_pin: second_pin
-                .map(|pin| parse_pin(pin).ok_or(Error::Part("pin")))
-                .transpose()?,
+            second_pin: second_pin.map(|pin| parse_pin(pin).ok_or(Error::Part("pin"))).transpose()?,
         })
     }
 
@@ -127,9 +120,7 @@ pub fn secret_hash_of(secret_text: &str) -> Result<[u8; 32], Error> {
 /// The pin of a root certificate in PEM.
 pub fn pin_of(root_pem: &str) -> Result<SpkiPin, Error> {
     let roots = super::credentials::certificates(root_pem, "root").map_err(|_| Error::Root)?;
-    Certificate::read(&roots[0])
-        .map(|root| root.spki)
-        .map_err(|_| Error::Root)
+    Certificate::read(&roots[0]).map(|root| root.spki).map_err(|_| Error::Root)
 }
 
 impl fmt::Display for JoinToken {

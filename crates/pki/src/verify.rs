@@ -49,11 +49,9 @@ impl ClientCertVerifier for ClientVerifier {
         let leaf = Certificate::read(end_entity)?;
         let caller = leaf.caller(held.spiffe.cluster())?;
         if self.auth == ClientAuth::NodesOnly && !matches!(caller.kind(), Kind::Node(_)) {
-            return Err(certificate::Error::Peer {
-                found: caller.to_string(),
-                expected: "a node".into(),
-            }
-            .into());
+            return Err(
+                certificate::Error::Peer { found: caller.to_string(), expected: "a node".into() }.into()
+            );
         }
         if held.revoked.contains(&leaf.serial) {
             return Err(CertificateError::Revoked.into());
@@ -67,10 +65,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.credentials
-            .held()
-            .clients
-            .verify_tls12_signature(message, cert, dss)
+        self.credentials.held().clients.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -79,10 +74,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.credentials
-            .held()
-            .clients
-            .verify_tls13_signature(message, cert, dss)
+        self.credentials.held().clients.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -108,11 +100,7 @@ pub(crate) struct NodeVerifier {
 
 impl NodeVerifier {
     pub(crate) fn new(trust: Trust, expect: ExpectedNode) -> NodeVerifier {
-        NodeVerifier {
-            trust,
-            expect,
-            algorithms: provider().signature_verification_algorithms,
-        }
+        NodeVerifier { trust, expect, algorithms: provider().signature_verification_algorithms }
     }
 
     fn verify_chain(
@@ -166,11 +154,7 @@ impl ServerCertVerifier for NodeVerifier {
             && *found.kind() != Kind::Node(id)
         {
             let expected = format!("node {id}");
-            return Err(certificate::Error::Peer {
-                found: found.to_string(),
-                expected,
-            }
-            .into());
+            return Err(certificate::Error::Peer { found: found.to_string(), expected }.into());
         }
         Ok(ServerCertVerified::assertion())
     }

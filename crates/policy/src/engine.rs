@@ -77,10 +77,7 @@ impl Engine {
             }
             Ok(rules)
         });
-        let broken = parsed
-            .as_ref()
-            .err()
-            .map(|name| format!("{name}, which cannot be read,").into());
+        let broken = parsed.as_ref().err().map(|name| format!("{name}, which cannot be read,").into());
         let rules: Vec<Rule> = parsed.unwrap_or_default();
         let words: HashSet<String> = rules.iter().flat_map(|rule| rule.words.iter().cloned()).collect();
         let covering = |action: &ActionSpec| -> Vec<usize> {
@@ -92,11 +89,7 @@ impl Engine {
             words.contains("slug") || named.any(|uid| uid.type_name().basename() == "Tenant");
         Arc::new(Engine {
             actions,
-            positions: actions
-                .iter()
-                .enumerate()
-                .map(|(at, action)| (action.name, at))
-                .collect(),
+            positions: actions.iter().enumerate().map(|(at, action)| (action.name, at)).collect(),
             rules,
             rules_of,
             broken,
@@ -124,18 +117,11 @@ impl Engine {
         let subjects = self.subjects.read().unwrap_or_else(PoisonError::into_inner);
         let known = subjects.known.get(&subject).cloned();
         drop(subjects);
-        Scope {
-            known: known.unwrap_or_else(|| self.add(subject)),
-            engine: self.clone(),
-        }
+        Scope { known: known.unwrap_or_else(|| self.add(subject)), engine: self.clone() }
     }
 
     fn add(&self, subject: Subject) -> Arc<KnownSubject> {
-        let concerns: Vec<bool> = self
-            .rules
-            .iter()
-            .map(|rule| evaluate::concerns(rule, &subject))
-            .collect();
+        let concerns: Vec<bool> = self.rules.iter().map(|rule| evaluate::concerns(rule, &subject)).collect();
         let is_restricted =
             |rules: &Vec<usize>| self.broken.is_some() || rules.iter().any(|at| concerns[*at]);
         let mut subjects = self.subjects.write().unwrap_or_else(PoisonError::into_inner);
@@ -171,11 +157,7 @@ impl Scope {
         // Cedar can only test a set for literals, and no other attribute contains a '='.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
-            if engine.words.contains(&label) {
-                label
-            } else {
-                OTHER.to_owned()
-            }
+            if engine.words.contains(&label) { label } else { OTHER.to_owned() }
         };
         let mut labels: Vec<String> = resource.labels.iter().map(label).collect();
         labels.sort();
@@ -193,11 +175,7 @@ impl Scope {
     /// What [`Scope::key`] tells apart, as one string. A write asks about ten questions, so this allocates only once.
     fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
         let engine = &self.engine;
-        let slug = if engine.tells_slugs_apart || slug.is_empty() {
-            slug
-        } else {
-            OTHER
-        };
+        let slug = if engine.tells_slugs_apart || slug.is_empty() { slug } else { OTHER };
         let mut text = String::with_capacity(128);
         text.extend([slug, "\n", region]);
         let mut has_other = false;
@@ -228,12 +206,7 @@ impl Scope {
 
     /// The same for `Resource::of`.
     pub fn decide_row(&self, action: &str, state: &State, tenant: &Tenant) -> Verdict {
-        self.decide_parts(
-            action,
-            tenant.slug.as_str(),
-            Resource::region_of(state, tenant),
-            &tenant.labels,
-        )
+        self.decide_parts(action, tenant.slug.as_str(), Resource::region_of(state, tenant), &tenant.labels)
     }
 
     fn decide_parts(
@@ -254,23 +227,12 @@ impl Scope {
             return Verdict::Allowed;
         }
         let question = (known.number, position, self.cache_key(slug, region, labels));
-        if let Some(verdict) = engine
-            .verdicts
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&question)
-        {
+        if let Some(verdict) = engine.verdicts.read().unwrap_or_else(PoisonError::into_inner).get(&question) {
             return verdict.clone();
         }
-        let rules: Vec<&Rule> = engine.rules_of[position]
-            .iter()
-            .map(|at| &engine.rules[*at])
-            .collect();
-        let key = self.key(&Resource {
-            slug: slug.to_owned(),
-            region: region.to_owned(),
-            labels: labels.clone(),
-        });
+        let rules: Vec<&Rule> = engine.rules_of[position].iter().map(|at| &engine.rules[*at]).collect();
+        let key =
+            self.key(&Resource { slug: slug.to_owned(), region: region.to_owned(), labels: labels.clone() });
         let verdict = evaluate::verdict(&rules, &known.subject, &engine.actions[position], &key);
         let mut verdicts = engine.verdicts.write().unwrap_or_else(PoisonError::into_inner);
         if verdicts.len() >= VERDICTS_MAX {

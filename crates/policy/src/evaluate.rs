@@ -43,32 +43,14 @@ fn forbidding(
     let set = PolicySet::from_policies(
         numbered.map(|(at, rule)| rule.policy.new_id(PolicyId::new(at.to_string()))),
     )?;
-    let entities = [
-        principal(subject)?,
-        action_entity(action)?,
-        resource_entity(resource)?,
-    ];
-    let minutes = subject
-        .sign_in_minutes
-        .and_then(|minutes| i64::try_from(minutes).ok());
+    let entities = [principal(subject)?, action_entity(action)?, resource_entity(resource)?];
+    let minutes = subject.sign_in_minutes.and_then(|minutes| i64::try_from(minutes).ok());
     let context = Context::from_pairs([
-        (
-            "source".to_owned(),
-            Expression::new_ip(subject.source.to_string()),
-        ),
-        (
-            "sign_in_minutes".to_owned(),
-            Expression::new_long(minutes.unwrap_or(i64::MAX)),
-        ),
+        ("source".to_owned(), Expression::new_ip(subject.source.to_string())),
+        ("sign_in_minutes".to_owned(), Expression::new_long(minutes.unwrap_or(i64::MAX))),
         ("approved".to_owned(), Expression::new_bool(approved)),
     ])?;
-    let request = Request::new(
-        entities[0].uid(),
-        entities[1].uid(),
-        entities[2].uid(),
-        context,
-        None,
-    )?;
+    let request = Request::new(entities[0].uid(), entities[1].uid(), entities[2].uid(), context, None)?;
     let response = Authorizer::new().is_authorized(&request, &set, &Entities::from_entities(entities, None)?);
 
     let name_of = |id: &PolicyId| -> Arc<str> {
@@ -113,43 +95,23 @@ fn principal(subject: &Subject) -> Fallible<Entity> {
         parents.push(uid("Group", group)?);
     }
     let name = ("name".to_owned(), Expression::new_string(subject.name.clone()));
-    Ok(Entity::new_with_tags(
-        uid(kind(subject), &subject.name)?,
-        [name],
-        parents,
-        [],
-    )?)
+    Ok(Entity::new_with_tags(uid(kind(subject), &subject.name)?, [name], parents, [])?)
 }
 
 fn action_entity(action: &ActionSpec) -> Fallible<Entity> {
     let groups = action.groups.iter().map(|group| uid("Action", group));
-    Ok(Entity::new_no_attrs(
-        uid("Action", action.name)?,
-        groups.collect::<Fallible<_>>()?,
-    ))
+    Ok(Entity::new_no_attrs(uid("Action", action.name)?, groups.collect::<Fallible<_>>()?))
 }
 
 fn resource_entity(resource: &ResourceKey) -> Fallible<Entity> {
-    let kind = if resource.slug.is_empty() {
-        "Fleet"
-    } else {
-        "Tenant"
-    };
+    let kind = if resource.slug.is_empty() { "Fleet" } else { "Tenant" };
     let labels = resource.labels.iter().cloned().map(Expression::new_string);
     let attributes = [
         ("slug".to_owned(), Expression::new_string(resource.slug.clone())),
-        (
-            "region".to_owned(),
-            Expression::new_string(resource.region.clone()),
-        ),
+        ("region".to_owned(), Expression::new_string(resource.region.clone())),
         ("labels".to_owned(), Expression::new_set(labels)),
     ];
-    Ok(Entity::new_with_tags(
-        uid(kind, &resource.slug)?,
-        attributes,
-        [],
-        [],
-    )?)
+    Ok(Entity::new_with_tags(uid(kind, &resource.slug)?, attributes, [], [])?)
 }
 
 fn uid(kind: &str, id: &str) -> Fallible<EntityUid> {

@@ -22,21 +22,12 @@ pub struct Invalid(pub(crate) String);
 impl Invalid {
     /// Cedar's error with its line and its advice.
     pub(crate) fn at(text: &str, error: &dyn Diagnostic) -> Invalid {
-        let offset = error
-            .labels()
-            .and_then(|mut labels| labels.next())
-            .map(|label| label.offset());
+        let offset = error.labels().and_then(|mut labels| labels.next()).map(|label| label.offset());
         let before = offset.and_then(|offset| text.get(..offset));
         let line = before.map(|before| format!("line {}: ", before.matches('\n').count() + 1));
         let help = error.help().map(|help| format!(" ({help})"));
         let message = format!("{}{error}{}", line.unwrap_or_default(), help.unwrap_or_default());
-        Invalid(
-            message
-                .chars()
-                .map(|c| if c.is_control() { ' ' } else { c })
-                .take(400)
-                .collect(),
-        )
+        Invalid(message.chars().map(|c| if c.is_control() { ' ' } else { c }).take(400).collect())
     }
 }
 
@@ -68,14 +59,10 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<Vec<Rule>, Invalid> {
     let set =
         PolicySet::from_str_with_depth_limit(text, DEPTH_MAX).map_err(|error| Invalid::at(text, &error))?;
     if set.num_of_templates() > 0 {
-        return Err(Invalid(
-            "has a template; name the principal and the resource instead".into(),
-        ));
+        return Err(Invalid("has a template; name the principal and the resource instead".into()));
     }
     if set.is_empty() {
-        return Err(Invalid(
-            "has no rule; add a `forbid`, or remove the policy".into(),
-        ));
+        return Err(Invalid("has no rule; add a `forbid`, or remove the policy".into()));
     }
     set.policies().map(|policy| rule(name, policy)).collect()
 }
@@ -93,19 +80,13 @@ fn rule(name: &str, policy: &Policy) -> Result<Rule, Invalid> {
             format!("{name}/{id}").into()
         }
         Some(_) => {
-            return Err(Invalid(
-                "has an @id that is not 1 to 63 letters, digits and dashes".into(),
-            ));
+            return Err(Invalid("has an @id that is not 1 to 63 letters, digits and dashes".into()));
         }
     };
     let json = policy.to_json().map_err(|error| Invalid(error.to_string()))?;
     let mut words = BTreeSet::new();
     collect(&json, &mut words);
-    Ok(Rule {
-        name,
-        policy: policy.clone(),
-        words,
-    })
+    Ok(Rule { name, policy: policy.clone(), words })
 }
 
 fn collect(value: &Value, words: &mut BTreeSet<String>) {
@@ -130,8 +111,6 @@ pub(crate) fn with_large_stack<T: Send>(
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, work);
         let thread = thread.map_err(|error| Invalid(format!("cannot be read now: {error}")))?;
-        thread
-            .join()
-            .unwrap_or_else(|_| Err(Invalid("made Cedar fail".into())))
+        thread.join().unwrap_or_else(|_| Err(Invalid("made Cedar fail".into())))
     })
 }

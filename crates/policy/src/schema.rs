@@ -35,10 +35,7 @@ pub fn schema(actions: &[ActionSpec]) -> String {
 }
 
 fn groups(actions: &[ActionSpec]) -> BTreeSet<&'static str> {
-    actions
-        .iter()
-        .flat_map(|action| action.groups.iter().copied())
-        .collect()
+    actions.iter().flat_map(|action| action.groups.iter().copied()).collect()
 }
 
 /// Checks a policy strictly against the schema.
@@ -49,9 +46,7 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
         // Cedar checks each rule once per action. All have the same types, so the named ones and one per kind suffice.
         let mut kinds = BTreeSet::new();
         let is_named = |action: &ActionSpec| rules.iter().any(|rule| rule.words.contains(action.name));
-        let needed = actions
-            .iter()
-            .filter(|action| kinds.insert(action.groups.clone()) || is_named(action));
+        let needed = actions.iter().filter(|action| kinds.insert(action.groups.clone()) || is_named(action));
         let needed: Vec<ActionSpec> = needed.cloned().collect();
         let (schema, _) =
             Schema::from_cedarschema_str(&schema(&needed)).map_err(|error| Invalid(error.to_string()))?;
@@ -59,9 +54,7 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
         let set = set.map_err(|error| Invalid(error.to_string()))?;
         let result = Validator::new(schema).validate(&set, ValidationMode::Strict);
         let errors = result.validation_errors().map(|error| Invalid::at(text, error));
-        errors
-            .min_by(|one, other| one.0.cmp(&other.0))
-            .map_or(Ok(()), Err)
+        errors.min_by(|one, other| one.0.cmp(&other.0)).map_or(Ok(()), Err)
     })
 }
 
@@ -71,10 +64,7 @@ pub fn entities(text: &str) -> Result<BTreeSet<(String, String)>, Invalid> {
         let mut named = BTreeSet::new();
         for rule in rule::parse("", text)? {
             for uid in rule.policy.entity_literals() {
-                named.insert((
-                    uid.type_name().basename().to_owned(),
-                    uid.id().unescaped().to_owned(),
-                ));
+                named.insert((uid.type_name().basename().to_owned(), uid.id().unescaped().to_owned()));
             }
         }
         Ok(named)

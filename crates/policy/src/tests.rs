@@ -7,10 +7,7 @@ use reeve_domain::access_policy::Resource;
 use super::*;
 
 static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
-    let action = |name, groups: &[&'static str]| ActionSpec {
-        name,
-        groups: groups.to_vec(),
-    };
+    let action = |name, groups: &[&'static str]| ActionSpec { name, groups: groups.to_vec() };
     vec![
         action("tenant.read", &["read"]),
         action("tenant.update", &["change"]),
@@ -33,10 +30,7 @@ fn tenant(slug: &str, labels: &[(&str, &str)]) -> Resource {
     Resource {
         slug: slug.into(),
         region: "eu".into(),
-        labels: labels
-            .iter()
-            .map(|(key, value)| (key.to_string(), value.to_string()))
-            .collect(),
+        labels: labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
     }
 }
 
@@ -59,27 +53,12 @@ fn a_rule_can_use_each_attribute() {
         (head(r#"principal == Person::"bob", action, resource"#), false),
         (head(r#"principal == Service::"ann", action, resource"#), false),
         (head("principal is Service, action, resource"), false),
-        (
-            head(r#"principal is Person in Role::"operator", action, resource"#),
-            true,
-        ),
-        (
-            head(r#"principal is Person in Role::"admin", action, resource"#),
-            false,
-        ),
-        (
-            head(r#"principal is Service in Role::"service", action, resource"#),
-            false,
-        ),
+        (head(r#"principal is Person in Role::"operator", action, resource"#), true),
+        (head(r#"principal is Person in Role::"admin", action, resource"#), false),
+        (head(r#"principal is Service in Role::"service", action, resource"#), false),
         (head(r#"principal, action in Action::"destroy", resource"#), true),
-        (
-            head(r#"principal, action in [Action::"tenant.delete"], resource"#),
-            true,
-        ),
-        (
-            head(r#"principal, action == Action::"tenant.restore", resource"#),
-            false,
-        ),
+        (head(r#"principal, action in [Action::"tenant.delete"], resource"#), true),
+        (head(r#"principal, action == Action::"tenant.restore", resource"#), false),
         (head(r#"principal, action, resource == Tenant::"cho-ray""#), true),
         (head("principal, action, resource is Fleet"), false),
         (when(r#"resource.slug like "cho-*""#), true),
@@ -95,11 +74,7 @@ fn a_rule_can_use_each_attribute() {
         (when("context.sign_in_minutes > 30"), false),
     ];
     for (text, is_forbidden) in cases {
-        let expected = if is_forbidden {
-            Verdict::Forbidden("p".into())
-        } else {
-            Verdict::Allowed
-        };
+        let expected = if is_forbidden { Verdict::Forbidden("p".into()) } else { Verdict::Allowed };
         let scope = scope(&text, ann());
         assert_eq!(scope.decide("tenant.delete", &prod), expected, "{text}");
         assert_eq!(scope.decide("tenant.delete", &prod), expected, "again: {text}");
@@ -108,18 +83,10 @@ fn a_rule_can_use_each_attribute() {
 
 #[test]
 fn a_caller_without_single_sign_on_is_older_than_any_limit() {
-    let subject = Subject {
-        sign_in_minutes: None,
-        ..ann()
-    };
-    let scope = scope(
-        "forbid (principal, action, resource) when { context.sign_in_minutes > 600 };",
-        subject,
-    );
-    assert_eq!(
-        scope.decide("tenant.read", &Resource::default()),
-        Verdict::Forbidden("p".into())
-    );
+    let subject = Subject { sign_in_minutes: None, ..ann() };
+    let scope =
+        scope("forbid (principal, action, resource) when { context.sign_in_minutes > 600 };", subject);
+    assert_eq!(scope.decide("tenant.read", &Resource::default()), Verdict::Forbidden("p".into()));
 }
 
 #[test]
@@ -129,13 +96,7 @@ fn approval_lifts_only_the_rules_that_ask_for_it() {
         @id("never") forbid (principal, action, resource == Tenant::"held");"#;
     let scope = scope(text, ann());
     let verdicts = ["other", "held"].map(|slug| scope.decide("tenant.delete", &tenant(slug, &[])));
-    assert_eq!(
-        verdicts,
-        [
-            Verdict::NeedsApproval("p/two".into()),
-            Verdict::Forbidden("p/never".into())
-        ]
-    );
+    assert_eq!(verdicts, [Verdict::NeedsApproval("p/two".into()), Verdict::Forbidden("p/never".into())]);
     assert!(verdicts[1].is_stricter_than(&verdicts[0]) && !verdicts[0].is_stricter_than(&verdicts[1]));
     assert!(!Verdict::Forbidden("z".into()).is_stricter_than(&verdicts[1]));
 }
@@ -173,38 +134,17 @@ fn invalid_policies_are_refused_with_the_cause() {
     let cases = [
         (String::new(), "has no rule"),
         ("permit (principal, action, resource);".into(), "only roles grant"),
-        (
-            "forbid (principal == ?principal, action, resource);".into(),
-            "template",
-        ),
-        (
-            r#"@id("a b") forbid (principal, action, resource);"#.into(),
-            "@id",
-        ),
+        ("forbid (principal == ?principal, action, resource);".into(), "template"),
+        (r#"@id("a b") forbid (principal, action, resource);"#.into(), "@id"),
         (r#"@id("") forbid (principal, action, resource);"#.into(), "@id"),
-        (
-            r#"forbid (principal, action == Action::"tenant.drop", resource);"#.into(),
-            "unknown action",
-        ),
-        (
-            r#"forbid (principal, action == Action::"change", resource);"#.into(),
-            "`action in`",
-        ),
-        (
-            r#"forbid (principal in Role::"agent", action, resource);"#.into(),
-            "policies apply to",
-        ),
-        (
-            r#"forbid (principal in Team::"a", action, resource);"#.into(),
-            "Team",
-        ),
+        (r#"forbid (principal, action == Action::"tenant.drop", resource);"#.into(), "unknown action"),
+        (r#"forbid (principal, action == Action::"change", resource);"#.into(), "`action in`"),
+        (r#"forbid (principal in Role::"agent", action, resource);"#.into(), "policies apply to"),
+        (r#"forbid (principal in Team::"a", action, resource);"#.into(), "Team"),
         (when("resource.regoin == \"eu\""), "regoin"),
         (when("resource.region > 3"), "line 2"),
         (when("resource.region =="), "line 2"),
-        (
-            when(&format!("{}true{}", "[".repeat(30_000), "]".repeat(30_000))),
-            "depth",
-        ),
+        (when(&format!("{}true{}", "[".repeat(30_000), "]".repeat(30_000))), "depth"),
     ];
     for (text, cause) in cases {
         let refused = validate(&ACTIONS, &text).unwrap_err().to_string();

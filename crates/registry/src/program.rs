@@ -88,9 +88,7 @@ enum ConfigCommand {
 
 fn offline(verb: backup::offline::OfflineCommand) -> anyhow::Result<()> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let output = runtime.block_on(backup::offline::run(verb))?;
     println!("{output}");
     Ok(())
@@ -98,10 +96,7 @@ fn offline(verb: backup::offline::OfflineCommand) -> anyhow::Result<()> {
 
 /// A process that dies leaves no copy of its memory behind: passwords and keys are in it.
 fn leave_no_core() -> io::Result<()> {
-    let none = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
+    let none = Rlimit { current: Some(0), maximum: Some(0) };
     Ok(setrlimit(Resource::Core, none)?)
 }
 
@@ -148,9 +143,7 @@ fn start() -> anyhow::Result<()> {
     if let Some(CliCommand::Snapshot { verb }) = cli.verb {
         return offline(verb);
     }
-    let file = cli
-        .config
-        .context("--config FILE is missing; it names the node's settings")?;
+    let file = cli.config.context("--config FILE is missing; it names the node's settings")?;
     let layered = config::load(&file, reeve_config::environment(), &cli.set)?;
     if let Some(CliCommand::Config { verb }) = cli.verb {
         match verb {
@@ -183,10 +176,7 @@ fn start() -> anyhow::Result<()> {
         Some(CliCommand::AdminToken { name, out }) => {
             threads.run(admin_token::create(&config, &name, &out, admin_token::TIMEOUT))?;
             let minutes = admin_token::TOKEN_TTL.as_secs() / 60;
-            println!(
-                "wrote {}; use it within {minutes} minutes with `reeve cluster enroll`",
-                out.display()
-            );
+            println!("wrote {}; use it within {minutes} minutes with `reeve cluster enroll`", out.display());
             Ok(())
         }
         _ => {
@@ -197,10 +187,7 @@ fn start() -> anyhow::Result<()> {
 }
 
 fn tell_rejoined(done: &rejoin::RejoinOutcome) {
-    let was = done
-        .was
-        .map(|was| format!(" (it was node {was})"))
-        .unwrap_or_default();
+    let was = done.was.map(|was| format!(" (it was node {was})")).unwrap_or_default();
     println!("joined as node {}{was}", done.id);
     println!("its old data is kept in {}", done.quarantine.display());
     for was in &done.listed {

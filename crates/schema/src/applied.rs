@@ -56,12 +56,9 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "pg_catalog.encode(checksum, 'hex')",
             "ORDER BY version",
         ),
-        Layout::GolangMigrate => (
-            "version",
-            "CASE WHEN dirty THEN 'failed' ELSE 'baseline' END",
-            "''",
-            "ORDER BY version",
-        ),
+        Layout::GolangMigrate => {
+            ("version", "CASE WHEN dirty THEN 'failed' ELSE 'baseline' END", "''", "ORDER BY version")
+        }
         // These delete the row of a migration that is reverted, and keep none of one that failed.
         Layout::Dbmate | Layout::Diesel | Layout::Supabase => {
             ("version", "'applied'", "''", "ORDER BY version")
@@ -107,10 +104,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         text(title, "title"),
         text(script, "script"),
     ];
-    Some(format!(
-        "SELECT {} FROM {table} AS reeve_row {rest}",
-        columns.join(", ")
-    ))
+    Some(format!("SELECT {} FROM {table} AS reeve_row {rest}", columns.join(", ")))
 }
 
 /// The numbers of the versions that the rows show as applied. The error says why they do not fit the channel.
@@ -121,9 +115,7 @@ pub fn versions(
     baseline: Option<&Baseline>,
 ) -> Result<BTreeSet<u32>, String> {
     if layout == Layout::Drizzle {
-        let files = versions
-            .iter()
-            .chain(baseline.map(|baseline| &baseline.migration));
+        let files = versions.iter().chain(baseline.map(|baseline| &baseline.migration));
         let mut applied = read(layout, &by_drizzle_names(rows, files), versions, baseline)?;
         // Drizzle runs nothing that is older than a row, so teams mark an existing schema with one row of its last file.
         applied.extend(1..applied.first().copied().unwrap_or(0));
@@ -134,29 +126,18 @@ pub fn versions(
 
 /// Drizzle's rows have no name. A file's time changes when a branch is rebased, and its hash when it is edited.
 fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
-    let describe = |file: &'a Migration| {
-        (
-            &file.name,
-            history::key(Layout::Drizzle, file),
-            history::drizzle_hash(file),
-        )
-    };
+    let describe =
+        |file: &'a Migration| (&file.name, history::key(Layout::Drizzle, file), history::drizzle_hash(file));
     let files: Vec<_> = files.map(describe).collect();
     // Drizzle takes no lock and its table has no unique key, so two processes can both record a file.
     let mut seen = BTreeSet::new();
-    let rows: Vec<&Row> = rows
-        .iter()
-        .filter(|row| seen.insert((&row.key, &row.checksum)))
-        .collect();
+    let rows: Vec<&Row> = rows.iter().filter(|row| seen.insert((&row.key, &row.checksum))).collect();
     let mut names: Vec<Option<&String>> = vec![None; rows.len()];
     let mut taken = BTreeSet::new();
     // The third pass is for a file that Drizzle ran again because it was given a later time.
-    for (by_time, by_hash, again) in [
-        (true, true, false),
-        (false, true, false),
-        (false, true, true),
-        (true, false, false),
-    ] {
+    for (by_time, by_hash, again) in
+        [(true, true, false), (false, true, false), (false, true, true), (true, false, false)]
+    {
         for (row, name) in rows.iter().zip(&mut names).filter(|(_, name)| name.is_none()) {
             let found = files.iter().find(|(file, time, hash)| {
                 (again || !taken.contains(file))
@@ -167,10 +148,8 @@ fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>
             taken.extend(*name);
         }
     }
-    let named = |(row, name): (&Row, Option<&String>)| Row {
-        key: name.unwrap_or(&row.key).clone(),
-        ..row.clone()
-    };
+    let named =
+        |(row, name): (&Row, Option<&String>)| Row { key: name.unwrap_or(&row.key).clone(), ..row.clone() };
     rows.into_iter().zip(names).map(named).collect()
 }
 
@@ -255,9 +234,8 @@ impl Reader<'_> {
         let mut seen = BTreeSet::new();
         let versioned = rows.iter().rev().filter(|row| row.state != "repeatable");
         // A baseline row stays true of the lower versions, whatever happens to its own.
-        let mut last: Vec<&Row> = versioned
-            .filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline")
-            .collect();
+        let mut last: Vec<&Row> =
+            versioned.filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline").collect();
         last.reverse();
         last
     }
@@ -302,8 +280,7 @@ impl Reader<'_> {
         let numbers = self.numbers();
         let with_state = |state: &str| -> BTreeSet<u32> {
             let rows = rows.iter().filter(|row| row.state == state);
-            rows.filter_map(|row| numbers.get(&self.identity(&row.key)).copied())
-                .collect()
+            rows.filter_map(|row| numbers.get(&self.identity(&row.key)).copied()).collect()
         };
         let mut applied = with_state("applied");
         let Some((key, squashed)) = &self.baseline else {
@@ -349,19 +326,12 @@ impl Reader<'_> {
         }
         let squashed = self.baseline.as_ref().filter(|(key, _)| key == mark);
         let numbered = (1..).zip(&self.keys).filter(|(_, key)| {
-            if self.layout == Layout::Atlas {
-                *key <= mark
-            } else {
-                number(key) <= number(mark)
-            }
+            if self.layout == Layout::Atlas { *key <= mark } else { number(key) <= number(mark) }
         });
         let mut applied: Vec<u32> = numbered.map(|(version, _)| version).collect();
         if let Some((key, versions)) = squashed {
             if versions.iter().any(|version| !applied.contains(version)) && self.keys.contains(key) {
-                return Err(format!(
-                    "its version, {}, may be an early file {AMBIGUOUS}",
-                    names([key])
-                ));
+                return Err(format!("its version, {}, may be an early file {AMBIGUOUS}", names([key])));
             }
             // The baseline's file lacks a version that was merged after it.
             let ran_file = |row: &&Row| {
@@ -375,11 +345,8 @@ impl Reader<'_> {
             applied.extend(versions.iter());
         }
         // Flyway can undo a version that a baseline row names.
-        let undone: Vec<_> = rows
-            .iter()
-            .filter(|row| row.state == "undone")
-            .map(|row| number(&row.key))
-            .collect();
+        let undone: Vec<_> =
+            rows.iter().filter(|row| row.state == "undone").map(|row| number(&row.key)).collect();
         applied.retain(|version| !undone.contains(&number(&self.keys[*version as usize - 1])));
         Ok(applied)
     }
@@ -389,22 +356,14 @@ impl Reader<'_> {
         let numbers = self.numbers();
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
         let is_start = |row: &Row| is_baseline(row) || numbers.get(&self.identity(&row.key)) == Some(&1);
-        let applied: Vec<&Row> = rows
-            .iter()
-            .copied()
-            .filter(|row| row.state == "applied")
-            .collect();
+        let applied: Vec<&Row> = rows.iter().copied().filter(|row| row.state == "applied").collect();
         // What ran before the channel's first file was squashed into that file.
         let start = applied.iter().position(|row| is_start(row)).unwrap_or(0);
         let is_unknown = |row: &&&Row| {
             let is_squashed = floor.is_some_and(|floor| number(&row.key) <= *floor);
             !numbers.contains_key(&self.identity(&row.key)) && !is_baseline(row) && !is_squashed
         };
-        let unknown: Vec<&String> = applied[start..]
-            .iter()
-            .filter(is_unknown)
-            .map(|row| &row.key)
-            .collect();
+        let unknown: Vec<&String> = applied[start..].iter().filter(is_unknown).map(|row| &row.key).collect();
         match unknown.is_empty() {
             true => Ok(()),
             false => Err(lacking(unknown)),
@@ -427,9 +386,7 @@ fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
 fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     let mut keys = keys.into_iter();
     let shown = keys.by_ref().take(NAMED_MAX);
-    let shown: Vec<String> = shown
-        .map(|key| clip(&key.escape_debug().to_string(), KEY_CHARS_MAX))
-        .collect();
+    let shown: Vec<String> = shown.map(|key| clip(&key.escape_debug().to_string(), KEY_CHARS_MAX)).collect();
     match keys.count() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),

@@ -14,11 +14,7 @@ pub(crate) fn parts(name: &str) -> (&str, &str) {
 
 /// The argument of `-- atlas:NAME` among the comments that begin the file.
 pub(crate) fn directive<'a>(file: &'a File, name: &str) -> Option<&'a str> {
-    let mut comments = file
-        .text()
-        .ok()?
-        .lines()
-        .map_while(|line| line.strip_prefix("--"));
+    let mut comments = file.text().ok()?.lines().map_while(|line| line.strip_prefix("--"));
     comments.find_map(|comment| {
         let rest = comment.trim().strip_prefix("atlas:")?;
         let (found, argument) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -28,11 +24,7 @@ pub(crate) fn directive<'a>(file: &'a File, name: &str) -> Option<&'a str> {
 
 /// Atlas takes a comment for the whole file's only if an empty line follows the comments.
 pub(crate) fn is_checkpoint(file: &File) -> bool {
-    let next = file
-        .text()
-        .unwrap_or_default()
-        .lines()
-        .find(|line| !line.starts_with("--"));
+    let next = file.text().unwrap_or_default().lines().find(|line| !line.starts_with("--"));
     directive(file, "checkpoint").is_some() && next.is_none_or(|line| line.trim().is_empty())
 }
 

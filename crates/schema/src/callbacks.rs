@@ -56,11 +56,7 @@ pub fn arrange(
         *repeatables = rest;
         taken
     };
-    let (start, before, after) = (
-        take(Phase::Start),
-        take(Phase::BeforeEach),
-        take(Phase::AfterEach),
-    );
+    let (start, before, after) = (take(Phase::Start), take(Phase::BeforeEach), take(Phase::AfterEach));
     let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
     for file in versions.iter_mut().chain(files) {
         // Flyway keeps one session, and Reeve resets it after each file.
@@ -76,13 +72,10 @@ pub fn arrange(
 }
 
 fn statements(callbacks: &[Migration], history: &Option<String>) -> impl Iterator<Item = Statement> {
-    callbacks
-        .iter()
-        .filter(move |callback| callback.history == *history)
-        .flat_map(|callback| {
-            callback.up.statements.iter().map(move |statement| Statement {
-                callback: Some(callback.file.path.clone()),
-                ..statement.clone()
-            })
+    callbacks.iter().filter(move |callback| callback.history == *history).flat_map(|callback| {
+        callback.up.statements.iter().map(move |statement| Statement {
+            callback: Some(callback.file.path.clone()),
+            ..statement.clone()
         })
+    })
 }

@@ -15,10 +15,8 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Compresses with gzip and cuts the result. There is always at least one chunk.
 pub fn pack(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let packed = encoder
-        .write_all(bytes)
-        .and_then(|()| encoder.finish())
-        .expect("writing to memory does not fail");
+    let packed =
+        encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("writing to memory does not fail");
     packed.chunks(CHUNK_BYTES_MAX).map(<[u8]>::to_vec).collect()
 }
 

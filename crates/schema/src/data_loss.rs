@@ -8,17 +8,8 @@ const DEPTH_MAX: usize = 4;
 /// What `ALTER TABLE` can drop without losing values.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];
 /// With `CASCADE`, these take tables or columns along.
-const CONTAINERS: [&str; 9] = [
-    "collation",
-    "domain",
-    "extension",
-    "function",
-    "materialized",
-    "routine",
-    "schema",
-    "type",
-    "view",
-];
+const CONTAINERS: [&str; 9] =
+    ["collation", "domain", "extension", "function", "materialized", "routine", "schema", "type", "view"];
 /// A statement begins after these in PL/pgSQL.
 const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
 /// Stands for a part of a statement that is computed at run time, as in `format`.
@@ -32,25 +23,17 @@ impl Script {
         for statement in &self.statements {
             let words = tokens(&statement.sql);
             let starts = |choices: &[&str]| is_any(words.first(), choices);
-            let is_routine = words
-                .iter()
-                .take(4)
-                .any(|word| word.is("function") || word.is("procedure"));
+            let is_routine = words.iter().take(4).any(|word| word.is("function") || word.is("procedure"));
             if starts(&["create"]) && is_routine {
-                let name = words
-                    .windows(2)
-                    .find(|pair| pair[1].is("("))
-                    .map(|pair| pair[0].value().to_lowercase());
+                let name =
+                    words.windows(2).find(|pair| pair[1].is("(")).map(|pair| pair[0].value().to_lowercase());
                 routines.extend(name.zip(in_code(&words, DEPTH_MAX)));
                 continue;
             }
             let direct = in_code(&words, if starts(&["do"]) { DEPTH_MAX } else { 0 });
             let called = || {
                 let text = starts(&["do", "select", "with"]).then(|| statement.sql.to_lowercase())?;
-                routines
-                    .iter()
-                    .find(|(name, _)| text.contains(name.as_str()))
-                    .map(|(_, kind)| *kind)
+                routines.iter().find(|(name, _)| text.contains(name.as_str())).map(|(_, kind)| *kind)
             };
             if let Some(kind) = direct.or_else(called) {
                 return Some((statement.line, kind));
@@ -61,9 +44,7 @@ impl Script {
 }
 
 fn tokens(text: &str) -> Vec<Token<'_>> {
-    Lexer::new(text)
-        .filter(|token| token.class != Class::Comment)
-        .collect()
+    Lexer::new(text).filter(|token| token.class != Class::Comment).collect()
 }
 
 fn is_any(word: Option<&Token<'_>>, choices: &[&str]) -> bool {
@@ -73,15 +54,13 @@ fn is_any(word: Option<&Token<'_>>, choices: &[&str]) -> bool {
 fn in_code(words: &[Token<'_>], depth: usize) -> Option<&'static str> {
     let mut strings = words.iter().filter(|word| depth > 0 && is_string(word));
     let direct = words.split(|word| word.is(";")).find_map(in_statement);
-    direct
-        .or_else(|| strings.find_map(|text| in_code(&tokens(&text.value()), depth - 1)))
-        .or_else(|| {
-            let deeper = depth.checked_sub(1)?;
-            words
-                .split(|word| word.is(";"))
-                .filter_map(concatenated)
-                .find_map(|text| in_code(&tokens(&text), deeper))
-        })
+    direct.or_else(|| strings.find_map(|text| in_code(&tokens(&text.value()), depth - 1))).or_else(|| {
+        let deeper = depth.checked_sub(1)?;
+        words
+            .split(|word| word.is(";"))
+            .filter_map(concatenated)
+            .find_map(|text| in_code(&tokens(&text), deeper))
+    })
 }
 
 fn is_string(word: &Token<'_>) -> bool {
@@ -90,10 +69,7 @@ fn is_string(word: &Token<'_>) -> bool {
 
 /// The text that a statement builds from several strings.
 fn concatenated(words: &[Token<'_>]) -> Option<String> {
-    if !words
-        .iter()
-        .any(|word| is_any(Some(word), &["|", "concat", "concat_ws"]))
-    {
+    if !words.iter().any(|word| is_any(Some(word), &["|", "concat", "concat_ws"])) {
         return None;
     }
     let mut text = String::new();
@@ -161,54 +137,29 @@ mod tests {
             ("-- squawk-ignore-file\nTRUNCATE t", "TRUNCATE"),
             ("WITH d AS (DELETE FROM t RETURNING 1) SELECT 1", "DELETE"),
             ("MERGE INTO t USING s ON true WHEN MATCHED THEN DELETE", "DELETE"),
-            (
-                "DO $$ BEGIN EXECUTE format('DROP TABLE %I', 't'); END $$",
-                "DROP TABLE",
-            ),
+            ("DO $$ BEGIN EXECUTE format('DROP TABLE %I', 't'); END $$", "DROP TABLE"),
             (&format!("{purge} SELECT purge()"), "DELETE"),
             (purge, ""),
             (
                 "do $$ begin execute 'drop schema ' || quote_ident('old') || ' cascade'; end $$",
                 "DROP with CASCADE",
             ),
-            (
-                "do $$ begin execute 'alter table '||t||' drop '||'body'; end $$",
-                "DROP COLUMN",
-            ),
-            (
-                "do $$ begin execute 'alter table '||t||' drop constraint '||c; end $$",
-                "",
-            ),
-            (
-                "do $$ begin execute 'drop '||kind||' old'; end $$",
-                "DROP of a computed kind of object",
-            ),
+            ("do $$ begin execute 'alter table '||t||' drop '||'body'; end $$", "DROP COLUMN"),
+            ("do $$ begin execute 'alter table '||t||' drop constraint '||c; end $$", ""),
+            ("do $$ begin execute 'drop '||kind||' old'; end $$", "DROP of a computed kind of object"),
             ("select lo_unlink(oid) from t", "removal of large objects"),
-            (
-                "ALTER TABLE t DROP CONSTRAINT c, ALTER a DROP NOT NULL, ALTER a DROP DEFAULT",
-                "",
-            ),
+            ("ALTER TABLE t DROP CONSTRAINT c, ALTER a DROP NOT NULL, ALTER a DROP DEFAULT", ""),
             ("CREATE TABLE t (a int REFERENCES u ON DELETE CASCADE)", ""),
             ("DROP INDEX i; DROP VIEW v; DROP TYPE mood", ""),
             ("DROP VIEW v CASCADE", "DROP with CASCADE"),
             ("ALTER TABLE t SET UNLOGGED", "SET UNLOGGED"),
             ("CREATE TRIGGER g BEFORE TRUNCATE ON t EXECUTE FUNCTION f()", ""),
             ("INSERT INTO t VALUES ('DROP TABLE t')", ""),
-            (
-                "-- migrate:up\nCREATE TABLE t ();\n-- migrate:down\nDROP TABLE t;",
-                "",
-            ),
+            ("-- migrate:up\nCREATE TABLE t ();\n-- migrate:down\nDROP TABLE t;", ""),
         ] {
-            let file = File {
-                path: "1_a.sql".into(),
-                bytes: sql.into(),
-            };
+            let file = File { path: "1_a.sql".into(), bytes: sql.into() };
             let parsed = Migration::parse(Layout::Numbered, Kind::Version, "1_a".into(), file, None).unwrap();
-            assert_eq!(
-                parsed.up.data_loss().map_or("", |(_, kind)| kind),
-                expected,
-                "{sql}"
-            );
+            assert_eq!(parsed.up.data_loss().map_or("", |(_, kind)| kind), expected, "{sql}");
         }
     }
 }

@@ -40,15 +40,12 @@ impl File {
         }
         // Release 0.1 read a Drizzle folder as numbered files, and recorded their checksums without notes.
         let without_notes = notes::get(self, notes::WHEN).map(|_| self.as_written());
-        [self.bytes.as_slice()]
-            .into_iter()
-            .chain(without_notes)
-            .any(|bytes| {
-                [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {
-                    let body = with_line_ending(without_bom(bytes), ending);
-                    is(b"", &body) || is(BOM, &body)
-                })
+        [self.bytes.as_slice()].into_iter().chain(without_notes).any(|bytes| {
+            [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {
+                let body = with_line_ending(without_bom(bytes), ending);
+                is(b"", &body) || is(BOM, &body)
             })
+        })
     }
 
     /// The bytes as they were on disk.
@@ -58,9 +55,7 @@ impl File {
 
     /// Whether the file starts as pg_dump starts its output.
     pub(crate) fn has_dump_header(&self) -> bool {
-        let mut lines = without_bom(&self.bytes)
-            .split(|byte| *byte == b'\n')
-            .map(<[u8]>::trim_ascii_end);
+        let mut lines = without_bom(&self.bytes).split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
         lines.next() == Some(b"--") && lines.next() == Some(b"-- PostgreSQL database dump")
     }
 
@@ -83,11 +78,7 @@ impl File {
             ));
         }
         if bytes.starts_with(b"\x1F\x8B") {
-            return Err(Error::new(
-                &self.path,
-                "the file is compressed",
-                "unpack it with gunzip",
-            ));
+            return Err(Error::new(&self.path, "the file is compressed", "unpack it with gunzip"));
         }
         if let Some(at) = memchr(0, bytes) {
             return Err(Error::at(

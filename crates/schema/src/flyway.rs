@@ -115,13 +115,7 @@ impl Settings {
         let mut strip = |line| bytes.strip_suffix(line).map(|rest| bytes = rest).is_some();
         let no_placeholders = strip(NO_PLACEHOLDERS);
         let no_transaction = strip(NO_TRANSACTION);
-        (
-            Settings {
-                no_transaction,
-                no_placeholders,
-            },
-            bytes,
-        )
+        (Settings { no_transaction, no_placeholders }, bytes)
     }
 }
 

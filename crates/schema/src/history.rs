@@ -14,10 +14,7 @@ use crate::{Kind, Layout, Migration, Setup, atlas, notes};
 
 /// Creates each history's table unless it exists. `None` for a layout without one.
 pub fn create_table(setup: &Setup) -> Option<String> {
-    let tables: Option<Vec<String>> = setup
-        .each_history()
-        .map(|(_, own)| create_one_table(&own))
-        .collect();
+    let tables: Option<Vec<String>> = setup.each_history().map(|(_, own)| create_one_table(&own)).collect();
     Some(tables?.join("; "))
 }
 
@@ -54,10 +51,7 @@ fn create_one_table(setup: &Setup) -> Option<String> {
         ),
         Layout::GolangMigrate => ("version bigint NOT NULL PRIMARY KEY, dirty boolean NOT NULL", ""),
         Layout::Dbmate => ("version varchar PRIMARY KEY", ""),
-        Layout::Drizzle => (
-            "id serial PRIMARY KEY, hash pg_catalog.text NOT NULL, created_at bigint",
-            "",
-        ),
+        Layout::Drizzle => ("id serial PRIMARY KEY, hash pg_catalog.text NOT NULL, created_at bigint", ""),
         Layout::Diesel => (
             "version varchar(50) PRIMARY KEY NOT NULL, run_on timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP",
             "",
@@ -87,17 +81,12 @@ fn create_one_table(setup: &Setup) -> Option<String> {
         Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => return None,
     };
     let schema = create_schema(schema).map(|sql| sql + "; ").unwrap_or_default();
-    Some(format!(
-        "{schema}CREATE TABLE IF NOT EXISTS {table} ({columns}){then}"
-    ))
+    Some(format!("{schema}CREATE TABLE IF NOT EXISTS {table} ({columns}){then}"))
 }
 
 /// Records a migration as applied. `None` for a seed or a callback, and for a layout without a history table.
 pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<String> {
-    let (setup, migration) = (
-        &setup.of_history(migration.history.as_ref()),
-        &*migration.in_its_history(),
-    );
+    let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
     let Migration { kind, name, file, .. } = migration;
     if *kind == Kind::Seed {
         return None;
@@ -191,10 +180,7 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
 
 /// Removes the record of a version that was rolled back to `previous`. `None` for a layout without a history table.
 pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>) -> Option<String> {
-    let (setup, migration) = (
-        &setup.of_history(migration.history.as_ref()),
-        &*migration.in_its_history(),
-    );
+    let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
     let name = &migration.name;
     let condition = match setup.layout {
         Layout::Prisma => format!("migration_name = {}", literal(name)),
@@ -227,30 +213,20 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
 
 /// Gives a repaired version's row the checksum of its new text, so that the tool's own validation passes.
 pub fn update_checksum(setup: &Setup, migration: &Migration) -> Option<String> {
-    let (setup, migration) = (
-        &setup.of_history(migration.history.as_ref()),
-        &*migration.in_its_history(),
-    );
+    let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
     let (key, file) = (literal(&key(setup.layout, migration)?), &migration.file);
     let (checksum, condition) = match setup.layout {
-        Layout::Prisma => (
-            format!("'{}'", hex::encode(Sha256::digest(&file.bytes))),
-            format!("migration_name = {key}"),
-        ),
-        Layout::Flyway => (
-            flyway::checksum(file).to_string(),
-            format!("version = {key} AND type = 'SQL'"),
-        ),
-        Layout::Sqlx => (
-            format!("'\\x{}'", hex::encode(Sha384::digest(&file.bytes))),
-            format!("version = {key}"),
-        ),
+        Layout::Prisma => {
+            (format!("'{}'", hex::encode(Sha256::digest(&file.bytes))), format!("migration_name = {key}"))
+        }
+        Layout::Flyway => (flyway::checksum(file).to_string(), format!("version = {key} AND type = 'SQL'")),
+        Layout::Sqlx => {
+            (format!("'\\x{}'", hex::encode(Sha384::digest(&file.bytes))), format!("version = {key}"))
+        }
         _ => return None,
     };
     let table = setup.history_table()?;
-    Some(format!(
-        "UPDATE {table} SET checksum = {checksum} WHERE {condition}"
-    ))
+    Some(format!("UPDATE {table} SET checksum = {checksum} WHERE {condition}"))
 }
 
 /// What the history table calls a version.
@@ -263,12 +239,7 @@ pub fn key(layout: Layout, migration: &Migration) -> Option<String> {
             Some(number_and_title(name)?.0.to_string())
         }
         Layout::Dbmate | Layout::Supabase => Some(leading_digits(name).to_owned()),
-        Layout::Drizzle => Some(
-            notes::get(&migration.file, notes::WHEN)?
-                .parse::<i64>()
-                .ok()?
-                .to_string(),
-        ),
+        Layout::Drizzle => Some(notes::get(&migration.file, notes::WHEN)?.parse::<i64>().ok()?.to_string()),
         Layout::Diesel => Some(diesel_version(name)),
         Layout::Atlas => Some(atlas::parts(name).0.to_owned()),
         Layout::Numbered | Layout::Dump | Layout::Manifest => None,

@@ -65,10 +65,7 @@ impl Layout {
 
     /// Whether the tool, with its default settings, applies a new migration that sorts before an applied one.
     pub fn allows_out_of_order(self) -> bool {
-        matches!(
-            self,
-            Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel | Layout::Hasura
-        )
+        matches!(self, Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel | Layout::Hasura)
     }
 
     /// The schema that holds the history table by default.

@@ -58,10 +58,7 @@ impl Migration {
         down_file: Option<File>,
     ) -> Result<Migration, Error> {
         let rules = rules(layout, kind);
-        let (history, own_name) = name
-            .split_once('/')
-            .filter(|_| rules.history_table().is_some())
-            .unzip();
+        let (history, own_name) = name.split_once('/').filter(|_| rules.history_table().is_some()).unzip();
         let (history, own_name) = (history.map(str::to_owned), own_name.unwrap_or(&name));
         let phase = callbacks::phase(&name).filter(|_| rules == Layout::Flyway && kind == Kind::Repeatable);
         let has_version = match rules {
@@ -121,19 +118,13 @@ impl Migration {
             return script(rules, file, &[whole(rules, file)?], &self.roles).map(Some);
         }
         let sections = halves(rules, &self.file)?.down;
-        (!sections.is_empty())
-            .then(|| script(rules, &self.file, &sections, &self.roles))
-            .transpose()
+        (!sections.is_empty()).then(|| script(rules, &self.file, &sections, &self.roles)).transpose()
     }
 }
 
 /// The layout whose rules apply. A seed is not a file of the folder's tool.
 fn rules(layout: Layout, kind: Kind) -> Layout {
-    if kind == Kind::Seed {
-        Layout::Numbered
-    } else {
-        layout
-    }
+    if kind == Kind::Seed { Layout::Numbered } else { layout }
 }
 
 fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
@@ -149,10 +140,7 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
     };
     match markers {
         Some(markers) => markers.split(&file.path, file.text()?),
-        None => Ok(UpDownSections {
-            up: vec![whole(layout, file)?],
-            down: Vec::new(),
-        }),
+        None => Ok(UpDownSections { up: vec![whole(layout, file)?], down: Vec::new() }),
     }
 }
 

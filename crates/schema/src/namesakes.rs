@@ -12,14 +12,12 @@ const COMPARED_CHARS: usize = 190;
 /// What the row calls its migration, if that is not this file. A file that was only renamed has the row's checksum.
 pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> Option<&'a String> {
     let (title, checksum) = match layout {
-        Layout::Flyway => (
-            flyway::Name::parse(&file.name)?.description,
-            Some(flyway::checksum(&file.file).to_string()),
-        ),
-        Layout::Sqlx => (
-            number_and_title(&file.name)?.1.to_owned(),
-            Some(hex::encode(Sha384::digest(&file.file.bytes))),
-        ),
+        Layout::Flyway => {
+            (flyway::Name::parse(&file.name)?.description, Some(flyway::checksum(&file.file).to_string()))
+        }
+        Layout::Sqlx => {
+            (number_and_title(&file.name)?.1.to_owned(), Some(hex::encode(Sha384::digest(&file.file.bytes))))
+        }
         Layout::Supabase => (number_and_title(&file.name)?.1.to_owned(), None),
         _ => return None,
     };
@@ -40,10 +38,5 @@ pub(crate) fn flyway_script(row: &Row) -> Option<flyway::Name> {
 }
 
 fn comparable(title: &str) -> String {
-    title
-        .replace('_', " ")
-        .trim()
-        .chars()
-        .take(COMPARED_CHARS)
-        .collect()
+    title.replace('_', " ").trim().chars().take(COMPARED_CHARS).collect()
 }

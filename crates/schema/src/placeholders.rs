@@ -13,10 +13,7 @@ pub(crate) fn attach(file: &mut File, values: &[(String, String)]) {
     let mut used = BTreeMap::new();
     for (_, placeholder) in outside_comments(file.text().unwrap_or_default()) {
         let name = &placeholder[2..placeholder.len() - 1];
-        let given = values
-            .iter()
-            .rev()
-            .find(|(one, _)| one.eq_ignore_ascii_case(name));
+        let given = values.iter().rev().find(|(one, _)| one.eq_ignore_ascii_case(name));
         let filename = file.path.rsplit('/').next().filter(|_| name == "flyway:filename");
         if let Some(value) = given.map(|(_, value)| value.as_str()).or(filename) {
             used.insert(placeholder.to_owned(), value.replace(['\n', '\r'], " "));

@@ -7,14 +7,8 @@ use std::sync::Arc;
 pub const TENANT: &str = "_reeve_tenant_";
 
 /// Supabase's platform has these, and those whose names begin with `supabase_`.
-const OF_SUPABASE: [&str; 6] = [
-    "postgres",
-    "anon",
-    "authenticated",
-    "authenticator",
-    "service_role",
-    "dashboard_user",
-];
+const OF_SUPABASE: [&str; 6] =
+    ["postgres", "anon", "authenticated", "authenticator", "service_role", "dashboard_user"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -61,20 +55,13 @@ pub struct RoleMap {
 impl RoleMap {
     /// From pairs of a name and a [`Role`] as text. A name whose role this release does not know stays unmapped.
     pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> RoleMap {
-        let known = pairs
-            .into_iter()
-            .filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
-        RoleMap {
-            names: Arc::new(known.collect()),
-            knows_supabase: false,
-        }
+        let known = pairs.into_iter().filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
+        RoleMap { names: Arc::new(known.collect()), knows_supabase: false }
     }
 
     /// Maps a name, unless it is mapped already.
     pub fn add(&mut self, name: &str, role: Role) {
-        Arc::make_mut(&mut self.names)
-            .entry(name.to_owned())
-            .or_insert(role);
+        Arc::make_mut(&mut self.names).entry(name.to_owned()).or_insert(role);
     }
 
     pub fn get(&self, name: &str) -> Option<Role> {
@@ -82,10 +69,7 @@ impl RoleMap {
             "postgres" | "supabase_admin" => Some(Role::Owner),
             _ => is_of_supabase(name).then_some(Role::None),
         };
-        self.names
-            .get(name)
-            .copied()
-            .or(of_supabase.filter(|_| self.knows_supabase))
+        self.names.get(name).copied().or(of_supabase.filter(|_| self.knows_supabase))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -94,11 +78,7 @@ impl RoleMap {
 
     /// The names that stand for a role.
     pub fn names_of(&self, role: Role) -> Vec<&str> {
-        self.names
-            .iter()
-            .filter(|(_, one)| **one == role)
-            .map(|(name, _)| name.as_str())
-            .collect()
+        self.names.iter().filter(|(_, one)| **one == role).map(|(name, _)| name.as_str()).collect()
     }
 }
 

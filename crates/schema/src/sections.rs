@@ -27,11 +27,7 @@ pub(crate) struct Section<'a> {
 
 impl Section<'_> {
     pub(crate) fn whole(text: &str, no_transaction: bool) -> Section<'_> {
-        Section {
-            pieces: vec![Piece { text, line: 1 }],
-            no_transaction,
-            ..Section::default()
-        }
+        Section { pieces: vec![Piece { text, line: 1 }], no_transaction, ..Section::default() }
     }
 }
 
@@ -63,23 +59,14 @@ impl Markers {
     /// The kind of up or down marker that a text has, if any.
     pub(crate) fn find(text: &str) -> Option<Markers> {
         comment_lines(text).find_map(|(_, comment)| {
-            [Markers::Dbmate, Markers::Goose, Markers::Other]
-                .into_iter()
-                .find(|markers| {
-                    matches!(
-                        markers.parse(comment),
-                        Some(Marker::Up { .. } | Marker::Down { .. })
-                    )
-                })
+            [Markers::Dbmate, Markers::Goose, Markers::Other].into_iter().find(|markers| {
+                matches!(markers.parse(comment), Some(Marker::Up { .. } | Marker::Down { .. }))
+            })
         })
     }
 
     pub(crate) fn split<'a>(self, path: &str, text: &'a str) -> Result<UpDownSections<'a>, Error> {
-        let up_marker = if self == Markers::Goose {
-            "-- +goose Up"
-        } else {
-            "-- migrate:up"
-        };
+        let up_marker = if self == Markers::Goose { "-- +goose Up" } else { "-- migrate:up" };
         let mut halves = UpDownSections::default();
         // `None` before the first marker. tern has no up marker.
         let mut is_up = (self == Markers::Other).then_some(true);
@@ -89,28 +76,15 @@ impl Markers {
 
         let markers = comment_lines(text).filter_map(|(at, comment)| Some((at, Some(self.parse(comment)?))));
         for (at, marker) in markers.chain([(text.len(), None)]) {
-            let piece = Piece {
-                text: &text[from..at],
-                line,
-            };
+            let piece = Piece { text: &text[from..at], line };
             (from, line) = (at, line + newlines(piece.text.as_bytes()));
-            let current = is_up.and_then(|is_up| {
-                if is_up {
-                    halves.up.last_mut()
-                } else {
-                    halves.down.last_mut()
-                }
-            });
+            let current =
+                is_up.and_then(|is_up| if is_up { halves.up.last_mut() } else { halves.down.last_mut() });
             if let Some(section) = current {
                 section.add(piece, substitutes);
             } else if let Some(line) = crate::sql::first_statement_line(piece) {
                 let advice = format!("put the line {up_marker} before it");
-                return Err(Error::at(
-                    path,
-                    line,
-                    "this SQL is outside the up and down sections",
-                    advice,
-                ));
+                return Err(Error::at(path, line, "this SQL is outside the up and down sections", advice));
             }
             let misplaced = |what| Err(Error::at(path, line, what, "correct the file's markers"));
             match marker {
@@ -130,15 +104,9 @@ impl Markers {
                 }
                 Some(Marker::Up { no_transaction }) => {
                     if self == Markers::Other && is_up == Some(true) {
-                        halves
-                            .up
-                            .iter_mut()
-                            .for_each(|section| section.no_transaction |= no_transaction);
+                        halves.up.iter_mut().for_each(|section| section.no_transaction |= no_transaction);
                     } else {
-                        halves.up.push(Section {
-                            no_transaction,
-                            ..Section::default()
-                        });
+                        halves.up.push(Section { no_transaction, ..Section::default() });
                     }
                     is_up = Some(true);
                 }
@@ -146,10 +114,7 @@ impl Markers {
                     return misplaced("this down marker follows no up marker");
                 }
                 Some(Marker::Down { no_transaction }) => {
-                    halves.down.push(Section {
-                        no_transaction,
-                        ..Section::default()
-                    });
+                    halves.down.push(Section { no_transaction, ..Section::default() });
                     is_up = Some(false);
                 }
                 Some(Marker::StatementBegin) => open_statement = Some(line),
@@ -190,34 +155,23 @@ impl Markers {
         };
         match self {
             Markers::Dbmate => direction(comment, "migrate:up", "migrate:down", "transaction:false"),
-            Markers::Goose => Some(
-                match comment
-                    .strip_prefix("+goose")?
-                    .trim()
-                    .to_ascii_lowercase()
-                    .as_str()
-                {
-                    "up" => Marker::Up {
-                        no_transaction: false,
-                    },
-                    "down" => Marker::Down {
-                        no_transaction: false,
-                    },
+            Markers::Goose => {
+                Some(match comment.strip_prefix("+goose")?.trim().to_ascii_lowercase().as_str() {
+                    "up" => Marker::Up { no_transaction: false },
+                    "down" => Marker::Down { no_transaction: false },
                     "statementbegin" => Marker::StatementBegin,
                     "statementend" => Marker::StatementEnd,
                     "no transaction" => Marker::NoTransaction,
                     "envsub on" => Marker::Substitute(true),
                     "envsub off" => Marker::Substitute(false),
                     _ => Marker::Unknown,
-                },
-            ),
+                })
+            }
             Markers::Other => match comment {
-                "Up Migration" => Some(Marker::Up {
-                    no_transaction: false,
-                }),
-                "Down Migration" | "-- create above / drop below ----" => Some(Marker::Down {
-                    no_transaction: false,
-                }),
+                "Up Migration" => Some(Marker::Up { no_transaction: false }),
+                "Down Migration" | "-- create above / drop below ----" => {
+                    Some(Marker::Down { no_transaction: false })
+                }
                 _ => direction(comment.strip_prefix("+migrate ")?, "Up", "Down", "notransaction"),
             },
         }

@@ -63,14 +63,9 @@ impl Setup {
 
     /// The setup of one history alone: a further one's, or the main one's.
     pub fn of_history(&self, schema: Option<&String>) -> Setup {
-        let mut own = Setup {
-            histories: BTreeSet::new(),
-            ..self.clone()
-        };
+        let mut own = Setup { histories: BTreeSet::new(), ..self.clone() };
         if let Some(schema) = schema {
-            own.history = self
-                .history_names()
-                .map(|(_, table)| (schema.clone(), table.to_owned()));
+            own.history = self.history_names().map(|(_, table)| (schema.clone(), table.to_owned()));
             if own.search_path.is_empty() {
                 own.search_path.push("public".to_owned());
             }
@@ -89,9 +84,7 @@ impl Setup {
 
     /// The tables of all histories, as SQL.
     pub fn history_tables(&self) -> Vec<String> {
-        self.each_history()
-            .filter_map(|(_, own)| own.history_table())
-            .collect()
+        self.each_history().filter_map(|(_, own)| own.history_table()).collect()
     }
 
     /// Makes a script of a further history run in that history's schema.
@@ -103,10 +96,7 @@ impl Setup {
 
     /// Where an extension goes that the agent creates, unless its statement names a schema.
     pub fn extension_schema(&self) -> &str {
-        let first = self
-            .search_path
-            .first()
-            .filter(|_| self.search_path.iter().all(|name| name != "public"));
+        let first = self.search_path.first().filter(|_| self.search_path.iter().all(|name| name != "public"));
         first.map_or("public", String::as_str)
     }
 
@@ -134,33 +124,21 @@ impl Setup {
 
     /// The statements that create the schemas of the `search_path`, unless they exist.
     pub fn create_schemas(&self) -> Option<String> {
-        let statements: Vec<String> = self
-            .search_path
-            .iter()
-            .chain(&self.histories)
-            .filter_map(|name| create_schema(name))
-            .collect();
+        let statements: Vec<String> =
+            self.search_path.iter().chain(&self.histories).filter_map(|name| create_schema(name)).collect();
         (!statements.is_empty()).then(|| statements.join("; "))
     }
 
     /// Lets a file's own `CREATE SCHEMA` fail for a schema that Reeve has created before it.
     pub fn allow_existing_schemas(&self, migration: &mut Migration) {
         let history = self.history_names().map(|(schema, _)| schema);
-        let created = self
-            .search_path
-            .iter()
-            .chain(&self.histories)
-            .map(String::as_str)
-            .chain(history);
+        let created = self.search_path.iter().chain(&self.histories).map(String::as_str).chain(history);
         let created: Vec<&str> = created.filter(|name| *name != "public").collect();
         if created.is_empty() {
             return;
         }
         for statement in &mut migration.up.statements {
-            if statement
-                .created_schema()
-                .is_some_and(|name| created.contains(&name.as_str()))
-            {
+            if statement.created_schema().is_some_and(|name| created.contains(&name.as_str())) {
                 statement.action = Action::Optional;
             }
         }

@@ -40,10 +40,7 @@ pub fn plan<'a>(
     is_asked: bool,
 ) -> Result<Option<Squash<'a>>, Error> {
     if folder.layout == Layout::Atlas
-        && folder
-            .versions
-            .first()
-            .is_some_and(|first| atlas::is_checkpoint(&first.file))
+        && folder.versions.first().is_some_and(|first| atlas::is_checkpoint(&first.file))
     {
         let is_pushed = baseline.is_some_and(|old| old.name == folder.versions[0].name);
         return of_atlas(folder, versions, is_pushed.then_some(stood_for));
@@ -75,9 +72,7 @@ pub fn plan<'a>(
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };
     let (earlier, later) = versions.split_at(first_kept);
-    let squashed = earlier
-        .iter()
-        .chain(later.iter().filter(|stored| is_merged_late(stored)));
+    let squashed = earlier.iter().chain(later.iter().filter(|stored| is_merged_late(stored)));
     let stands_for: Vec<String> = squashed.map(|stored| stored.name.to_owned()).collect();
     if stands_for.is_empty() || versions.iter().any(is_first) {
         return Err(Error::new(
@@ -86,11 +81,7 @@ pub fn plan<'a>(
             "put one file with the whole schema in place of the oldest ones, or leave out --squash",
         ));
     }
-    Ok(Some(Squash {
-        baseline: first,
-        stands_for,
-        versions: rest.iter().collect(),
-    }))
+    Ok(Some(Squash { baseline: first, stands_for, versions: rest.iter().collect() }))
 }
 
 /// The files before a checkpoint are stored from the first push on, for databases that are imported without them.
@@ -100,11 +91,8 @@ fn of_atlas<'a>(
     stood_for: Option<&[String]>,
 ) -> Result<Option<Squash<'a>>, Error> {
     let baseline = &folder.versions[0];
-    let mut stands_for: BTreeSet<&str> = stored
-        .iter()
-        .map(|one| one.name)
-        .filter(|name| *name <= baseline.name.as_str())
-        .collect();
+    let mut stands_for: BTreeSet<&str> =
+        stored.iter().map(|one| one.name).filter(|name| *name <= baseline.name.as_str()).collect();
     let mut versions = Vec::new();
     for (name, parsed) in &folder.squashed {
         let version = parsed.as_ref().map_err(Error::clone)?;
@@ -118,15 +106,9 @@ fn of_atlas<'a>(
         return Ok(None);
     }
     versions.extend(&folder.versions[1..]);
-    let stands_for = stood_for.map_or_else(
-        || stands_for.into_iter().map(str::to_owned).collect(),
-        <[String]>::to_vec,
-    );
-    Ok(Some(Squash {
-        baseline,
-        stands_for,
-        versions,
-    }))
+    let stands_for =
+        stood_for.map_or_else(|| stands_for.into_iter().map(str::to_owned).collect(), <[String]>::to_vec);
+    Ok(Some(Squash { baseline, stands_for, versions }))
 }
 
 fn of_flyway<'a>(folder: &'a Folder, stored: &[Stored<'_>]) -> Result<Option<Squash<'a>>, Error> {
@@ -148,11 +130,7 @@ fn of_flyway<'a>(folder: &'a Folder, stored: &[Stored<'_>]) -> Result<Option<Squ
         }
     }
     versions.extend(&folder.versions[1..]);
-    Ok(Some(Squash {
-        baseline,
-        stands_for,
-        versions,
-    }))
+    Ok(Some(Squash { baseline, stands_for, versions }))
 }
 
 pub(crate) fn flyway_baseline(name: &str) -> Option<Name> {

@@ -32,10 +32,8 @@ impl Tls {
             false => http_client::roots_in(ca_certificates(ca_pem)?.as_bytes())?,
         };
         let key = (!identity_pem.is_empty()).then(|| certified_key(identity_pem));
-        let identity = Arc::new(Identity {
-            key: key.transpose()?.map(Arc::new),
-            was_requested: AtomicBool::new(false),
-        });
+        let identity =
+            Arc::new(Identity { key: key.transpose()?.map(Arc::new), was_requested: AtomicBool::new(false) });
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -167,9 +165,7 @@ fn certified_key(pem: &str) -> Result<CertifiedKey, String> {
     let key = key.and_then(|key| sign::any_supported_type(&key).ok());
     let key = key.ok_or("the key is damaged, or is not RSA with at least 2048 bits, ECDSA or Ed25519")?;
     let chain = certificates(pem)?;
-    let mut chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
-        .flatten()
-        .collect();
+    let mut chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).flatten().collect();
     // rustls's own check refuses X.509 version 1, which `openssl x509 -req` writes and servers accept.
     let public = key.public_key().map(|public| public.to_vec()).unwrap_or_default();
     let has_key =
@@ -187,10 +183,7 @@ fn blocks(pem: &str, is_wanted: fn(&str) -> bool) -> Vec<String> {
         let (label, rest) = text.split_once("-----").filter(|(label, _)| is_wanted(label))?;
         let (body, _) = rest.split_once("-----END ")?;
         let lines: Vec<&str> = body.split_whitespace().collect();
-        Some(format!(
-            "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-            lines.join("\n")
-        ))
+        Some(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))
     };
     pem.split("-----BEGIN ").skip(1).filter_map(block).collect()
 }

@@ -121,13 +121,7 @@ impl Endpoint {
             .pool_idle_timeout(Duration::from_secs(2))
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Endpoint {
-            url,
-            client,
-            tls,
-            authorization,
-            timeout,
-        })
+        Ok(Endpoint { url, client, tls, authorization, timeout })
     }
 
     /// Signs one message with each key, and sends it. Only a 2xx status is a success.
@@ -138,10 +132,7 @@ impl Endpoint {
         content_type: &str,
         body: Bytes,
     ) -> Result<(), PostError> {
-        let timestamp = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs();
+        let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let signatures: Vec<String> = keys.iter().map(|key| sign(key, id, timestamp, &body)).collect();
         let timeouts = (1 + body.len() / BYTES_PER_TIMEOUT).min(TIMEOUTS_MAX);
         let mut request = self
@@ -203,9 +194,7 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     if let Ok(seconds) = value.parse::<f64>() {
         return (seconds >= 0.0).then(|| Duration::from_secs_f64(seconds.min(u32::MAX.into())));
     }
-    let date = headers
-        .get(DATE)
-        .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+    let date = headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
     let until = httpdate::parse_http_date(value).ok()?;
     Some(until.duration_since(date.unwrap_or(now)).unwrap_or_default())
 }
@@ -218,9 +207,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let found = tokio::net::lookup_host((host, port)).await?;
     let usable: Vec<SocketAddr> = found.filter(|found| may_resolve_to(host, found.ip())).collect();
     match usable.is_empty() {
-        true => Err(io::Error::other(
-            "its name resolves to a loopback, link-local or other special address",
-        )),
+        true => Err(io::Error::other("its name resolves to a loopback, link-local or other special address")),
         false => Ok(usable),
     }
 }
@@ -263,12 +250,7 @@ mod tests {
         let key = secret_key(&secret).unwrap();
         assert_eq!(*secret_text(&key), secret);
         assert_eq!(
-            sign(
-                &key,
-                "msg_p5jXN8AQM9LWM0D4loKWxJek",
-                1_614_265_330,
-                br#"{"test": 2432232314}"#
-            ),
+            sign(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#),
             "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
         );
         assert!(secret_key("AAAA").is_none());
@@ -286,11 +268,7 @@ mod tests {
             ("Sun Nov  6 08:49:37 1994", None, Some(37)),
             ("Sun, 06 Nov 1994 08:00:00 GMT", None, Some(0)),
             // The server's clock is an hour ahead.
-            (
-                "Sun, 06 Nov 1994 09:49:37 GMT",
-                Some("Sun, 06 Nov 1994 09:49:30 GMT"),
-                Some(7),
-            ),
+            ("Sun, 06 Nov 1994 09:49:37 GMT", Some("Sun, 06 Nov 1994 09:49:30 GMT"), Some(7)),
             ("-1", None, None),
             ("soon", None, None),
             ("", None, None),
@@ -298,11 +276,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(RETRY_AFTER, value.parse().unwrap());
             headers.extend(date.map(|date: &str| (DATE, date.parse::<HeaderValue>().unwrap())));
-            assert_eq!(
-                retry_after(&headers, now).map(|pause| pause.as_secs()),
-                seconds,
-                "{value}"
-            );
+            assert_eq!(retry_after(&headers, now).map(|pause| pause.as_secs()), seconds, "{value}");
         }
     }
 
@@ -324,11 +298,7 @@ mod tests {
             ("localhost", "127.0.0.1", true),
             ("localhost", "192.0.2.1", false),
         ] {
-            assert_eq!(
-                may_resolve_to(host, address.parse().unwrap()),
-                is_usable,
-                "{host} {address}"
-            );
+            assert_eq!(may_resolve_to(host, address.parse().unwrap()), is_usable, "{host} {address}");
         }
     }
 }

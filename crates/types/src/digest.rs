@@ -107,13 +107,7 @@ impl ser::Error for HashError {
 
 impl Hasher {
     fn new(between: fn()) -> Hasher {
-        Hasher {
-            sum: Sha256::new(),
-            gathered: [0; GATHERED_MAX],
-            len: 0,
-            emptied: 0,
-            between,
-        }
+        Hasher { sum: Sha256::new(), gathered: [0; GATHERED_MAX], len: 0, emptied: 0, between }
     }
 
     #[inline]

@@ -33,21 +33,14 @@ impl Stamp {
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
         let month_of_year = (5 * day_of_year + 2) / 153;
         let months = (era * 400 + year_of_era) * 12 + month_of_year + 2;
-        (
-            months / 12,
-            months % 12 + 1,
-            day_of_year - (153 * month_of_year + 2) / 5 + 1,
-        )
+        (months / 12, months % 12 + 1, day_of_year - (153 * month_of_year + 2) / 5 + 1)
     }
 
     /// In RFC 3339, with milliseconds.
     pub fn rfc3339(self) -> String {
         let ((year, month, day), seconds) = (self.date(), self.0 / 1_000);
         let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-        format!(
-            "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z",
-            self.0 % 1_000
-        )
+        format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", self.0 % 1_000)
     }
 }
 
@@ -325,10 +318,7 @@ mod tests {
 
     #[test]
     fn ids_keep_their_shape() {
-        assert_eq!(
-            TenantId::from_random(0x0123_4567_89ab_cdef).as_str(),
-            "t_456789abcdef"
-        );
+        assert_eq!(TenantId::from_random(0x0123_4567_89ab_cdef).as_str(), "t_456789abcdef");
         assert!(TenantId::parse("t_456789abcdef").is_ok());
         for odd in [
             "",
@@ -349,19 +339,9 @@ mod tests {
         fn hold<T: Ord + fmt::Display>(make: fn(u64) -> T) {
             // Each place with the least and the greatest of both kinds of digit.
             let numbers = (0..16).flat_map(|position| [0, 1, 9, 10, 15].map(|digit| digit << (4 * position)));
-            let ids: Vec<T> = numbers
-                .flat_map(|number: u64| [number, !number])
-                .map(make)
-                .collect();
-            for (one, other) in ids
-                .iter()
-                .flat_map(|one| ids.iter().map(move |other| (one, other)))
-            {
-                assert_eq!(
-                    one.cmp(other),
-                    one.to_string().cmp(&other.to_string()),
-                    "{one}, {other}"
-                );
+            let ids: Vec<T> = numbers.flat_map(|number: u64| [number, !number]).map(make).collect();
+            for (one, other) in ids.iter().flat_map(|one| ids.iter().map(move |other| (one, other))) {
+                assert_eq!(one.cmp(other), one.to_string().cmp(&other.to_string()), "{one}, {other}");
             }
         }
         hold(TenantId::from_random);

@@ -52,24 +52,12 @@ struct DecodedParts<'a> {
 impl Sealed {
     /// None when it is longer than any secret is.
     pub fn new(parts: Parts<'_>) -> Option<Sealed> {
-        let Parts {
-            kid,
-            version,
-            nonce,
-            aad,
-            ciphertext,
-        } = parts;
+        let Parts { kid, version, nonce, aad, ciphertext } = parts;
         let bytes = [kid.as_bytes(), nonce, aad.as_bytes(), ciphertext].concat();
         let kid_end = u32::try_from(kid.len()).ok()?;
         let nonce_end = kid_end.checked_add(u32::try_from(nonce.len()).ok()?)?;
         let aad_end = nonce_end.checked_add(u32::try_from(aad.len()).ok()?)?;
-        Some(Sealed {
-            version,
-            kid_end,
-            nonce_end,
-            aad_end,
-            bytes: bytes.into(),
-        })
+        Some(Sealed { version, kid_end, nonce_end, aad_end, bytes: bytes.into() })
     }
 
     /// All of it.
@@ -77,13 +65,7 @@ impl Sealed {
         let (head, ciphertext) = self.bytes.split_at(self.aad_end as usize);
         let (head, aad) = head.split_at(self.nonce_end as usize);
         let (kid, nonce) = head.split_at(self.kid_end as usize);
-        Parts {
-            kid: text(kid),
-            version: self.version,
-            nonce,
-            aad: text(aad),
-            ciphertext,
-        }
+        Parts { kid: text(kid), version: self.version, nonce, aad: text(aad), ciphertext }
     }
 }
 
@@ -134,13 +116,7 @@ mod tests {
     fn its_parts_come_out_as_they_went_in() {
         let sealed = Sealed::new(PARTS).unwrap();
         assert_eq!(sealed.parts(), PARTS);
-        let empty = Parts {
-            kid: "",
-            version: 0,
-            nonce: &[],
-            aad: "",
-            ciphertext: &[],
-        };
+        let empty = Parts { kid: "", version: 0, nonce: &[], aad: "", ciphertext: &[] };
         assert_eq!(Sealed::new(empty).unwrap().parts(), empty);
         assert_ne!(Sealed::new(empty).unwrap(), sealed);
     }
@@ -167,19 +143,13 @@ mod tests {
         };
         for (new, before) in [
             (rmp_serde::to_vec(&sealed), rmp_serde::to_vec(&written)),
-            (
-                rmp_serde::to_vec_named(&sealed),
-                rmp_serde::to_vec_named(&written),
-            ),
+            (rmp_serde::to_vec_named(&sealed), rmp_serde::to_vec_named(&written)),
         ] {
             let bytes = new.unwrap();
             assert_eq!(bytes, before.unwrap());
             assert_eq!(rmp_serde::from_slice::<Sealed>(&bytes).unwrap(), sealed);
             // From a reader nothing can be borrowed.
-            assert_eq!(
-                rmp_serde::from_read::<_, Sealed>(bytes.as_slice()).unwrap(),
-                sealed
-            );
+            assert_eq!(rmp_serde::from_read::<_, Sealed>(bytes.as_slice()).unwrap(), sealed);
         }
         let more = std::collections::BTreeMap::from([("kid", "k"), ("more", "m")]);
         assert!(rmp_serde::from_slice::<Sealed>(&rmp_serde::to_vec(&more).unwrap()).is_err());

@@ -105,11 +105,7 @@ impl Domain {
         for label in host.split('.') {
             dashed(label, 63)?;
         }
-        if host
-            .split('.')
-            .next_back()
-            .is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit()))
-        {
+        if host.split('.').next_back().is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit())) {
             return Err(WordError::Form("is an address, not a domain"));
         }
         Ok(Domain(host.into()))
@@ -118,11 +114,7 @@ impl Domain {
 
 fn length(text: &str, min: usize, max: usize) -> Result<(), WordError> {
     if !(min..=max).contains(&text.len()) {
-        return Err(WordError::Length {
-            got: text.len(),
-            min,
-            max,
-        });
+        return Err(WordError::Length { got: text.len(), min, max });
     }
     Ok(())
 }
@@ -171,16 +163,12 @@ pub struct SubjectClaim {
 impl Claim {
     /// Reads `X-Tenant: cho-ray`.
     pub fn header(text: &str) -> Result<Claim, WordError> {
-        let (name, value) = text
-            .split_once(':')
-            .ok_or(WordError::Form("a header claim must look like 'Name: value'"))?;
+        let (name, value) =
+            text.split_once(':').ok_or(WordError::Form("a header claim must look like 'Name: value'"))?;
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_owned());
         length(&name, 1, 64)?;
         length(&value, 1, 128)?;
-        if let Some(odd) = name
-            .chars()
-            .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'))
-        {
+        if let Some(odd) = name.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-' | '_')) {
             return Err(WordError::Letter(odd, "a header name has a-z, 0-9, '-' and '_'"));
         }
         visible(&value)?;
@@ -189,17 +177,13 @@ impl Claim {
 
     /// Reads `issuer|subject`.
     pub fn subject(text: &str) -> Result<Claim, WordError> {
-        let (issuer, subject) = text
-            .split_once('|')
-            .ok_or(WordError::Form("a subject claim must look like 'issuer|subject'"))?;
+        let (issuer, subject) =
+            text.split_once('|').ok_or(WordError::Form("a subject claim must look like 'issuer|subject'"))?;
         for part in [issuer, subject] {
             length(part, 1, 255)?;
             visible(part)?;
         }
-        Ok(Claim::Subject(Box::new(SubjectClaim {
-            issuer: issuer.to_owned(),
-            subject: subject.to_owned(),
-        })))
+        Ok(Claim::Subject(Box::new(SubjectClaim { issuer: issuer.to_owned(), subject: subject.to_owned() })))
     }
 
     /// The key as a caller would write it.
@@ -272,9 +256,7 @@ impl Cidr {
         }
         let cidr = Cidr { address, prefix };
         if !cidr.host_bits_are_zero() {
-            return Err(WordError::Form(
-                "an address range must have no bits set after its prefix length",
-            ));
+            return Err(WordError::Form("an address range must have no bits set after its prefix length"));
         }
         Ok(cidr)
     }
@@ -284,16 +266,10 @@ impl Cidr {
         let shift = |bits_max: u32| bits_max - u32::from(self.prefix);
         match (self.address, address.to_canonical()) {
             (IpAddr::V4(range), IpAddr::V4(address)) => {
-                (u32::from(range) ^ u32::from(address))
-                    .checked_shr(shift(32))
-                    .unwrap_or(0)
-                    == 0
+                (u32::from(range) ^ u32::from(address)).checked_shr(shift(32)).unwrap_or(0) == 0
             }
             (IpAddr::V6(range), IpAddr::V6(address)) => {
-                (u128::from(range) ^ u128::from(address))
-                    .checked_shr(shift(128))
-                    .unwrap_or(0)
-                    == 0
+                (u128::from(range) ^ u128::from(address)).checked_shr(shift(128)).unwrap_or(0) == 0
             }
             _ => false,
         }
@@ -334,27 +310,12 @@ mod tests {
 
     #[test]
     fn domains_are_read_as_a_host_header_brings_them() {
-        for text in [
-            "choray.ehr.vn",
-            "ChoRay.EHR.vn",
-            "choray.ehr.vn.",
-            "choray.ehr.vn:8443",
-        ] {
-            assert_eq!(
-                Domain::parse(text).map(String::from),
-                Ok("choray.ehr.vn".to_owned())
-            );
+        for text in ["choray.ehr.vn", "ChoRay.EHR.vn", "choray.ehr.vn.", "choray.ehr.vn:8443"] {
+            assert_eq!(Domain::parse(text).map(String::from), Ok("choray.ehr.vn".to_owned()));
         }
-        for odd in [
-            "",
-            "a..b",
-            "-a.vn",
-            "10.0.0.1",
-            "a b.vn",
-            "bệnh-viện.vn",
-            "a.vn:443:443",
-            &"a.".repeat(130),
-        ] {
+        for odd in
+            ["", "a..b", "-a.vn", "10.0.0.1", "a b.vn", "bệnh-viện.vn", "a.vn:443:443", &"a.".repeat(130)]
+        {
             assert!(Domain::parse(odd).is_err(), "{odd}");
         }
         for odd in ["a.vn:", "a.vn:x", "a.vn:+1", "a.vn:65536", "a.vn::"] {
@@ -373,20 +334,10 @@ mod tests {
 
     #[test]
     fn ranges_have_no_host_bits() {
-        assert_eq!(
-            Cidr::parse("10.1.0.0/16").map(|c| c.to_string()),
-            Ok("10.1.0.0/16".into())
-        );
+        assert_eq!(Cidr::parse("10.1.0.0/16").map(|c| c.to_string()), Ok("10.1.0.0/16".into()));
         assert_eq!(Cidr::parse("::1").map(|c| c.to_string()), Ok("::1/128".into()));
         assert!(Cidr::parse("0.0.0.0/0").is_ok());
-        for odd in [
-            "10.1.0.1/16",
-            "10.1.0.0/33",
-            "10.1/16",
-            "10.1.0.0/+8",
-            "x",
-            "2001:db8::1/32",
-        ] {
+        for odd in ["10.1.0.1/16", "10.1.0.0/33", "10.1/16", "10.1.0.0/+8", "x", "2001:db8::1/32"] {
             assert!(Cidr::parse(odd).is_err(), "{odd}");
         }
     }
@@ -415,10 +366,7 @@ mod tests {
         assert_eq!(header.map(|c| c.key()), Ok("x-tenant: cho-ray".to_owned()));
         assert!(Claim::header("no colon").is_err());
         assert!(Claim::header("bad name!: x").is_err());
-        assert_eq!(
-            Claim::subject("https://id.vn|42").map(|c| c.key()),
-            Ok("https://id.vn|42".to_owned())
-        );
+        assert_eq!(Claim::subject("https://id.vn|42").map(|c| c.key()), Ok("https://id.vn|42".to_owned()));
         assert!(Claim::subject("nobody").is_err());
     }
 }

@@ -14,10 +14,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this program knows.
-    pub const KNOWN: Versions = Versions {
-        min: OLDEST,
-        max: RELEASE_0_4,
-    };
+    pub const KNOWN: Versions = Versions { min: OLDEST, max: RELEASE_0_4 };
 
     /// Whether a cluster at this version may be taken part in.
     pub fn holds(self, version: u32) -> bool {

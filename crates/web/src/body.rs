@@ -39,12 +39,7 @@ impl BodyReader {
         if body.size_hint().lower() > limits.bytes as u64 {
             return Err(too_large(limits.bytes));
         }
-        Ok(BodyReader {
-            body,
-            limits,
-            deadline: Instant::now() + limits.timeout,
-            received: Vec::new(),
-        })
+        Ok(BodyReader { body, limits, deadline: Instant::now() + limits.timeout, received: Vec::new() })
     }
 
     /// Reads until the body ends, which returns true, or more than `bytes` have arrived.
@@ -55,8 +50,7 @@ impl BodyReader {
                 return Ok(true);
             };
             let frame = frame.map_err(|cause| error::field("body", format!("cannot be read: {cause}")))?;
-            self.received
-                .extend_from_slice(&frame.into_data().unwrap_or_default());
+            self.received.extend_from_slice(&frame.into_data().unwrap_or_default());
             if self.received.len() > self.limits.bytes {
                 return Err(too_large(self.limits.bytes));
             }
@@ -74,10 +68,7 @@ impl BodyReader {
 /// Middleware for routes that take only forms: it receives the body before the handler runs.
 pub(crate) async fn limit_forms(State(limits): State<BodyLimits>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    let limits = BodyLimits {
-        bytes: limits.bytes.min(SMALL_BYTES_MAX),
-        ..limits
-    };
+    let limits = BodyLimits { bytes: limits.bytes.min(SMALL_BYTES_MAX), ..limits };
     match async move { BodyReader::new(body, limits)?.finish().await }.await {
         Ok(body) => next.run(Request::from_parts(head, Body::from(body))).await,
         Err(error) => error.into_response(),

@@ -60,10 +60,7 @@ impl Gateway {
 
     /// A transport for the generated clients, as in `TenantServiceClient::new(gateway.channel(caller))`.
     pub fn channel(&self, caller: WebCaller) -> GatewayChannel {
-        GatewayChannel {
-            router: self.router.clone(),
-            caller,
-        }
+        GatewayChannel { router: self.router.clone(), caller }
     }
 }
 

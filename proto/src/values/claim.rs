@@ -14,10 +14,7 @@ pub fn claim(claim: &Claim) -> v1::Claim {
         Claim::Header(_) => Kind::Header,
         Claim::Subject(_) => Kind::Subject,
     };
-    v1::Claim {
-        kind: kind as i32,
-        key: claim.key(),
-    }
+    v1::Claim { kind: kind as i32, key: claim.key() }
 }
 
 /// Reads a claim; `field` is where it stood.
@@ -29,10 +26,9 @@ pub fn claim_from_wire(field: &str, wire: Option<&v1::Claim>) -> Result<Claim, B
         Kind::Slug => Slug::parse(&wire.key).map(Claim::Slug).map_err(bad),
         Kind::Header => Claim::header(&wire.key).map_err(bad),
         Kind::Subject => Claim::subject(&wire.key).map_err(bad),
-        Kind::Unspecified => Err(BadField::new(
-            format!("{field}.kind"),
-            "is required: DOMAIN, SLUG, HEADER or SUBJECT",
-        )),
+        Kind::Unspecified => {
+            Err(BadField::new(format!("{field}.kind"), "is required: DOMAIN, SLUG, HEADER or SUBJECT"))
+        }
     }
 }
 

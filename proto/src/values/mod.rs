@@ -17,10 +17,7 @@ pub struct BadField {
 impl BadField {
     /// Names a field and what is wrong with it.
     pub fn new(field: impl Into<String>, why: impl ToString) -> BadField {
-        BadField {
-            field: field.into(),
-            why: why.to_string(),
-        }
+        BadField { field: field.into(), why: why.to_string() }
     }
 }
 

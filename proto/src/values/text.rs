@@ -88,12 +88,8 @@ pub fn settings(from: &BTreeMap<String, Setting>) -> prost_types::Struct {
         Setting::Int(i) => Kind::NumberValue(*i as f64),
         Setting::Text(text) => Kind::StringValue(text.clone()),
     };
-    let fields = from
-        .iter()
-        .map(|(k, v)| (k.clone(), prost_types::Value { kind: Some(value(v)) }));
-    prost_types::Struct {
-        fields: fields.collect(),
-    }
+    let fields = from.iter().map(|(k, v)| (k.clone(), prost_types::Value { kind: Some(value(v)) }));
+    prost_types::Struct { fields: fields.collect() }
 }
 
 /// Reads one setting; none if the value cannot be one.
@@ -113,10 +109,7 @@ pub fn setting_from_wire(wire: &prost_types::Value) -> Option<Setting> {
 fn check_count(field: &str, got: usize) -> Result<(), BadField> {
     match got <= LABELS_MAX {
         true => Ok(()),
-        false => Err(BadField::new(
-            field,
-            format!("has {got}; at most {LABELS_MAX} are allowed"),
-        )),
+        false => Err(BadField::new(field, format!("has {got}; at most {LABELS_MAX} are allowed"))),
     }
 }
 
@@ -133,14 +126,7 @@ mod tests {
         for good in ["", "Bệnh viện Chợ Rẫy", "مستشفى", "a\u{200c}b"] {
             assert_eq!(line("name", good, 40), Ok(()));
         }
-        for bad in [
-            "a\nb",
-            "a\0",
-            "\u{1b}[2J",
-            "a\u{202e}b",
-            "a\u{2066}b",
-            &"x".repeat(41),
-        ] {
+        for bad in ["a\nb", "a\0", "\u{1b}[2J", "a\u{202e}b", "a\u{2066}b", &"x".repeat(41)] {
             assert_eq!(line("name", bad, 40).unwrap_err().field, "name");
         }
     }

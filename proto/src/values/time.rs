@@ -6,10 +6,7 @@ use reeve_types::Stamp;
 
 /// A stamp as the wire writes it.
 pub fn timestamp(stamp: Stamp) -> prost_types::Timestamp {
-    prost_types::Timestamp {
-        seconds: (stamp.0 / 1000) as i64,
-        nanos: (stamp.0 % 1000) as i32 * 1_000_000,
-    }
+    prost_types::Timestamp { seconds: (stamp.0 / 1000) as i64, nanos: (stamp.0 % 1000) as i32 * 1_000_000 }
 }
 
 /// Microseconds since the Unix epoch. `None` for a time before it, or after the year 9999.
@@ -28,10 +25,7 @@ pub fn from_micros(micros: i64) -> prost_types::Timestamp {
 
 /// A length of time as the wire writes it.
 pub fn duration(length: Duration) -> prost_types::Duration {
-    prost_types::Duration {
-        seconds: length.as_secs() as i64,
-        nanos: length.subsec_nanos() as i32,
-    }
+    prost_types::Duration { seconds: length.as_secs() as i64, nanos: length.subsec_nanos() as i32 }
 }
 
 /// A length of time from the wire; negative ones are none at all.

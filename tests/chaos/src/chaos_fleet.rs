@@ -45,10 +45,7 @@ pub fn registry() -> Builder {
         [runtime]
         drain_ms = 1_000
     };
-    Fleet::builder()
-        .regions(no_regions)
-        .node_settings(settings)
-        .spares(SPARES)
+    Fleet::builder().regions(no_regions).node_settings(settings).spares(SPARES)
 }
 
 impl ChaosFleet {
@@ -66,10 +63,7 @@ impl ChaosFleet {
     pub async fn with_clocks(builder: Builder, seed: u64) -> Result<ChaosFleet> {
         let clocks = Clocks::new()?;
         let world = ChaosFleet::start(clocks.plant(builder), seed).await?;
-        Ok(ChaosFleet {
-            clocks: Some(clocks),
-            ..world
-        })
+        Ok(ChaosFleet { clocks: Some(clocks), ..world })
     }
 
     /// Moves each node to a small disk of its own. It takes root.

@@ -109,9 +109,6 @@ impl History {
 
     /// The last acknowledged wish for a tenant.
     pub fn last_wish(&self, slug: &str) -> Option<TenantAction> {
-        self.acked()
-            .filter(|(call, ..)| call.slug == slug)
-            .last()
-            .map(|(call, ..)| call.wanted)
+        self.acked().filter(|(call, ..)| call.slug == slug).last().map(|(call, ..)| call.wanted)
     }
 }

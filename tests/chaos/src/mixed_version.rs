@@ -40,19 +40,14 @@ pub fn old() -> Builder {
 
 /// The same, and whoever is added comes as the new release, which can live in a cluster of either.
 pub fn old_with_new_spares() -> Builder {
-    (4..=3 + SPARES).fold(old(), |builder, id| {
-        builder.node_env_of(id, RELEASE, &NEW.to_string())
-    })
+    (4..=3 + SPARES).fold(old(), |builder, id| builder.node_env_of(id, RELEASE, &NEW.to_string()))
 }
 
 /// The registry as one node knows it.
 pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let level = Some(read_level::Level::Stale(Default::default()));
-    let request = GetClusterRequest {
-        read: Some(ReadLevel { level }),
-        with_state_hash: true,
-        content_only: false,
-    };
+    let request =
+        GetClusterRequest { read: Some(ReadLevel { level }), with_state_hash: true, content_only: false };
     Ok(node.api().cluster().get_cluster(request).await?.into_inner())
 }
 
@@ -92,10 +87,7 @@ pub async fn same_everywhere(fleet: &Fleet) -> Result<()> {
 
 /// The node ends with the status of a node that may not go on, and its log says why.
 pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
-    until("the end of a node", TIMEOUT, async || {
-        Ok((!node.is_running()).then_some(()))
-    })
-    .await?;
+    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     let code = node.exit_code();
     ensure!(code == Some(FATAL), "node {} ended with {code:?}", node.id());
     let log = std::fs::read_to_string(node.log())?;

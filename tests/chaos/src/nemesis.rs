@@ -36,10 +36,7 @@ pub struct RunHistory {
 impl RunHistory {
     /// How many operations were answered.
     pub fn completed(&self) -> usize {
-        self.seen
-            .iter()
-            .filter(|event| event.response().is_some())
-            .count()
+        self.seen.iter().filter(|event| event.response().is_some()).count()
     }
 
     /// Fails when no order explains what was seen, or an answer says of itself what is not so: a promise is broken.
@@ -73,14 +70,8 @@ pub async fn play(
             tokio::time::sleep(BETWEEN).await;
             let long = Duration::from_millis(world.chance.random_range(HURT_MS));
             let began = registers.elapsed();
-            let is_struck = inject(world, *fault, long)
-                .await
-                .with_context(|| format!("{fault:?}"))?;
-            let skipped = if is_struck {
-                ""
-            } else {
-                ", which this world has not got"
-            };
+            let is_struck = inject(world, *fault, long).await.with_context(|| format!("{fault:?}"))?;
+            let skipped = if is_struck { "" } else { ", which this world has not got" };
             println!("{began:9.3?} to {:9.3?}  {fault:?}{skipped}", registers.elapsed());
             registers.meet(&world.fleet);
         }
@@ -120,30 +111,24 @@ async fn tell(
     world.fleet.wait_whole().await.context("after all was healed")?;
     // Whoever plays now must be served by every node that there is.
     tokio::time::sleep(BETWEEN).await;
-    until("enough answers", TIMEOUT, async || {
-        Ok((registers.completed() >= COMPLETED_MIN).then_some(()))
-    })
-    .await?;
+    until("enough answers", TIMEOUT, async || Ok((registers.completed() >= COMPLETED_MIN).then_some(())))
+        .await?;
     stop.store(true, Ordering::Relaxed);
     while let Some(ended) = players.join_next().await {
         ended?;
     }
     nodes_agree::hold(&world.fleet).await?;
-    Ok(RunHistory {
-        seen: registers.end(&world.fleet).await?,
-        glances: registers.glances(),
-    })
+    Ok(RunHistory { seen: registers.end(&world.fleet).await?, glances: registers.glances() })
 }
 
 /// Nothing is hurt any more: whoever asks now is answered within seconds.
 async fn serves_again(registers: &Registers) -> Result<()> {
     let healed = registers.elapsed();
-    let served = until(
-        "an answered write and an answered read after all was healed",
-        SERVES_WITHIN,
-        async || Ok(registers.served(healed)),
-    )
-    .await?;
+    let served =
+        until("an answered write and an answered read after all was healed", SERVES_WITHIN, async || {
+            Ok(registers.served(healed))
+        })
+        .await?;
     let took = served.saturating_sub(healed);
     println!("{healed:9.3?} to {served:9.3?}  healed, and it served again after {took:.3?}");
     Ok(())

@@ -22,11 +22,7 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     }
     let mut registers = nemesis::registers(&world).await?;
     let played = nemesis::play(&mut world, &mut registers, faults, seed).await?;
-    println!(
-        "seed {seed}: {} operations, {} of them answered",
-        played.seen.len(),
-        played.completed()
-    );
+    println!("seed {seed}: {} operations, {} of them answered", played.seen.len(), played.completed());
     // Kept whatever comes of it: a history that was judged wrongly must be there to be judged again.
     let kept = folder.join(format!("chaos-{seed}.jsonl"));
     std::fs::create_dir_all(folder)?;

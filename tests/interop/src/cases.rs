@@ -86,9 +86,7 @@ fn filled(value: &Value, known: &Map<String, Value>) -> Result<Value> {
         Value::String(text) => filled_text(text, known)?,
         Value::Array(all) => Value::Array(all.iter().map(|one| filled(one, known)).collect::<Result<_>>()?),
         Value::Object(parts) => {
-            let parts = parts
-                .iter()
-                .map(|(key, part)| Ok((key.clone(), filled(part, known)?)));
+            let parts = parts.iter().map(|(key, part)| Ok((key.clone(), filled(part, known)?)));
             Value::Object(parts.collect::<Result<_>>()?)
         }
         other => other.clone(),
@@ -100,12 +98,8 @@ fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     let Some((before, rest)) = text.split_once("${") else {
         return Ok(text.into());
     };
-    let (name, after) = rest
-        .split_once('}')
-        .with_context(|| format!("{text:?} has no end"))?;
-    let value = known
-        .get(name)
-        .with_context(|| format!("nobody knows {name:?}"))?;
+    let (name, after) = rest.split_once('}').with_context(|| format!("{text:?} has no end"))?;
+    let value = known.get(name).with_context(|| format!("nobody knows {name:?}"))?;
     if before.is_empty() && after.is_empty() {
         return Ok(value.clone());
     }
@@ -129,9 +123,7 @@ pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
         }
     }
     let unreported = seen["untold"].as_array().into_iter().flatten();
-    unreported
-        .filter_map(Value::as_str)
-        .for_each(|path| forget(&mut expected, path));
+    unreported.filter_map(Value::as_str).for_each(|path| forget(&mut expected, path));
     differences(&expected, Some(seen))
 }
 
@@ -149,9 +141,7 @@ mod tests {
     use serde_json::json;
 
     fn known() -> Map<String, Value> {
-        let Value::Object(known) = json!({"id": "t_1", "port": 5432}) else {
-            unreachable!()
-        };
+        let Value::Object(known) = json!({"id": "t_1", "port": 5432}) else { unreachable!() };
         known
     }
 

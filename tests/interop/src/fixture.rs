@@ -51,11 +51,7 @@ impl TestFleet {
             .agent_settings(frequent_checks)
             .direct();
         let fleet = adjust(builder).start().await?;
-        let mut world = TestFleet {
-            fleet,
-            identities: tempfile::tempdir()?,
-            known: Map::new(),
-        };
+        let mut world = TestFleet { fleet, identities: tempfile::tempdir()?, known: Map::new() };
         world.bring_in().await?;
         world.change_states().await?;
         for (name, role, scope) in [SERVICE, AUDITOR] {
@@ -97,11 +93,7 @@ impl TestFleet {
     pub async fn change(&self, slug: &str, name: &str) -> Result<u64> {
         let order = UpdateTenantRequest {
             request_id: request_id(),
-            tenant: Some(Tenant {
-                id: self.id(slug)?,
-                display_name: name.to_owned(),
-                ..Default::default()
-            }),
+            tenant: Some(Tenant { id: self.id(slug)?, display_name: name.to_owned(), ..Default::default() }),
             update_mask: vec!["display_name".to_owned()],
             ..Default::default()
         };
@@ -112,8 +104,7 @@ impl TestFleet {
     /// The id behind a slug.
     pub fn id(&self, slug: &str) -> Result<String> {
         let id = self.known.get(slug).and_then(Value::as_str);
-        id.map(str::to_owned)
-            .with_context(|| format!("there is no tenant {slug}"))
+        id.map(str::to_owned).with_context(|| format!("there is no tenant {slug}"))
     }
 
     async fn bring_in(&mut self) -> Result<()> {
@@ -126,17 +117,11 @@ impl TestFleet {
             ("gone", "vn"),
             ("charite", "eu"),
         ] {
-            operations.push((
-                slug,
-                tenants::create(self.fleet.api(), order(slug, region)).await?,
-            ));
+            operations.push((slug, tenants::create(self.fleet.api(), order(slug, region)).await?));
         }
         for (slug, operation) in operations {
             let ended = tenants::ended(self.fleet.api(), &operation.id, TIMEOUT).await?;
-            ensure!(
-                ended.state() == State::Done,
-                "{slug} was not onboarded: {ended:?}"
-            );
+            ensure!(ended.state() == State::Done, "{slug} was not onboarded: {ended:?}");
             self.known.insert(slug.to_owned(), ended.tenant_id.into());
         }
         Ok(())
@@ -144,11 +129,8 @@ impl TestFleet {
 
     async fn change_states(&self) -> Result<()> {
         let mut tenants = self.fleet.api().tenants();
-        let suspend = SuspendTenantRequest {
-            request_id: request_id(),
-            tenant: "hue".to_owned(),
-            ..Default::default()
-        };
+        let suspend =
+            SuspendTenantRequest { request_id: request_id(), tenant: "hue".to_owned(), ..Default::default() };
         tenants.suspend_tenant(patiently(suspend)).await?;
         let delete = DeleteTenantRequest {
             request_id: request_id(),
@@ -171,21 +153,14 @@ impl TestFleet {
         let shut = format!("ALTER ROLE {}_a NOLOGIN", self.id("da-nang")?);
         self.fleet.postgres("vn-1")?.ask("postgres", &shut).await?;
         until("the shut door to be noticed", TIMEOUT, async || {
-            let cause = self
-                .tenant("da-nang")
-                .await?
-                .not_ready
-                .map(|not_ready| not_ready.cause());
+            let cause = self.tenant("da-nang").await?.not_ready.map(|not_ready| not_ready.cause());
             Ok((cause == Some(not_ready::Cause::TurnedAway)).then_some(()))
         })
         .await
     }
 
     async fn tenant(&self, slug: &str) -> Result<Tenant> {
-        let request = GetTenantRequest {
-            tenant: slug.to_owned(),
-            read: None,
-        };
+        let request = GetTenantRequest { tenant: slug.to_owned(), read: None };
         let found = self.fleet.api().tenants().get_tenant(patiently(request)).await?;
         found.into_inner().tenant.context("no tenant")
     }
@@ -193,9 +168,7 @@ impl TestFleet {
     async fn enroll(&self, name: &str, role: Role, scope: &[&str]) -> Result<()> {
         let token = self.fleet.token(role, name, "", scope).await?;
         let key = KeyRequest::generate()?;
-        let enrolled = join::enroll(&self.fleet.addresses(), &token, &key)
-            .await?
-            .identity;
+        let enrolled = join::enroll(&self.fleet.addresses(), &token, &key).await?.identity;
         let folder = self.identity(name);
         std::fs::create_dir(&folder)?;
         std::fs::write(folder.join("client.key"), key.key_pem.as_bytes())?;
@@ -205,24 +178,13 @@ impl TestFleet {
 
     /// Waits until every node has heard of all of this: from here on each answers as any other.
     async fn learn(&mut self) -> Result<()> {
-        let request = GetTenantRequest {
-            tenant: "cho-ray".to_owned(),
-            read: None,
-        };
-        let found = self
-            .fleet
-            .api()
-            .tenants()
-            .get_tenant(patiently(request))
-            .await?
-            .into_inner();
+        let request = GetTenantRequest { tenant: "cho-ray".to_owned(), read: None };
+        let found = self.fleet.api().tenants().get_tenant(patiently(request)).await?.into_inner();
         let revision = found.freshness.context("no freshness")?.revision;
         for node in self.fleet.nodes() {
             let request = GetTenantRequest {
                 tenant: "cho-ray".to_owned(),
-                read: Some(ReadLevel {
-                    level: Some(read_level::Level::AtLeastRevision(revision)),
-                }),
+                read: Some(ReadLevel { level: Some(read_level::Level::AtLeastRevision(revision)) }),
             };
             node.api().tenants().get_tenant(patiently(request)).await?;
         }
@@ -230,10 +192,7 @@ impl TestFleet {
         let claims = |count| vec![json!({"kind": "KIND_SLUG", "key": "cho-ray"}); count];
         self.known.extend([
             ("revision".to_owned(), revision.to_string().into()),
-            (
-                "port".to_owned(),
-                self.fleet.postgres("vn-1")?.advertised_port().into(),
-            ),
+            ("port".to_owned(), self.fleet.postgres("vn-1")?.advertised_port().into()),
             ("root".to_owned(), root.into()),
             ("claims_1000".to_owned(), claims(CLAIMS_MAX).into()),
             ("claims_1001".to_owned(), claims(CLAIMS_MAX + 1).into()),
@@ -249,10 +208,7 @@ fn order(slug: &str, region: &str) -> CreateTenantRequest {
         (claim::Kind::Header, format!("X-Tenant: {slug}")),
         (claim::Kind::Subject, format!("https://id.example|{slug}")),
     ] {
-        order.claims.push(Claim {
-            kind: kind.into(),
-            key,
-        });
+        order.claims.push(Claim { kind: kind.into(), key });
     }
     order
 }

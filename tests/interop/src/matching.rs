@@ -52,9 +52,9 @@ fn keeps(rule: &str, wanted: &Value, seen: &Value) -> bool {
         ("$has", Value::String(part), Value::String(text)) => text.contains(part.as_str()),
         ("$has", _, Value::Array(all)) => all.iter().any(|one| keeps(rule, wanted, one)),
         ("$least", _, _) => number(seen) >= number(wanted) && number(wanted).is_some(),
-        ("$holds", Value::Array(parts), Value::Array(all)) => parts
-            .iter()
-            .all(|part| all.iter().any(|one| differences(part, Some(one)).is_empty())),
+        ("$holds", Value::Array(parts), Value::Array(all)) => {
+            parts.iter().all(|part| all.iter().any(|one| differences(part, Some(one)).is_empty()))
+        }
         _ => false,
     }
 }
@@ -76,25 +76,13 @@ mod tests {
     #[test]
     fn what_is_named_must_be_there_and_more_may() {
         let seen = json!({"a": {"b": "1", "c": 2}, "d": [1, 2], "e": null});
-        assert!(meets(
-            json!({"a": {"b": "1"}, "d": [1, 2], "e": null, "f": null}),
-            seen.clone()
-        ));
+        assert!(meets(json!({"a": {"b": "1"}, "d": [1, 2], "e": null, "f": null}), seen.clone()));
         assert_eq!(
             differences(&json!({"a": {"b": "2"}, "d": [1], "c": null}), Some(&seen)),
-            [
-                ".a.b: \"2\" was expected, \"1\" was seen",
-                ".d: [1] was expected, [1,2] was seen"
-            ]
+            [".a.b: \"2\" was expected, \"1\" was seen", ".d: [1] was expected, [1,2] was seen"]
         );
-        assert!(
-            !meets(json!({"a": null}), seen.clone()),
-            "what must not be there is"
-        );
-        assert!(
-            !meets(json!({"a": {"b": 1}}), seen.clone()),
-            "a text is no number"
-        );
+        assert!(!meets(json!({"a": null}), seen.clone()), "what must not be there is");
+        assert!(!meets(json!({"a": {"b": 1}}), seen.clone()), "a text is no number");
         assert!(!meets(json!({"g": {"h": 1}}), seen), "a part of nothing");
         assert!(!differences(&json!({}), None).is_empty());
     }
@@ -109,10 +97,7 @@ mod tests {
             (json!({"$least": "3"}), json!(4), json!("x")),
             (json!({"$holds": [1, 2]}), json!([2, 3, 1]), json!([2, 3])),
         ] {
-            assert!(
-                differences(&expected, Some(&good)).is_empty(),
-                "{expected} {good}"
-            );
+            assert!(differences(&expected, Some(&good)).is_empty(), "{expected} {good}");
             assert!(!differences(&expected, Some(&bad)).is_empty(), "{expected} {bad}");
         }
         assert!(!meets(json!({"$most": 1}), json!(1)), "a rule that nobody knows");

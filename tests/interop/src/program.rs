@@ -24,10 +24,7 @@ pub struct Program {
 
 impl Program {
     pub fn start(mut command: Command) -> Result<Program> {
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("{command:?}"))?;
         let output = child.stdout.take().context("no output")?;
         let (send, lines) = unbounded_channel();
@@ -41,12 +38,7 @@ impl Program {
                 }
             }
         });
-        Ok(Program {
-            input: child.stdin.take(),
-            child,
-            lines,
-            output: Vec::new(),
-        })
+        Ok(Program { input: child.stdin.take(), child, lines, output: Vec::new() })
     }
 
     /// Everything that it has said so far.
@@ -67,10 +59,7 @@ impl Program {
             match tokio::time::timeout_at(end.into(), self.lines.recv()).await {
                 Ok(Some(line)) => self.output.push(line?),
                 Ok(None) => bail!("it ended before {what}; its last words:{}", self.output_tail()),
-                Err(_) => bail!(
-                    "waited {TIMEOUT:?} for {what}; its last words:{}",
-                    self.output_tail()
-                ),
+                Err(_) => bail!("waited {TIMEOUT:?} for {what}; its last words:{}", self.output_tail()),
             }
         }
     }
@@ -92,10 +81,7 @@ impl Program {
 
     fn output_tail(&self) -> String {
         let from = self.output.len().saturating_sub(LINES_SHOWN);
-        self.output[from..]
-            .iter()
-            .map(|line| format!("\n  {line}"))
-            .collect()
+        self.output[from..].iter().map(|line| format!("\n  {line}")).collect()
     }
 }
 
@@ -122,15 +108,8 @@ mod tests {
     #[tokio::test]
     async fn one_that_ends_or_babbles_is_told() {
         let never = |_: &[Value]| None::<()>;
-        let message = shell(r#"echo '{"a":1}'"#)
-            .until("rain", never)
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message.contains("rain") && message.contains(r#"{"a":1}"#),
-            "{message}"
-        );
+        let message = shell(r#"echo '{"a":1}'"#).until("rain", never).await.unwrap_err().to_string();
+        assert!(message.contains("rain") && message.contains(r#"{"a":1}"#), "{message}");
         assert!(shell("echo babble").until("rain", never).await.is_err());
         assert!(shell("exit 3").leave().await.is_err());
     }

@@ -97,23 +97,15 @@ pub async fn ask(api: &Api, case: &Case) -> Result<Value> {
     let mut resolver = api.resolver();
     match case.call.as_str() {
         "Resolve" => outcome_json(case, resolver.resolve(request::<v1::ResolveRequest>(case)?).await),
-        "BatchResolve" => outcome_json(
-            case,
-            resolver
-                .batch_resolve(request::<v1::BatchResolveRequest>(case)?)
-                .await,
-        ),
-        "GetCredential" => outcome_json(
-            case,
-            resolver
-                .get_credential(request::<v1::GetCredentialRequest>(case)?)
-                .await,
-        ),
+        "BatchResolve" => {
+            outcome_json(case, resolver.batch_resolve(request::<v1::BatchResolveRequest>(case)?).await)
+        }
+        "GetCredential" => {
+            outcome_json(case, resolver.get_credential(request::<v1::GetCredentialRequest>(case)?).await)
+        }
         "AcknowledgeCredential" => outcome_json(
             case,
-            resolver
-                .acknowledge_credential(request::<v1::AcknowledgeCredentialRequest>(case)?)
-                .await,
+            resolver.acknowledge_credential(request::<v1::AcknowledgeCredentialRequest>(case)?).await,
         ),
         other => bail!("case {:?}: {other:?} cannot be called", case.name),
     }
@@ -137,9 +129,7 @@ fn outcome_json<T: Message>(case: &Case, answered: Result<Response<T>, Status>) 
 fn shown(case: &Case, answer: &impl Message) -> Result<Value> {
     let mut message = DynamicMessage::new(kind(&format!("{}Response", case.call))?);
     message.transcode_from(answer)?;
-    let options = SerializeOptions::new()
-        .use_proto_field_name(true)
-        .skip_default_fields(false);
+    let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
     Ok(message.serialize_with_options(serde_json::value::Serializer, &options)?)
 }
 
@@ -147,11 +137,7 @@ fn refused(status: &Status) -> Value {
     let details = status.get_error_details();
     let metadata = details.error_info().map(|info| &info.metadata);
     let violations = details.bad_request().map(|bad| bad.field_violations.as_slice());
-    let fields: Vec<&str> = violations
-        .unwrap_or_default()
-        .iter()
-        .map(|one| one.field.as_str())
-        .collect();
+    let fields: Vec<&str> = violations.unwrap_or_default().iter().map(|one| one.field.as_str()).collect();
     let reason = grpc::reason(status);
     json!({
         "code": code_name(status.code()),

@@ -28,10 +28,7 @@ impl Toolchain {
     pub fn ready() -> Result<Toolchain> {
         let script = root().join("scripts/interop.sh");
         let kept = output(&mut Command::new(script))?;
-        let tools = Toolchain {
-            kept: kept.trim().into(),
-            stubs: tempfile::tempdir()?,
-        };
+        let tools = Toolchain { kept: kept.trim().into(), stubs: tempfile::tempdir()? };
         tools.make_stubs()?;
         Ok(tools)
     }

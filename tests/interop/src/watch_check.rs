@@ -10,11 +10,7 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut listed = None;
     let mut received = Vec::new();
     for line in output.iter().filter(|line| line["event"] == "watch") {
-        let revision = || {
-            line["revision"]
-                .as_u64()
-                .with_context(|| format!("no revision: {line}"))
-        };
+        let revision = || line["revision"].as_u64().with_context(|| format!("no revision: {line}"));
         match line["kind"].as_str().unwrap_or_default() {
             "opened" => ensure!(revision()? == stands_at, "it stood at {stands_at}: {line}"),
             "initial_done" => {
@@ -28,10 +24,7 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
                 received.push(stands_at);
             }
             "bookmark" => {
-                ensure!(
-                    revision()? == 0 || revision()? >= stands_at,
-                    "after {stands_at}: {line}"
-                );
+                ensure!(revision()? == 0 || revision()? >= stands_at, "after {stands_at}: {line}");
                 stands_at = stands_at.max(revision()?);
             }
             "broken" => {}
@@ -40,10 +33,7 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     }
     let listed = listed.context("it never listed")?;
     for change in changes.iter().filter(|change| **change > listed) {
-        ensure!(
-            received.contains(change),
-            "change {change} was not heard: {received:?}"
-        );
+        ensure!(received.contains(change), "change {change} was not heard: {received:?}");
     }
     Ok(())
 }

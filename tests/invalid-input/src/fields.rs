@@ -4,11 +4,7 @@ use anyhow::{Context, Result};
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
 
 /// Messages that are one value to whoever fills them.
-const WHOLE: [&str; 3] = [
-    "google.protobuf.Duration",
-    "google.protobuf.Timestamp",
-    "google.protobuf.Struct",
-];
+const WHOLE: [&str; 3] = ["google.protobuf.Duration", "google.protobuf.Timestamp", "google.protobuf.Struct"];
 
 /// All that the proto files say.
 pub fn pool() -> Result<DescriptorPool> {
@@ -18,9 +14,7 @@ pub fn pool() -> Result<DescriptorPool> {
 /// Every RPC of the public API.
 pub fn methods(pool: &DescriptorPool) -> Vec<MethodDescriptor> {
     let services = pool.services().filter(|s| s.package_name() == "reeve.v1");
-    services
-        .flat_map(|service| service.methods().collect::<Vec<_>>())
-        .collect()
+    services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
 /// `TenantService/CreateTenant`.

@@ -25,22 +25,11 @@ pub struct Fingerprint {
 
 /// Looks. Asked twice when something changed between the two questions.
 pub async fn capture(api: &Api) -> Result<Fingerprint> {
-    let read = || {
-        Some(ReadLevel {
-            level: Some(Level::Linearizable(Default::default())),
-        })
-    };
+    let read = || Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) });
     loop {
-        let request = GetClusterRequest {
-            read: read(),
-            with_state_hash: true,
-            content_only: true,
-        };
+        let request = GetClusterRequest { read: read(), with_state_hash: true, content_only: true };
         let cluster = api.cluster().get_cluster(request).await?.into_inner();
-        let listed = api
-            .audit()
-            .list_shards(ListShardsRequest { read: read() })
-            .await?;
+        let listed = api.audit().list_shards(ListShardsRequest { read: read() }).await?;
         let listed = listed.into_inner();
         let revision = cluster.freshness.context("no freshness")?.revision;
         if listed.freshness.context("no freshness")?.revision == revision {
@@ -57,10 +46,7 @@ pub async fn capture(api: &Api) -> Result<Fingerprint> {
 /// Holds that nothing changed since, but by others.
 pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Result<()> {
     if before.revision == after.revision {
-        ensure!(
-            before == after,
-            "it changed without a number: {before:?} {after:?}"
-        );
+        ensure!(before == after, "it changed without a number: {before:?} {after:?}");
     }
     let mut changes = Vec::new();
     for (shard, last) in &after.heads {
@@ -71,9 +57,8 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
     }
     // A record that came meanwhile belongs to the next look.
     changes.retain(|change| change.revision.0 <= after.revision);
-    if let Some(own) = changes
-        .iter()
-        .find(|change| !OTHERS.contains(&change.actor.as_str()) && change.outcome != "refused")
+    if let Some(own) =
+        changes.iter().find(|change| !OTHERS.contains(&change.actor.as_str()) && change.outcome != "refused")
     {
         anyhow::bail!("{} by {} of {}", own.action, own.actor, own.resource);
     }
@@ -84,11 +69,7 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
 }
 
 async fn records(api: &Api, shard: &str, first: u64) -> Result<Vec<audit::RecordFields>> {
-    let request = TailRecordsRequest {
-        shard: shard.to_owned(),
-        from_sequence: first,
-        ..Default::default()
-    };
+    let request = TailRecordsRequest { shard: shard.to_owned(), from_sequence: first, ..Default::default() };
     let mut stream = api.audit().tail_records(request).await?.into_inner();
     let mut all = Vec::new();
     while let Some(response) = stream.message().await? {

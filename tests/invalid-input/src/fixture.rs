@@ -81,10 +81,7 @@ impl TestFleet {
         let fleet = fleet.start().await?;
         let region = CreateRegionRequest {
             request_id: TestFleet::USED_ID.to_owned(),
-            region: Some(Region {
-                name: "eu".to_owned(),
-                ..Default::default()
-            }),
+            region: Some(Region { name: "eu".to_owned(), ..Default::default() }),
             ..Default::default()
         };
         fleet.api().groups().create_region(region).await?;
@@ -92,11 +89,8 @@ impl TestFleet {
         let service = fleet.enroll(Role::Service, "ehr", &["cho-ray"]).await?;
         let agent = agent(&fleet).await?;
         let of_node = |name: &str| fleet.dir().join("n1").join(name);
-        let node = Credentials::from_files(
-            &of_node("node.crt"),
-            &of_node("node.key.pem"),
-            &of_node("root.crt"),
-        )?;
+        let node =
+            Credentials::from_files(&of_node("node.crt"), &of_node("node.key.pem"), &of_node("root.crt"))?;
         let leader = fleet.leader().await?.id();
         let follower = fleet.nodes().iter().find(|node| node.id() != leader);
         let follower = follower.context("one that does not lead")?;
@@ -176,11 +170,8 @@ async fn bring_in(fleet: &Fleet) -> Result<(String, String)> {
         let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
         ensure!(ended.state() == State::Done, "it was not onboarded: {ended:?}");
     }
-    let suspend = SuspendTenantRequest {
-        request_id: request_id(),
-        tenant: "hue".to_owned(),
-        ..Default::default()
-    };
+    let suspend =
+        SuspendTenantRequest { request_id: request_id(), tenant: "hue".to_owned(), ..Default::default() };
     fleet.api().tenants().suspend_tenant(suspend).await?;
     let first = opened.swap_remove(0);
     Ok((first.tenant_id, first.id))
@@ -208,16 +199,10 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     // The registry records the facts in the background, and only while the session lasts.
     let _session = own.agents().session(messages).await?;
     until("the agent's facts", TIMEOUT, async || {
-        let request = GetGroupRequest {
-            group: "vn-2".to_owned(),
-            read: None,
-        };
+        let request = GetGroupRequest { group: "vn-2".to_owned(), read: None };
         let group = fleet.api().groups().get_group(request).await?.into_inner().group;
         let members = group.context("no group")?.members;
-        Ok(members
-            .iter()
-            .any(|one| !one.postgres_version.is_empty())
-            .then_some(()))
+        Ok(members.iter().any(|one| !one.postgres_version.is_empty()).then_some(()))
     })
     .await
 }
@@ -228,12 +213,8 @@ type SchemaMutation = fn(&str) -> String;
 /// Channels whose folders are not as they should be.
 pub fn spoilt() -> [(&'static str, SchemaMutation); 4] {
     [
-        ("missing", |list| {
-            list.replace("number = 2\nname = \"places", "number = 7\nname = \"places")
-        }),
-        ("twice", |list| {
-            list.replace("number = 2\nname = \"places", "number = 1\nname = \"places")
-        }),
+        ("missing", |list| list.replace("number = 2\nname = \"places", "number = 7\nname = \"places")),
+        ("twice", |list| list.replace("number = 2\nname = \"places", "number = 1\nname = \"places")),
         ("changed", |list| list.replace("082f755b", "182f755b")),
         ("outside", |list| list.replace("schema/V001", "../V001")),
     ]

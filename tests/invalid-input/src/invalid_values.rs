@@ -86,12 +86,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
      -> Result<FieldCase> {
         let mut message = base.clone();
         change(&mut message).with_context(|| format!("{path}: {what}"))?;
-        Ok(FieldCase {
-            name: format!("{path}: {what}"),
-            message,
-            expect,
-            is_slow: false,
-        })
+        Ok(FieldCase { name: format!("{path}: {what}"), message, expect, is_slow: false })
     };
     let named = || Expect::Field(path.replace("[]", "[0]"));
     let expectation = |legal: bool, otherwise: Expect| match legal {
@@ -129,11 +124,8 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                     true => Value::U32(number as u32),
                     false => Value::U64(number),
                 };
-                let mut row = put(
-                    &number.to_string(),
-                    expectation(is_legal(number), otherwise.clone()),
-                    &set(value),
-                )?;
+                let mut row =
+                    put(&number.to_string(), expectation(is_legal(number), otherwise.clone()), &set(value))?;
                 row.is_slow = is_slow;
                 rows.push(row);
             }
@@ -141,11 +133,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
         FieldKind::Sha256 => {
             for length in [0, 1, 31, 32, 33, 64, 60_000] {
                 let (expect, bytes) = (expectation(matches!(length, 0 | 32), named()), vec![0xff; length]);
-                rows.push(put(
-                    &format!("{length} bytes"),
-                    expect,
-                    &set(Value::Bytes(bytes.into())),
-                )?);
+                rows.push(put(&format!("{length} bytes"), expect, &set(Value::Bytes(bytes.into())))?);
             }
         }
         FieldKind::Enum(zero) => {
@@ -173,20 +161,13 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
         }
         FieldKind::Many(most) => {
             let expect = named();
-            rows.push(put("one too many", expect, &|message| {
-                repeat(message, path, most + 1)
-            })?);
+            rows.push(put("one too many", expect, &|message| repeat(message, path, most + 1))?);
         }
         FieldKind::Labels => {
             for (what, key, value, count) in [
                 ("key empty", String::new(), "v".to_owned(), 1),
                 ("key too long", "k".repeat(64), "v".to_owned(), 1),
-                (
-                    "key with a control character",
-                    "a\nb".to_owned(),
-                    "v".to_owned(),
-                    1,
-                ),
+                ("key with a control character", "a\nb".to_owned(), "v".to_owned(), 1),
                 ("value too long", "k".to_owned(), "v".repeat(256), 1),
                 ("value with NUL", "k".to_owned(), "a\0b".to_owned(), 1),
                 ("too many", "k".to_owned(), "v".to_owned(), 65),
@@ -235,27 +216,15 @@ fn settings() -> Vec<(&'static str, serde_json::Value, &'static str)> {
     let many: serde_json::Map<_, _> = (0..65).map(|i| (format!("k{i}"), i.into())).collect();
     vec![
         ("half a number", serde_json::json!({"beds": 0.5}), ".beds"),
-        (
-            "a number beyond all whole ones",
-            serde_json::json!({"beds": 1e300}),
-            ".beds",
-        ),
+        ("a number beyond all whole ones", serde_json::json!({"beds": 1e300}), ".beds"),
         ("nothing", serde_json::json!({"beds": null}), ".beds"),
         ("a list", serde_json::json!({"beds": [1]}), ".beds"),
         ("an object", serde_json::json!({"beds": {"a": 1}}), ".beds"),
-        (
-            "a text too long",
-            serde_json::json!({"beds": "x".repeat(1025)}),
-            ".beds",
-        ),
+        ("a text too long", serde_json::json!({"beds": "x".repeat(1025)}), ".beds"),
         ("a text with NUL", serde_json::json!({"beds": "a\u{0}b"}), ".beds"),
         ("a key that is empty", serde_json::json!({"": 1}), ""),
         ("a key too long", serde_json::json!({"k".repeat(64): 1}), ""),
-        (
-            "a key with a control character",
-            serde_json::json!({"a\nb": 1}),
-            "",
-        ),
+        ("a key with a control character", serde_json::json!({"a\nb": 1}), ""),
         ("too many", many.into(), ""),
     ]
 }
@@ -295,10 +264,7 @@ fn clear(message: &mut DynamicMessage, path: &str) -> Result<()> {
 fn repeat(message: &mut DynamicMessage, path: &str, count: usize) -> Result<()> {
     let (parent, last) = parent(message, path)?;
     let field = field(parent, last)?;
-    let known = parent
-        .get_field(&field)
-        .as_list()
-        .and_then(|list| list.first().cloned());
+    let known = parent.get_field(&field).as_list().and_then(|list| list.first().cloned());
     let first = match (known, field.kind()) {
         (Some(first), _) => first,
         (None, prost_reflect::Kind::Message(kind)) => Value::Message(DynamicMessage::new(kind)),
@@ -329,9 +295,7 @@ fn parent<'a>(mut at: &'a mut DynamicMessage, path: &'a str) -> Result<(&'a mut 
             }
             false => value,
         };
-        at = inner
-            .as_message_mut()
-            .with_context(|| format!("{part} is no message"))?;
+        at = inner.as_message_mut().with_context(|| format!("{part} is no message"))?;
     }
     Ok((at, last))
 }

@@ -57,23 +57,17 @@ async fn call(
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path).map_err(|error| Status::internal(error.to_string()))?;
     let mut grpc = Grpc::new(channel.clone());
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let is_last = method.is_server_streaming();
     if method.is_client_streaming() {
         // The sending side stays open: an agent that has said all is still there.
         let outbound = tokio_stream::iter(messages).chain(tokio_stream::pending());
-        let answer = grpc
-            .streaming(request(outbound, metadata), path, RawCodec)
-            .await?;
+        let answer = grpc.streaming(request(outbound, metadata), path, RawCodec).await?;
         return session(answer.into_inner(), is_bad).await;
     }
     let message = messages.pop().unwrap_or_default();
     if is_last {
-        let answer = grpc
-            .server_streaming(request(message, metadata), path, RawCodec)
-            .await?;
+        let answer = grpc.server_streaming(request(message, metadata), path, RawCodec).await?;
         answer.into_inner().message().await?;
         return Ok(Outcome::Done);
     }

@@ -144,11 +144,7 @@ pub fn is_turning(letter: char) -> bool {
 }
 
 fn named(status: &Status) -> String {
-    error::info(status)
-        .metadata
-        .get("field")
-        .cloned()
-        .unwrap_or_default()
+    error::info(status).metadata.get("field").cloned().unwrap_or_default()
 }
 
 fn is(outcome: &Outcome, reason: Reason) -> bool {
@@ -189,10 +185,7 @@ mod tests {
     fn a_good_refusal_passes_and_each_bad_one_is_told_of() {
         let field = Expect::Field("slug".to_owned());
         let check = |outcome: &Outcome| faults(&field, &BaselineOutcome::Done, outcome);
-        assert_eq!(
-            check(&refused(error::field("slug", "is one word"))),
-            Vec::<String>::new()
-        );
+        assert_eq!(check(&refused(error::field("slug", "is one word"))), Vec::<String>::new());
         for bad in [
             error::field("slag", "is one word"),
             error::field("slug", ""),

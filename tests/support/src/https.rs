@@ -43,10 +43,7 @@ impl Ca {
     pub fn issue(&self, name: &str) -> Result<Issued> {
         let key = KeyPair::generate()?;
         let cert = CertificateParams::new([name.to_owned()])?.signed_by(&key, &self.0)?;
-        Ok(Issued {
-            cert: cert.pem(),
-            key: key.serialize_pem(),
-        })
+        Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
     }
 
     /// Serves `app` on a free port of 127.0.0.1 to the clients of this CA, and returns the URL.

@@ -71,11 +71,7 @@ impl Process {
 
     fn post(&self, path: &str, headers: &str, body: &Value) -> Result<Value> {
         let (mut stream, body) = (TcpStream::connect(("127.0.0.1", self.port))?, body.to_string());
-        let head = format!(
-            "Host: 127.0.0.1:{}\r\n{headers}Content-Length: {}",
-            self.port,
-            body.len()
-        );
+        let head = format!("Host: 127.0.0.1:{}\r\n{headers}Content-Length: {}", self.port, body.len());
         stream.write_all(format!("POST {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
@@ -118,33 +114,20 @@ impl Vault {
 
     /// Writes to a path of the API as root.
     pub fn write(&self, path: &str, body: Value) -> Result<Value> {
-        self.0.post(
-            &format!("/v1/{path}"),
-            &format!("X-Vault-Token: {ROOT_TOKEN}\r\n"),
-            &body,
-        )
+        self.0.post(&format!("/v1/{path}"), &format!("X-Vault-Token: {ROOT_TOKEN}\r\n"), &body)
     }
 
     pub fn token_file(&self) -> Result<PathBuf> {
         let created = self.write("auth/token/create", json!({"policies": ["reeve"]}))?;
-        self.0.secret_file(
-            "token",
-            created["auth"]["client_token"].as_str().context("no token")?,
-        )
+        self.0.secret_file("token", created["auth"]["client_token"].as_str().context("no token")?)
     }
 
     /// Enables AppRole with the role id `reeve`, and returns the file with its secret id.
     pub fn secret_id_file(&self) -> Result<PathBuf> {
         self.write("sys/auth/approle", json!({"type": "approle"}))?;
-        self.write(
-            "auth/approle/role/reeve",
-            json!({"token_policies": ["reeve"], "role_id": "reeve"}),
-        )?;
+        self.write("auth/approle/role/reeve", json!({"token_policies": ["reeve"], "role_id": "reeve"}))?;
         let created = self.write("auth/approle/role/reeve/secret-id", json!({}))?;
-        self.0.secret_file(
-            "secret-id",
-            created["data"]["secret_id"].as_str().context("no secret id")?,
-        )
+        self.0.secret_file("secret-id", created["data"]["secret_id"].as_str().context("no secret id")?)
     }
 
     /// Enables the Kubernetes login with the role `reeve`, and returns the file with a service account's token.
@@ -152,15 +135,10 @@ impl Vault {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let host = format!("http://{}", listener.local_addr()?);
         std::thread::spawn(move || {
-            listener
-                .incoming()
-                .flatten()
-                .for_each(|stream| drop(review_token(stream)))
+            listener.incoming().flatten().for_each(|stream| drop(review_token(stream)))
         });
         self.write("sys/auth/kubernetes", json!({"type": "kubernetes"}))?;
-        let ca = rcgen::generate_simple_self_signed(["kubernetes".to_owned()])?
-            .cert
-            .pem();
+        let ca = rcgen::generate_simple_self_signed(["kubernetes".to_owned()])?.cert.pem();
         let config = json!({"kubernetes_host": host, "kubernetes_ca_cert": ca, "disable_local_ca_jwt": true});
         self.write("auth/kubernetes/config", config)?;
         let role = json!({
@@ -181,20 +159,13 @@ impl Vault {
     pub fn unseal(&self) -> Result<()> {
         let log = self.0.log();
         let key = log.lines().find_map(|line| line.split_once("Unseal Key: "));
-        self.write(
-            "sys/unseal",
-            json!({"key": key.context("no unseal key")?.1.trim()}),
-        )
-        .map(drop)
+        self.write("sys/unseal", json!({"key": key.context("no unseal key")?.1.trim()})).map(drop)
     }
 
     /// Starts a log of requests, for [`transit_calls`].
     pub fn audit(&self) -> Result<PathBuf> {
         let path = self.0.folder.path().join("audit");
-        self.write(
-            "sys/audit/file",
-            json!({"type": "file", "options": {"file_path": path}}),
-        )?;
+        self.write("sys/audit/file", json!({"type": "file", "options": {"file_path": path}}))?;
         Ok(path)
     }
 }
@@ -252,10 +223,8 @@ fn review_token(mut stream: TcpStream) -> Result<()> {
     });
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "status": status})
         .to_string();
-    let head = format!(
-        "Content-Type: application/json\r\nConnection: close\r\nContent-Length: {}",
-        body.len()
-    );
+    let head =
+        format!("Content-Type: application/json\r\nConnection: close\r\nContent-Length: {}", body.len());
     Ok(stream.write_all(format!("HTTP/1.1 201 Created\r\n{head}\r\n\r\n{body}").as_bytes())?)
 }
 
@@ -308,10 +277,7 @@ impl Kms {
     /// Returns the new key's id.
     pub fn create_key(&self) -> Result<String> {
         let created = self.call("CreateKey", json!({}))?;
-        Ok(created["KeyMetadata"]["KeyId"]
-            .as_str()
-            .context("no key id")?
-            .to_owned())
+        Ok(created["KeyMetadata"]["KeyId"].as_str().context("no key id")?.to_owned())
     }
 
     /// Ends the server, and keeps the files with the access keys.

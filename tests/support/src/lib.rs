@@ -14,9 +14,5 @@ pub fn skip(why: &str) -> io::Result<()> {
     let Some(list) = std::env::var_os("REEVE_NOT_PLAYED") else {
         return Ok(());
     };
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(list)?
-        .write_all(line.as_bytes())
+    OpenOptions::new().create(true).append(true).open(list)?.write_all(line.as_bytes())
 }

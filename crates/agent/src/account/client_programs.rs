@@ -13,10 +13,7 @@ pub(super) async fn find(bin_dir: Option<&Path>, major: u32) -> PathBuf {
         if major_in(bin_dir).await == Some(major) {
             return bin_dir.to_owned();
         }
-        warn!(
-            major,
-            "postgres.bin_dir has no pg_dump of the server's version; searching elsewhere"
-        );
+        warn!(major, "postgres.bin_dir has no pg_dump of the server's version; searching elsewhere");
     }
     let debian = PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"));
     let red_hat = PathBuf::from(format!("/usr/pgsql-{major}/bin"));
@@ -39,10 +36,7 @@ pub(super) fn are_in(folder: &Path) -> bool {
 }
 
 async fn major_in(folder: &Path) -> Option<u32> {
-    let programs = Programs {
-        bin_dir: folder.to_owned(),
-        run_as: None,
-    };
+    let programs = Programs { bin_dir: folder.to_owned(), run_as: None };
     let output = programs.command("pg_dump").arg("--version").output().await.ok()?;
     // "pg_dump (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
     let text = String::from_utf8_lossy(&output.stdout);

@@ -110,11 +110,7 @@ impl Login<'_> {
 
     /// PostgreSQL's own text is left out, as in all of the agent's errors.
     fn explain(&self, error: sqlx::Error) -> Error {
-        let what = format!(
-            "cannot log in to {} as {}",
-            address(self.host, self.port),
-            self.user
-        );
+        let what = format!("cannot log in to {} as {}", address(self.host, self.port), self.user);
         let Some(code) = sqlstate_of(&error) else {
             return Error::retry("CONNECTION", error).of(what);
         };

@@ -45,18 +45,11 @@ pub async fn connect(config: &Config) -> Result<Server, Error> {
     }
     let bin_dir = client_programs::find(config.postgres.bin_dir.as_deref(), major).await;
     let connector = Connector {
-        transport: Transport::Tls {
-            host: settings.host.clone(),
-            ca,
-            password,
-        },
+        transport: Transport::Tls { host: settings.host.clone(), ca, password },
         port: settings.port,
         account: settings.user.clone(),
         major,
-        programs: Programs {
-            bin_dir,
-            run_as: None,
-        },
+        programs: Programs { bin_dir, run_as: None },
     };
     Server::measure(connector).await
 }
@@ -67,11 +60,7 @@ pub fn capabilities(server: &Server) -> Vec<String> {
     if client_programs::are_in(&server.connector().programs.bin_dir) {
         names.push(PG_DUMP.to_owned());
     }
-    names.extend(
-        server
-            .sees_tls()
-            .then(|| reeve_domain::isolation::SEES_TLS.to_owned()),
-    );
+    names.extend(server.sees_tls().then(|| reeve_domain::isolation::SEES_TLS.to_owned()));
     names
 }
 

@@ -73,21 +73,14 @@ async fn paced(
     secret: &VaultSecret,
     read: impl Future<Output = Answer>,
 ) -> Answer {
-    let recent = last
-        .as_ref()
-        .filter(|last| last.secret == *secret && last.at.elapsed() < PAUSE_MAX * 2);
+    let recent = last.as_ref().filter(|last| last.secret == *secret && last.at.elapsed() < PAUSE_MAX * 2);
     if let Some(recent) = recent.filter(|recent| recent.at.elapsed() < recent.pause) {
         return recent.answer.clone();
     }
     let answer = read.await;
     let unchanged = recent.filter(|recent| recent.answer == answer);
     let pause = unchanged.map_or(PAUSE_MIN, |recent| PAUSE_MAX.min(recent.pause * 2));
-    *last = Some(VaultRead {
-        secret: secret.clone(),
-        answer: answer.clone(),
-        at: Instant::now(),
-        pause,
-    });
+    *last = Some(VaultRead { secret: secret.clone(), answer: answer.clone(), at: Instant::now(), pause });
     answer
 }
 

@@ -85,9 +85,7 @@ fn table(support: &[FeatureSupport]) -> Vec<String> {
     let rows: Vec<[String; 3]> = [heading].into_iter().chain(support.iter().map(cells)).collect();
     let [first, second] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let line = |[feature, level, reason]: &[String; 3]| {
-        format!("{feature:first$}  {level:second$}  {reason}")
-            .trim_end()
-            .to_owned()
+        format!("{feature:first$}  {level:second$}  {reason}").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
 }

@@ -43,9 +43,7 @@ async fn handshake(host: &str, port: u16, ca: &Path) -> io::Result<()> {
             ));
         }
         _ => {
-            return Err(io::Error::other(
-                "it does not answer as PostgreSQL does; check the port",
-            ));
+            return Err(io::Error::other("it does not answer as PostgreSQL does; check the port"));
         }
     }
     // The certificate is verified by now, whether or not the server waits for the end.
@@ -54,9 +52,7 @@ async fn handshake(host: &str, port: u16, ca: &Path) -> io::Result<()> {
 }
 
 fn explain(error: &io::Error, host: &str) -> String {
-    let tls = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(fault)) = tls else {
         return error.to_string();
     };

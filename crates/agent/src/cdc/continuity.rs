@@ -47,11 +47,7 @@ pub struct Continuity {
 
 impl Continuity {
     pub fn new(hosting: impl Into<Hosting>, status: watch::Receiver<Status>) -> Continuity {
-        Continuity {
-            hosting: hosting.into(),
-            status,
-            timelines: Timelines::default(),
-        }
+        Continuity { hosting: hosting.into(), status, timelines: Timelines::default() }
     }
 
     /// Where the agent does not replicate the server itself.

@@ -118,9 +118,7 @@ impl<'a> Delivery<'a> {
             "a standby to store the changes, since a failover could undo them; see `reeve group ls`"
                 .to_owned()
         };
-        progress
-            .waiting_for(standbys, continuity.wait_until_safe(needed))
-            .await;
+        progress.waiting_for(standbys, continuity.wait_until_safe(needed)).await;
         self.checked = batch.unfinished.or(self.checked);
         stream.note_sent(0, needed);
 

@@ -77,10 +77,7 @@ async fn sync(hosting: &Hosting, api: &Api, continuity: &Continuity, publish: &w
         let has_new_streams = hosting.streams().has_new_streams.load(Ordering::SeqCst);
         if is_due || has_new_streams || hosting.has_streams() || !runner.is_idle() {
             synced = Some(Instant::now());
-            let request = SyncStreamsRequest {
-                reports: runner.reports().await,
-                epoch: continuity.epoch(),
-            };
+            let request = SyncStreamsRequest { reports: runner.reports().await, epoch: continuity.epoch() };
             publish.send_replace(runner.lags());
             let mut agents = api.agents();
             match timeout(SYNC_TIMEOUT, agents.sync_streams(request)).await {

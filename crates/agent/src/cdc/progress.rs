@@ -116,9 +116,7 @@ impl Achieved {
         let lacked = self.waiting_since.map_or(0, |since| envelope::now() - since) / 1_000_000;
         self.report.lag_seconds = waited.fold(u64::try_from(lacked).unwrap_or_default(), u64::max);
 
-        let quiet_since = self
-            .behind
-            .map(|(_, since)| since.max(self.delivered.unwrap_or(since)));
+        let quiet_since = self.behind.map(|(_, since)| since.max(self.delivered.unwrap_or(since)));
         let is_running = matches!(self.report.state(), StreamState::Streaming | StreamState::Pending)
             && self.report.resending.is_empty();
         self.report.waiting = match wait {
@@ -135,11 +133,7 @@ impl Achieved {
             (self.not_streamed.as_ref()).map(|tables| format!("not streamed: {tables}")),
         ];
         StreamReport {
-            state: if self.is_resend_stuck() {
-                StreamState::Failing.into()
-            } else {
-                self.report.state
-            },
+            state: if self.is_resend_stuck() { StreamState::Failing.into() } else { self.report.state },
             error: problems.into_iter().flatten().collect::<Vec<_>>().join("; "),
             ..self.report.clone()
         }

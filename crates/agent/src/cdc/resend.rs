@@ -49,12 +49,7 @@ pub(super) enum News {
 
 impl<'a> Resender<'a> {
     pub(super) fn new(stream: &'a Stream) -> Resender<'a> {
-        Resender {
-            stream,
-            running: None,
-            due: None,
-            backoff: Backoff::between(RETRY_FIRST, RETRY_LONGEST),
-        }
+        Resender { stream, running: None, due: None, backoff: Backoff::between(RETRY_FIRST, RETRY_LONGEST) }
     }
 
     /// Stops a resend that is complete or cancelled, and starts one that is due.

@@ -96,13 +96,9 @@ impl Runner {
 
     /// Makes the running streams those of the response.
     pub async fn apply(&mut self, response: SyncStreamsResponse) {
-        let wanted = response
-            .streams
-            .iter()
-            .filter(|order| order.end_reason.is_empty());
-        let wanted: BTreeMap<_, _> = wanted
-            .map(|order| (slots::name(order), order.tenant_id.clone()))
-            .collect();
+        let wanted = response.streams.iter().filter(|order| order.end_reason.is_empty());
+        let wanted: BTreeMap<_, _> =
+            wanted.map(|order| (slots::name(order), order.tenant_id.clone())).collect();
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
@@ -242,13 +238,7 @@ impl Runner {
         progress.set(StreamState::Pending, None);
         if let Some(rules) = running.rules.clone() {
             let hosts = self.allowed_hosts.clone();
-            let work = stream::run(
-                self.context.clone(),
-                order.clone(),
-                rules,
-                hosts,
-                progress.clone(),
-            );
+            let work = stream::run(self.context.clone(), order.clone(), rules, hosts, progress.clone());
             let span = info_span!("stream", id = %order.stream_id);
             running.task.spawn(work.instrument(span));
         }
@@ -332,10 +322,7 @@ impl Rules {
             return known.filter(|known| known.hash == order.rules_hash).cloned();
         }
         Some(Arc::new(Rules {
-            current: StreamRules {
-                tables: std::mem::take(&mut order.tables),
-                mask: order.mask.take(),
-            },
+            current: StreamRules { tables: std::mem::take(&mut order.tables), mask: order.mask.take() },
             earlier: std::mem::take(&mut order.earlier_rules),
             proposed: order.proposed_rules.take(),
             hash: order.rules_hash,

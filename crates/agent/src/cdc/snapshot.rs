@@ -96,9 +96,7 @@ async fn begin<'a>(
 ) -> Result<(Connection, PgConnection, Reader<'a>), Error> {
     let (server, progress) = (stream.server(), &stream.progress);
     let others = || async { format!("other streams' snapshots: a server sends {SNAPSHOTS_MAX} at a time") };
-    let permit = progress
-        .waiting_for(others, stream.context.snapshots.acquire())
-        .await;
+    let permit = progress.waiting_for(others, stream.context.snapshots.acquire()).await;
     let mut session = server.control(stream.database()).await?;
     admit_dump_in(server, &mut session, stream.database()).await?;
     let install = async {
@@ -119,9 +117,7 @@ async fn begin<'a>(
 
     let mut exporter = Connection::open(server, stream.database()).await?;
     let writers = || blockers(server, "the server's open write transactions to end", None, slot);
-    let (lsn, name) = progress
-        .waiting_for(writers, exporter.create_slot(slot, is_temporary))
-        .await?;
+    let (lsn, name) = progress.waiting_for(writers, exporter.create_slot(slot, is_temporary)).await?;
 
     let options = server.bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
@@ -164,10 +160,7 @@ async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> 
 async fn give_way(server: &Server, pid: i32) -> Result<Infallible, Error> {
     loop {
         sleep(BLOCKING_POLL).await;
-        let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING)
-            .bind(pid)
-            .fetch_one(server)
-            .await?;
+        let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING).bind(pid).fetch_one(server).await?;
         if is_blocking {
             return Err(begins_again("a statement needed a lock that it held"));
         }
@@ -216,8 +209,7 @@ impl Reader<'_> {
         let rows = self.number - before;
         // It leaves together with the position.
         self.number += 1;
-        self.batch
-            .announce(&self.commit, self.number, "snapshot_end", &json!({"rows": rows}));
+        self.batch.announce(&self.commit, self.number, "snapshot_end", &json!({"rows": rows}));
         Ok(())
     }
 
@@ -246,10 +238,7 @@ impl Reader<'_> {
     async fn describe(&self, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
         let (server, selection) = (self.stream.server(), &self.stream.selection);
         if let Some(table) = objects::unfollowed(server, session, selection).await?.first() {
-            return Err(begins_again(&format!(
-                "table {} was just created or altered",
-                table.name
-            )));
+            return Err(begins_again(&format!("table {} was just created or altered", table.name)));
         }
         let mut tables = objects::describe(server, session).await?;
         tables.retain(|table| selection.includes(table));
@@ -286,9 +275,7 @@ impl Reader<'_> {
         let locked = sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *session);
         let locked = stream.progress.waiting_for(holders, locked).await;
         locked.map_err(|error| changed().of(Error::from(error)))?;
-        let check = sqlx::query_scalar(IS_UNCHANGED)
-            .bind(i64::from(table.id))
-            .bind(&name);
+        let check = sqlx::query_scalar(IS_UNCHANGED).bind(i64::from(table.id)).bind(&name);
         let is_unchanged: bool = check.fetch_one(&mut *session).await?;
         if !is_unchanged {
             return Err(changed());
@@ -309,9 +296,7 @@ impl Reader<'_> {
         }
         drop(lines);
         // Releases the table's lock.
-        sqlx::raw_sql("ROLLBACK TO one; RELEASE one")
-            .execute(&mut *session)
-            .await?;
+        sqlx::raw_sql("ROLLBACK TO one; RELEASE one").execute(&mut *session).await?;
         Ok(())
     }
 
@@ -320,21 +305,9 @@ impl Reader<'_> {
             return Err(row_too_large());
         }
         let line = str::from_utf8(line).ok().and_then(|line| line.strip_suffix('\n'));
-        let fields: Vec<_> = line
-            .ok_or(Malformed)?
-            .split('\t')
-            .take(columns)
-            .map(unescape)
-            .collect();
-        let row = Tuple {
-            values: fields.iter().map(Option::as_deref).collect(),
-            unchanged: Vec::new(),
-        };
-        let change = Change {
-            op: "r",
-            after: Some(&row),
-            ..Change::default()
-        };
+        let fields: Vec<_> = line.ok_or(Malformed)?.split('\t').take(columns).map(unescape).collect();
+        let row = Tuple { values: fields.iter().map(Option::as_deref).collect(), unchanged: Vec::new() };
+        let change = Change { op: "r", after: Some(&row), ..Change::default() };
         self.number += 1;
         self.batch.add(&self.commit, self.number, writer, change)
     }

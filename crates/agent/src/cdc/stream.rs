@@ -211,12 +211,7 @@ impl Stream {
             return Err(Stop::AwaitingRestart);
         }
         if self.progress.position() == 0 {
-            if !*has_begun
-                && slots::list(server)
-                    .await?
-                    .iter()
-                    .any(|slot| slot.name == self.slot)
-            {
+            if !*has_begun && slots::list(server).await?.iter().any(|slot| slot.name == self.slot) {
                 return Err(Stop::Gap("the snapshot was interrupted".to_owned()));
             }
             *has_begun = true;
@@ -258,10 +253,7 @@ impl Stream {
             is_polled: polling::is_used(server),
         };
         // The registry's position is committed rarely.
-        let own = slots::list(server)
-            .await?
-            .into_iter()
-            .find(|slot| slot.name == self.slot);
+        let own = slots::list(server).await?.into_iter().find(|slot| slot.name == self.slot);
         let confirmed = own.map_or(0, |slot| slot.confirmed);
         let mut connection = Connection::open(server, self.database()).await?;
         let position = match self.context.continuity.timelines() {
@@ -276,13 +268,7 @@ impl Stream {
 
         connection.enable_failover(&self.slot).await?;
         connection.start(&self.slot, position).await?;
-        let mut changes = Changes::new(
-            &self.origin,
-            &self.selection,
-            catalog,
-            delivery.last_stored(),
-            edit,
-        );
+        let mut changes = Changes::new(&self.origin, &self.selection, catalog, delivery.last_stored(), edit);
         changes.keepalive(position);
         let (batches, queue) = mpsc::channel(1);
         let stored = delivery.watch_position();

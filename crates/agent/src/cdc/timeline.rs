@@ -55,22 +55,11 @@ impl Timelines {
     /// Call when the stream's slot was created at `lsn`, before its snapshot is sent.
     pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
         // The sink would skip a snapshot whose IDs are below those of an interrupted one.
-        if self
-            .0
-            .lock()
-            .get(start.slot)
-            .is_some_and(|sent| sent.at_most > lsn)
-        {
+        if self.0.lock().get(start.slot).is_some_and(|sent| sent.at_most > lsn) {
             return Err(Stop::Gap(LOST_CHANGES.to_owned()));
         }
         let (system, timeline) = start.connection.identify().await?;
-        let sent = Sent {
-            system,
-            timeline,
-            epoch: start.epoch,
-            stored: lsn,
-            at_most: lsn,
-        };
+        let sent = Sent { system, timeline, epoch: start.epoch, stored: lsn, at_most: lsn };
         Ok(self.record(start, sent).await?)
     }
 
@@ -111,13 +100,7 @@ impl Timelines {
                 return Err(Stop::Gap(why.to_owned()));
             }
         };
-        let sent = Sent {
-            system,
-            timeline,
-            epoch: start.epoch,
-            stored,
-            at_most,
-        };
+        let sent = Sent { system, timeline, epoch: start.epoch, stored, at_most };
         self.record(start, sent).await?;
         Ok(stored)
     }
@@ -169,13 +152,7 @@ mod tests {
 
     #[test]
     fn a_stream_continues_only_if_the_server_has_all_that_was_sent_and_the_slot_all_that_was_not() {
-        let sent = Sent {
-            system: String::new(),
-            timeline: 1,
-            epoch: 1,
-            stored: 10,
-            at_most: 20,
-        };
+        let sent = Sent { system: String::new(), timeline: 1, epoch: 1, stored: 10, at_most: 20 };
         for (common_until, confirmed, may_be_damaged, expected) in [
             (Some(20), 10, false, "None"),
             (Some(30), 5, false, "None"),
@@ -184,11 +161,7 @@ mod tests {
             (Some(30), 11, false, "ahead"),
             (Some(30), 5, true, "PostgreSQL 15"),
         ] {
-            let found = Found {
-                common_until,
-                confirmed,
-                may_be_damaged,
-            };
+            let found = Found { common_until, confirmed, may_be_damaged };
             let gap = format!("{:?}", sent.gap(found));
             assert!(gap.contains(expected), "{gap} is not {expected}");
         }

@@ -37,11 +37,7 @@ struct Cached {
 impl PushedChannels {
     /// Fetches nothing yet.
     pub fn new(api: Api) -> PushedChannels {
-        PushedChannels {
-            api,
-            cache: Mutex::default(),
-            newest: Mutex::default(),
-        }
+        PushedChannels { api, cache: Mutex::default(), newest: Mutex::default() }
     }
 
     /// The channel as of the push at `revision`, or of a later one.
@@ -62,11 +58,7 @@ impl PushedChannels {
         let parsing = tokio::task::spawn_blocking(move || (parse(&listing, &chunks), chunks));
         let (channel, chunks) = parsing.await.map_err(unavailable)?;
         let channel = Arc::new(channel?);
-        *cached = Cached {
-            revision,
-            channel: Some(channel.clone()),
-            chunks,
-        };
+        *cached = Cached { revision, channel: Some(channel.clone()), chunks };
         let newest = channel.versions.len() as u32;
         self.newest.lock().insert(name.to_owned(), newest);
         Ok(channel)
@@ -78,10 +70,7 @@ impl PushedChannels {
     }
 
     async fn listing(&self, name: &str) -> Result<SchemaChannel, Error> {
-        let request = GetSchemaRequest {
-            channel: name.to_owned(),
-            ..Default::default()
-        };
+        let request = GetSchemaRequest { channel: name.to_owned(), ..Default::default() };
         let response = self.api.schemas().get_schema(request).await;
         let response = response.map_err(|status| unavailable(status.message()))?;
         let listing = response.into_inner().schema;
@@ -91,15 +80,8 @@ impl PushedChannels {
     /// Leaves exactly the listing's chunks in `chunks`.
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
-        let earlier = listing
-            .earlier_files
-            .iter()
-            .flat_map(|files| [&files.repeatables, &files.seeds]);
-        let files = migrations
-            .into_iter()
-            .chain(earlier)
-            .flatten()
-            .chain(&listing.baseline);
+        let earlier = listing.earlier_files.iter().flat_map(|files| [&files.repeatables, &files.seeds]);
+        let files = migrations.into_iter().chain(earlier).flatten().chain(&listing.baseline);
         let files = files.chain(listing.options.iter().flat_map(|options| &options.bootstrap));
         let files = files.flat_map(|migration| migration.file.iter().chain(&migration.down_file));
         let wanted: BTreeSet<&Vec<u8>> = files.flat_map(|file| &file.chunk_hashes).collect();
@@ -107,9 +89,8 @@ impl PushedChannels {
         let missing = wanted.into_iter().filter(|hash| !chunks.contains_key(*hash));
         let mut missing: Vec<Vec<u8>> = missing.cloned().collect();
         while !missing.is_empty() {
-            let request = GetSchemaChunksRequest {
-                hashes: missing.iter().take(HASHES_PER_REQUEST).cloned().collect(),
-            };
+            let request =
+                GetSchemaChunksRequest { hashes: missing.iter().take(HASHES_PER_REQUEST).cloned().collect() };
             let response = self.api.schemas().get_schema_chunks(request).await;
             let response = response.map_err(|status| unavailable(status.message()))?;
             for chunk in response.into_inner().chunks {
@@ -129,12 +110,7 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
     if listing.layout == reeve_domain::schema::templates::LAYOUT {
         return templates::parse(listing, |file| unpack(file, chunks));
     }
-    let unknown = |_| {
-        invalid(format!(
-            "this agent cannot read the layout {}; upgrade it",
-            listing.layout
-        ))
-    };
+    let unknown = |_| invalid(format!("this agent cannot read the layout {}; upgrade it", listing.layout));
     let layout: Layout = listing.layout.parse().map_err(unknown)?;
     let options = listing.options.clone().unwrap_or_default();
     let mut setup = Setup::new(layout, listing.search_path.clone(), &listing.history_table);
@@ -149,10 +125,7 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
         "deny" => Some(WithoutPolicies::Deny),
         _ => None,
     };
-    setup.audited_tables = listing
-        .options
-        .as_ref()
-        .map(|options| options.audited_tables.clone());
+    setup.audited_tables = listing.options.as_ref().map(|options| options.audited_tables.clone());
     let parse_one = |kind, listed: &SchemaMigration| {
         let file = listed.file.as_ref();
         let file = file.ok_or_else(|| invalid(format!("migration {} has no file", listed.name)))?;
@@ -170,37 +143,25 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
             version.former_checksums.push(former.checksum.clone());
         }
     }
-    let squashed = (1..)
-        .zip(&versions)
-        .filter(|(_, one)| listing.baseline_versions.contains(&one.name));
+    let squashed = (1..).zip(&versions).filter(|(_, one)| listing.baseline_versions.contains(&one.name));
     let squashed: BTreeSet<u32> = squashed.map(|(number, _)| number).collect();
     let baseline = listing.baseline.as_ref().map(|one| parse_one(Kind::Version, one));
     let mut earlier = BTreeMap::new();
     for files in &listing.earlier_files {
         earlier.insert(
             files.version,
-            [
-                parse_all(Kind::Repeatable, &files.repeatables)?,
-                parse_all(Kind::Seed, &files.seeds)?,
-            ],
+            [parse_all(Kind::Repeatable, &files.repeatables)?, parse_all(Kind::Seed, &files.seeds)?],
         );
     }
     Ok(Channel {
         earlier,
         layout,
         setup: setup.clone(),
-        bootstrap: options
-            .bootstrap
-            .as_ref()
-            .map(|one| parse_one(Kind::Seed, one))
-            .transpose()?,
+        bootstrap: options.bootstrap.as_ref().map(|one| parse_one(Kind::Seed, one)).transpose()?,
         drift_ignore: options.drift_ignore,
         start_callbacks: Vec::new(),
         versions,
-        baseline: baseline.transpose()?.map(|migration| Baseline {
-            migration,
-            versions: squashed,
-        }),
+        baseline: baseline.transpose()?.map(|migration| Baseline { migration, versions: squashed }),
         repeatables: parse_all(Kind::Repeatable, &listing.repeatables)?,
         seeds: parse_all(Kind::Seed, &listing.seeds)?,
         templates: None,
@@ -212,10 +173,8 @@ fn parse(listing: &SchemaChannel, chunks: &Chunks) -> Result<Channel, Error> {
 fn unpack(listed: &SchemaFile, chunks: &Chunks) -> Result<File, Error> {
     let pieces = listed.chunk_hashes.iter().filter_map(|hash| chunks.get(hash));
     let bytes = chunks::unpack(pieces.map(Vec::as_slice));
-    let file = File {
-        path: listed.path.clone(),
-        bytes: bytes.map_err(|error| invalid(error).of(&listed.path))?,
-    };
+    let file =
+        File { path: listed.path.clone(), bytes: bytes.map_err(|error| invalid(error).of(&listed.path))? };
     match file.matches(&listed.checksum) {
         true => Ok(file),
         false => Err(invalid("its content does not match the pushed checksum").of(&listed.path)),
@@ -223,10 +182,7 @@ fn unpack(listed: &SchemaFile, chunks: &Chunks) -> Result<File, Error> {
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Error {
-    Error::retry(
-        "SCHEMA_FETCH",
-        format!("cannot fetch the migration files from the registry: {why}"),
-    )
+    Error::retry("SCHEMA_FETCH", format!("cannot fetch the migration files from the registry: {why}"))
 }
 
 fn invalid(why: impl ToString) -> Error {

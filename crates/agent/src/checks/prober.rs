@@ -41,8 +41,7 @@ impl Prober {
     ) -> BTreeSet<TenantId> {
         self.unproved.retain(|tenant, _| all.contains(tenant));
         self.open.retain(|tenant| all.contains(tenant));
-        self.postponed
-            .extend(self.rechecks.next(&self.open, RECHECKS_MAX));
+        self.postponed.extend(self.rechecks.next(&self.open, RECHECKS_MAX));
         self.postponed.extend(self.round_robin.next(all, many));
         let due = &self.postponed & all;
         self.postponed = &due & busy;
@@ -75,9 +74,7 @@ impl Prober {
             self.open.insert(tenant.clone());
             let subject = format!("tenant {tenant}: its isolation could not be verified");
             let why = error.to_string();
-            results
-                .found
-                .push(found(Rule::Unproved, Some(tenant.clone()), subject, why));
+            results.found.push(found(Rule::Unproved, Some(tenant.clone()), subject, why));
         }
     }
 }
@@ -137,10 +134,7 @@ mod tests {
     }
 
     fn leak() -> Result<(), Error> {
-        Err(Error::permanent(
-            "LEAK",
-            "database postgres: the HBA rules allow the connection",
-        ))
+        Err(Error::permanent("LEAK", "database postgres: the HBA rules allow the connection"))
     }
 
     #[test]
@@ -150,10 +144,7 @@ mod tests {
             let mut results = ProbeResults::default();
             prober.note(&one, probed, &mut results);
             let (found, verdicts) = results.take(&BTreeSet::new());
-            (
-                found.first().map(|found| found.rule.code()),
-                verdicts.contains(&one),
-            )
+            (found.first().map(|found| found.rule.code()), verdicts.contains(&one))
         };
         assert_eq!(record(inconclusive()), (None, false));
         assert_eq!(record(inconclusive()), (None, false));

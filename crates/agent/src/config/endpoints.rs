@@ -38,11 +38,7 @@ pub struct AdvertisedEndpoint {
 impl AdvertisedEndpoint {
     /// Converts it to the protobuf message.
     pub fn endpoint(&self) -> Endpoint {
-        Endpoint {
-            network: self.network.clone(),
-            host: self.host.clone(),
-            port: u32::from(self.port),
-        }
+        Endpoint { network: self.network.clone(), host: self.host.clone(), port: u32::from(self.port) }
     }
 }
 
@@ -94,10 +90,7 @@ fn check_network(field: &str, name: &str) -> Result<(), Error> {
     let is_valid = (1..=NETWORK_BYTES_MAX).contains(&name.len());
     match is_valid && name.bytes().all(|b| b.is_ascii_graphic()) {
         true => Ok(()),
-        false => Err(Error::field(
-            field,
-            "a network's name must have 1 to 63 visible ASCII characters",
-        )),
+        false => Err(Error::field(field, "a network's name must have 1 to 63 visible ASCII characters")),
     }
 }
 
@@ -107,10 +100,7 @@ pub(super) fn check_host(field: &str, host: &str) -> Result<(), Error> {
     let is_valid = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_letter);
     match is_valid && ca::check_host(host).is_ok() {
         true => Ok(()),
-        false => Err(Error::field(
-            field,
-            "must be a DNS name or an address, without a port",
-        )),
+        false => Err(Error::field(field, "must be a DNS name or an address, without a port")),
     }
 }
 
@@ -123,10 +113,7 @@ mod tests {
             let host = (*host).to_owned();
             ((*name).to_owned(), NetworkAddress { host, port: *port })
         };
-        Postgres {
-            networks: networks.iter().map(address).collect(),
-            ..Postgres::default()
-        }
+        Postgres { networks: networks.iter().map(address).collect(), ..Postgres::default() }
     }
 
     #[test]
@@ -135,15 +122,9 @@ mod tests {
         postgres.network = "zone".into();
         postgres.advertise_host = "::1".into();
         postgres.advertise_port = 6000;
-        let rendered: Vec<String> = read(&postgres)
-            .unwrap()
-            .iter()
-            .map(AdvertisedEndpoint::to_string)
-            .collect();
-        assert_eq!(
-            rendered,
-            ["zone=::1:6000", "a=db.a.example:5432", "vpn=10.8.0.7:15432"]
-        );
+        let rendered: Vec<String> =
+            read(&postgres).unwrap().iter().map(AdvertisedEndpoint::to_string).collect();
+        assert_eq!(rendered, ["zone=::1:6000", "a=db.a.example:5432", "vpn=10.8.0.7:15432"]);
     }
 
     #[test]
@@ -159,14 +140,8 @@ mod tests {
             let one = with(&[("vpn", host, 1)]);
             assert_eq!(field(&one), "postgres.networks.vpn.host", "{host}");
         }
-        assert_eq!(
-            field(&with(&[("vpn", "h.example", 0)])),
-            "postgres.networks.vpn.port"
-        );
-        assert_eq!(
-            field(&with(&[("default", "h.example", 1)])),
-            "postgres.networks.default"
-        );
+        assert_eq!(field(&with(&[("vpn", "h.example", 0)])), "postgres.networks.vpn.port");
+        assert_eq!(field(&with(&[("default", "h.example", 1)])), "postgres.networks.default");
         let mut own = with(&[]);
         own.network = String::new();
         assert_eq!(field(&own), "postgres.network");

@@ -132,10 +132,8 @@ impl ExternalSettings {
         if !(1..=USER_BYTES_MAX).contains(&self.user.len()) || self.user.contains(char::is_control) {
             return wrong("user", "must be the account's name");
         }
-        for (key, path) in [
-            ("ca_file", Some(&self.ca_file)),
-            ("password_file", self.password_file.as_ref()),
-        ] {
+        for (key, path) in [("ca_file", Some(&self.ca_file)), ("password_file", self.password_file.as_ref())]
+        {
             if path.is_some_and(|path| !path.is_absolute()) {
                 return wrong(key, "must be an absolute path");
             }
@@ -226,16 +224,10 @@ mod tests {
             |flags: &[&str]| layered(FILE, flags).unwrap().config.advertised_endpoints()[0].to_string();
         assert_eq!(advertised(&[PASSWORD]), "default=db.example:6000");
         assert_eq!(
-            advertised(&[
-                PASSWORD,
-                "postgres.advertise_host=127.0.0.1",
-                "postgres.advertise_port=7"
-            ]),
+            advertised(&[PASSWORD, "postgres.advertise_host=127.0.0.1", "postgres.advertise_port=7"]),
             "default=127.0.0.1:7"
         );
-        let config = layered(FILE, &[PASSWORD, "external.reader_host=ro.example"])
-            .unwrap()
-            .config;
+        let config = layered(FILE, &[PASSWORD, "external.reader_host=ro.example"]).unwrap().config;
         assert_eq!(config.external().unwrap().reader(), Some(("ro.example", 6000)));
         assert_eq!(layered(MANAGED, &[]).unwrap().config.external(), None);
     }
@@ -246,10 +238,7 @@ mod tests {
             // Also at its default value.
             ("postgres.port=5432", "postgres.port"),
             ("postgres.memory=8GB", "postgres.memory_mb"),
-            (
-                "postgres.default_cidrs=[\"10.0.0.0/8\"]",
-                "postgres.default_cidrs",
-            ),
+            ("postgres.default_cidrs=[\"10.0.0.0/8\"]", "postgres.default_cidrs"),
             ("postgres.audit.pgaudit=true", "postgres.audit"),
             ("health.min_free_disk=1GB", "health.min_free_disk_mb"),
             ("external.host=db.example:5432", "external.host"),
@@ -263,10 +252,7 @@ mod tests {
             assert_eq!(error.key(), key, "{error}");
             assert!(!error.to_string().contains("hunter2"), "{error}");
         }
-        for (flag, key) in [
-            ("external.host=db", "external"),
-            ("transfer.host=db", "transfer.host"),
-        ] {
+        for (flag, key) in [("external.host=db", "external"), ("transfer.host=db", "transfer.host")] {
             assert_eq!(layered(MANAGED, &[flag]).unwrap_err().key(), key);
         }
     }
@@ -276,10 +262,7 @@ mod tests {
         let wrong = |flags: &[&str]| layered(FILE, flags).err().map(|error| error.key().to_owned());
         assert_eq!(wrong(&[]).unwrap(), "external.password_file");
         assert_eq!(wrong(&["external.password_env=PASSWORD"]), None);
-        assert_eq!(
-            wrong(&["external.password_env=REEVE_AGENT_PW"]).unwrap(),
-            "external.password_env"
-        );
+        assert_eq!(wrong(&["external.password_env=REEVE_AGENT_PW"]).unwrap(), "external.password_env");
         let vault = [
             "external.vault.address=https://vault.example",
             "external.vault.secret_file=/etc/reeve/token",

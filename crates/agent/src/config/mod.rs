@@ -19,15 +19,8 @@ use reeve_host::members::standbys::STANDBY;
 use serde::{Deserialize, Serialize};
 
 /// The rules whose findings can be repaired without an operator.
-pub const REPAIRABLE: [Rule; 7] = [
-    Rule::Grant,
-    Rule::Session,
-    Rule::Clear,
-    Rule::Hba,
-    Rule::RoleSetting,
-    Rule::Login,
-    Rule::Password,
-];
+pub const REPAIRABLE: [Rule; 7] =
+    [Rule::Grant, Rule::Session, Rule::Clear, Rule::Hba, Rule::RoleSetting, Rule::Login, Rule::Password];
 
 const ENV_PREFIX: &str = "REEVE_AGENT_";
 
@@ -239,10 +232,7 @@ impl Default for Health {
 
 impl Default for Integrity {
     fn default() -> Integrity {
-        Integrity {
-            every_s: 7 * 86_400,
-            rate_mb: 32,
-        }
+        Integrity { every_s: 7 * 86_400, rate_mb: 32 }
     }
 }
 
@@ -280,28 +270,19 @@ impl Default for Isolation {
 
 impl Default for Http {
     fn default() -> Http {
-        Http {
-            listen: SocketAddr::from(([127, 0, 0, 1], 7413)),
-        }
+        Http { listen: SocketAddr::from(([127, 0, 0, 1], 7413)) }
     }
 }
 
 impl Default for Transfer {
     fn default() -> Transfer {
-        Transfer {
-            port: 0,
-            host: "127.0.0.1".to_owned(),
-            listen: "127.0.0.1".to_owned(),
-        }
+        Transfer { port: 0, host: "127.0.0.1".to_owned(), listen: "127.0.0.1".to_owned() }
     }
 }
 
 impl Default for Logs {
     fn default() -> Logs {
-        Logs {
-            format: LogFormat::Text,
-            filter: "info".to_owned(),
-        }
+        Logs { format: LogFormat::Text, filter: "info".to_owned() }
     }
 }
 
@@ -340,10 +321,7 @@ impl Default for Postgres {
             advertise_host: "127.0.0.1".to_owned(),
             advertise_port: 0,
             networks: BTreeMap::new(),
-            default_cidrs: ["127.0.0.1/32", "::1/128"]
-                .iter()
-                .filter_map(|c| Cidr::parse(c).ok())
-                .collect(),
+            default_cidrs: ["127.0.0.1/32", "::1/128"].iter().filter_map(|c| Cidr::parse(c).ok()).collect(),
             standbys: StandbyConfig::default(),
             logs: LogRetention::default(),
             audit: AuditSettings::default(),
@@ -353,12 +331,8 @@ impl Default for Postgres {
 
 /// Reads all layers and checks the result.
 pub fn load(file: &Path, flags: &[String]) -> Result<Layered<Config>, Error> {
-    let sources = Sources {
-        file: Some(file),
-        env_prefix: ENV_PREFIX,
-        env: reeve_config::environment(),
-        flags,
-    };
+    let sources =
+        Sources { file: Some(file), env_prefix: ENV_PREFIX, env: reeve_config::environment(), flags };
     let mut layered = reeve_config::load(&sources, Config::validate)?;
     external::apply_mode(&mut layered)?;
     Ok(layered)
@@ -386,10 +360,7 @@ impl Config {
         }
         endpoints::read(&self.postgres)?;
         if !(1..=60).contains(&self.isolation.every_s) {
-            return wrong(
-                "isolation.every_s",
-                "must be 1s to 60s, so that a fault is found within a minute",
-            );
+            return wrong("isolation.every_s", "must be 1s to 60s, so that a fault is found within a minute");
         }
         if self.isolation.databases_per_round == 0 {
             return wrong("isolation.databases_per_round", "must be at least 1");
@@ -428,10 +399,7 @@ impl Config {
         }
         // PostgreSQL fills a file up to 10 MB, and the current file is never deleted.
         if (1..20).contains(&self.postgres.logs.max_size_mb) {
-            return wrong(
-                "postgres.logs.max_size_mb",
-                "must be 0 (no limit) or at least 20MB",
-            );
+            return wrong("postgres.logs.max_size_mb", "must be 0 (no limit) or at least 20MB");
         }
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.logs.filter) {
             let why = format!("must be a filter such as \"info,reeve_agent=debug\": {error}");
@@ -559,22 +527,10 @@ mod tests {
     fn further_networks_are_tables_of_their_own_and_a_wrong_one_is_named() {
         let vpn = "[postgres.networks.onprem-vpn]\nhost = \"db-vn-1.vpn.example\"\nport = 15432\n";
         let read = layered(&format!("{FILE}\n{vpn}"), &[]).unwrap();
-        let rendered: Vec<String> = read
-            .config
-            .advertised_endpoints()
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(
-            rendered,
-            ["default=127.0.0.1:5432", "onprem-vpn=db-vn-1.vpn.example:15432"]
-        );
-        let why = |text: &str| {
-            layered(&format!("{FILE}\n{text}"), &[])
-                .err()
-                .unwrap()
-                .to_string()
-        };
+        let rendered: Vec<String> =
+            read.config.advertised_endpoints().iter().map(ToString::to_string).collect();
+        assert_eq!(rendered, ["default=127.0.0.1:5432", "onprem-vpn=db-vn-1.vpn.example:15432"]);
+        let why = |text: &str| layered(&format!("{FILE}\n{text}"), &[]).err().unwrap().to_string();
         assert!(why(&vpn.replace("15432", "0")).starts_with("postgres.networks.onprem-vpn.port:"));
         for port in ["70000", "\"x\""] {
             assert!(why(&vpn.replace("15432", port)).starts_with("postgres.networks.onprem-vpn.port:"));
@@ -585,39 +541,20 @@ mod tests {
     #[test]
     fn the_field_that_is_wrong_is_named() {
         let why = |text: &str| layered(text, &[]).err().unwrap();
+        assert!(why(&FILE.replace("vn-1", "VN 1")).to_string().starts_with("name:"));
         assert!(
-            why(&FILE.replace("vn-1", "VN 1"))
-                .to_string()
-                .starts_with("name:")
+            why(&FILE.replace("\"/run/reeve\"", "\"run\"")).to_string().starts_with("postgres.socket_dir")
         );
-        assert!(
-            why(&FILE.replace("\"/run/reeve\"", "\"run\""))
-                .to_string()
-                .starts_with("postgres.socket_dir")
-        );
-        assert!(
-            why(&FILE.replace("[\"127.0.0.1:7400\"]", "[]"))
-                .to_string()
-                .starts_with("registry.nodes")
-        );
+        assert!(why(&FILE.replace("[\"127.0.0.1:7400\"]", "[]")).to_string().starts_with("registry.nodes"));
         let sessions = |many| FILE.replace("[postgres]", &format!("[postgres]\nmax_connections = {many}"));
         for many in [19, 10_001] {
             let wrong = why(&sessions(many)).to_string();
             assert!(wrong.starts_with("postgres.max_connections"), "{wrong}");
         }
         let repair = |rules: &str| format!("{FILE}\n[isolation]\nrepair = {rules}");
-        assert!(
-            why(&repair("[\"F3\"]"))
-                .to_string()
-                .starts_with("isolation.repair")
-        );
+        assert!(why(&repair("[\"F3\"]")).to_string().starts_with("isolation.repair"));
         assert_eq!(
-            layered(&repair("[\"F1\", \"F11\"]"), &[])
-                .unwrap()
-                .config
-                .isolation_plan()
-                .repair
-                .len(),
+            layered(&repair("[\"F1\", \"F11\"]"), &[]).unwrap().config.isolation_plan().repair.len(),
             2
         );
         let usual = layered(FILE, &[]).unwrap().config.isolation_plan();

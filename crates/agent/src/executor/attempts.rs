@@ -84,12 +84,7 @@ mod tests {
     use super::*;
 
     fn key(direction: Direction, step: u32, attempt: u32) -> StepKey {
-        StepKey {
-            operation_id: "op_0000000000000001".into(),
-            step,
-            attempt,
-            direction: direction as i32,
-        }
+        StepKey { operation_id: "op_0000000000000001".into(), step, attempt, direction: direction as i32 }
     }
 
     #[test]
@@ -103,10 +98,7 @@ mod tests {
         assert!(!latest.note(&first, 1, false), "an older try was taken up again");
         let back = key(Direction::Undo, 1, 1);
         assert!(latest.note(&back, 1, false) && !latest.is(&second, 1));
-        assert!(
-            !latest.note(&key(Direction::Forward, 2, 1), 1, false),
-            "forwards after it turned back"
-        );
+        assert!(!latest.note(&key(Direction::Forward, 2, 1), 1, false), "forwards after it turned back");
         assert!(latest.note(&key(Direction::Undo, 0, 1), 1, false));
     }
 

@@ -29,10 +29,7 @@ impl Fence {
         let path = folder.join("fence.json");
         // Without it, the next order sets the epoch again.
         let seen = disk::read_state(&path, None)?.unwrap_or_default();
-        Ok(Fence {
-            path,
-            seen: Mutex::new(seen),
-        })
+        Ok(Fence { path, seen: Mutex::new(seen) })
     }
 
     /// Checks an order's epoch. A new epoch is on disk when this returns.
@@ -66,17 +63,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
         assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
-        assert_eq!(
-            fence.check_epoch("vn-1", 2).unwrap(),
-            EpochCheck::Older { known: 3 }
-        );
+        assert_eq!(fence.check_epoch("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
         assert_eq!(fence.check_epoch("eu-1", 1).unwrap(), EpochCheck::Obey);
         drop(fence);
         let fence = Fence::open(folder.path()).unwrap();
-        assert_eq!(
-            fence.check_epoch("vn-1", 2).unwrap(),
-            EpochCheck::Older { known: 3 }
-        );
+        assert_eq!(fence.check_epoch("vn-1", 2).unwrap(), EpochCheck::Older { known: 3 });
         assert_eq!(fence.check_epoch("vn-1", 3).unwrap(), EpochCheck::Obey);
         assert_eq!(fence.held().len(), 2);
     }

@@ -60,10 +60,7 @@ impl Journal {
                 held.insert(operation.to_owned(), outcomes);
             }
         }
-        Ok(Journal {
-            folder,
-            held: Mutex::new(held),
-        })
+        Ok(Journal { folder, held: Mutex::new(held) })
     }
 
     /// The report of this exact attempt, if it has run.
@@ -90,9 +87,7 @@ impl Journal {
     /// forwards again if the registry was restored from an earlier snapshot.
     pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
-        disk::lock(&self.held)
-            .get(operation)
-            .is_some_and(|tries| tries.iter().any(back))
+        disk::lock(&self.held).get(operation).is_some_and(|tries| tries.iter().any(back))
     }
 
     /// Records an outcome. It is on disk when this returns.
@@ -150,11 +145,7 @@ impl JournalEntry {
             code: report.code.clone(),
             schema_version: report.schema_version,
             schema_checksum: report.schema_checksum.clone(),
-            result: StepReport {
-                result: report.result.clone(),
-                ..Default::default()
-            }
-            .encode_to_vec(),
+            result: StepReport { result: report.result.clone(), ..Default::default() }.encode_to_vec(),
         }
     }
 
@@ -168,9 +159,7 @@ impl JournalEntry {
             schema_version: self.schema_version,
             schema_checksum: self.schema_checksum.clone(),
             epoch: self.epoch,
-            result: StepReport::decode(self.result.as_slice())
-                .ok()
-                .and_then(|kept| kept.result),
+            result: StepReport::decode(self.result.as_slice()).ok().and_then(|kept| kept.result),
         }
     }
 }
@@ -183,12 +172,7 @@ mod tests {
 
     fn report(operation: &str, attempt: u32, proof: &str) -> StepReport {
         StepReport {
-            key: Some(StepKey {
-                operation_id: operation.into(),
-                step: 1,
-                attempt,
-                direction: 1,
-            }),
+            key: Some(StepKey { operation_id: operation.into(), step: 1, attempt, direction: 1 }),
             outcome: Outcome::Done as i32,
             proof: vec![proof.into()],
             epoch: 4,
@@ -203,15 +187,9 @@ mod tests {
         Journal::open(folder.path()).unwrap().record(&first).unwrap();
         let journal = Journal::open(folder.path()).unwrap();
         assert_eq!(journal.recall(first.key.as_ref().unwrap()), Some(first.clone()));
-        let other = StepKey {
-            attempt: 2,
-            ..first.key.clone().unwrap()
-        };
+        let other = StepKey { attempt: 2, ..first.key.clone().unwrap() };
         assert_eq!(journal.recall(&other), None);
-        let undo = StepKey {
-            direction: 2,
-            ..first.key.clone().unwrap()
-        };
+        let undo = StepKey { direction: 2, ..first.key.clone().unwrap() };
         assert_eq!(journal.recall(&undo), None);
     }
 

@@ -96,26 +96,15 @@ struct StepFailure {
 
 impl StepFailure {
     fn failed(code: &str, message: impl ToString) -> StepFailure {
-        StepFailure {
-            outcome: WireOutcome::Failed,
-            code: code.to_owned(),
-            message: message.to_string(),
-        }
+        StepFailure { outcome: WireOutcome::Failed, code: code.to_owned(), message: message.to_string() }
     }
 
     fn retry(code: &str, message: impl ToString) -> StepFailure {
-        StepFailure {
-            outcome: WireOutcome::Retry,
-            code: code.to_owned(),
-            message: message.to_string(),
-        }
+        StepFailure { outcome: WireOutcome::Retry, code: code.to_owned(), message: message.to_string() }
     }
 
     fn superseded() -> StepFailure {
-        StepFailure::retry(
-            "OVERTAKEN",
-            "a newer step of this operation has superseded this one",
-        )
+        StepFailure::retry("OVERTAKEN", "a newer step of this operation has superseded this one")
     }
 
     /// The pause before retrying within the attempt, if PostgreSQL is starting, stopping, unreachable or full. `None`:
@@ -211,18 +200,12 @@ impl StepExecutor {
             )));
         }
         // An outcome from another epoch would not count, so the step runs again, which is safe.
-        if let Some(report) = self
-            .journal
-            .recall(key)
-            .filter(|report| report.epoch == order.epoch)
-        {
+        if let Some(report) = self.journal.recall(key).filter(|report| report.epoch == order.epoch) {
             return Ok(report);
         }
         let undo_begun = self.journal.has_begun_undo(&key.operation_id, order.epoch);
         if !self.latest.note(key, order.epoch, undo_begun) {
-            return Err(io::Error::other(
-                "a newer step of this operation has superseded this one",
-            ));
+            return Err(io::Error::other("a newer step of this operation has superseded this one"));
         }
         let execution = async {
             let result = panics::contain(self.execute(kind, order, key)).await;
@@ -248,12 +231,7 @@ impl StepExecutor {
             // The next attempt checks the actual state again.
             return Ok(report(order, Err(not_saved("the outcome", &error))));
         }
-        failpoint::at(
-            kind.name(),
-            key.direction() == Direction::Undo,
-            Failpoint::Journaled,
-        )
-        .await;
+        failpoint::at(kind.name(), key.direction() == Direction::Undo, Failpoint::Journaled).await;
         Ok(done)
     }
 
@@ -332,12 +310,7 @@ impl StepExecutor {
                 Err(error) => return Err(Error::retry("REGISTRY", error)),
             }
             let mut proof = Vec::new();
-            for step in [
-                Goal::CloseDoors,
-                Goal::DropDatabase,
-                Goal::DropRoles,
-                Goal::ProveAbsence,
-            ] {
+            for step in [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence] {
                 tenant_roles::own_nothing_elsewhere(self.hosting.server(), tenant).await?;
                 let (Outcome::Done(done) | Outcome::AlreadyTrue(done)) =
                     steps::forward(step, &context).await?;
@@ -409,8 +382,7 @@ impl StepExecutor {
             mutant::panic_if_active(mutant::PANIC_IN_STEP);
         }
         if let Some(host) = self.hosting.own() {
-            host.auditing()
-                .add_requester(&key.operation_id, &order.requester, limit);
+            host.auditing().add_requester(&key.operation_id, &order.requester, limit);
         }
         let work = self.run_with_retries(kind, order, &tenant, undo, limit, &progress);
         let result = tokio::select! {
@@ -434,12 +406,7 @@ impl StepExecutor {
         match lock {
             Lock::Tenant => self.tenants.lock().entry(tenant.clone()).or_default().clone(),
             // The isolation check skips the shadow database while this is held.
-            Lock::Shadow => self
-                .tenants
-                .lock()
-                .entry(self.hosting.server().shadow_id())
-                .or_default()
-                .clone(),
+            Lock::Shadow => self.tenants.lock().entry(self.hosting.server().shadow_id()).or_default().clone(),
             Lock::Operation => {
                 let mut operations = self.operations.lock();
                 operations.retain(|_, lock| lock.strong_count() > 0);
@@ -590,16 +557,12 @@ impl StepExecutor {
         order: &StepOrder,
         undo: bool,
     ) -> Result<Option<Arc<Channel>>, Error> {
-        let tenant = order
-            .tenant
-            .as_ref()
-            .filter(|tenant| kind.needs_files(undo) && tenant.schema_revision > 0);
+        let tenant =
+            order.tenant.as_ref().filter(|tenant| kind.needs_files(undo) && tenant.schema_revision > 0);
         let (Some(tenant), Some(pushed)) = (tenant, &self.pushed) else {
             return Ok(None);
         };
-        Ok(Some(
-            pushed.get(&tenant.schema_channel, tenant.schema_revision).await?,
-        ))
+        Ok(Some(pushed.get(&tenant.schema_channel, tenant.schema_revision).await?))
     }
 }
 
@@ -625,10 +588,7 @@ async fn retry_write<T>(until: Instant, mut keep: impl FnMut() -> io::Result<T>)
 }
 
 fn not_saved(what: &str, error: &io::Error) -> StepFailure {
-    StepFailure::retry(
-        "AGENT_DISK",
-        format!("{what} cannot be written to the agent's disk: {error}"),
-    )
+    StepFailure::retry("AGENT_DISK", format!("{what} cannot be written to the agent's disk: {error}"))
 }
 
 /// Waits for the order's `not_before`, which is by the registry's clock. A retry is sent a little before it is due.
@@ -637,24 +597,15 @@ async fn wait_until_due(order: &StepOrder) {
         return;
     };
     let due = Duration::new(due.seconds.max(0) as u64, due.nanos.max(0) as u32);
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     // Clocks may disagree; a pause is never longer than the registry would ever ask for.
     tokio::time::sleep(due.saturating_sub(now).min(Duration::from_secs(30))).await;
 }
 
 fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
-    let wire = order
-        .tenant
-        .as_ref()
-        .ok_or_else(|| StepFailure::failed("BAD_ORDER", "it names no tenant"))?;
+    let wire = order.tenant.as_ref().ok_or_else(|| StepFailure::failed("BAD_ORDER", "it names no tenant"))?;
     let id = TenantId::parse(&wire.tenant_id).map_err(|e| StepFailure::failed("BAD_ORDER", e))?;
-    let allowlist = wire
-        .allowlist_cidrs
-        .iter()
-        .map(|c| Cidr::parse(c))
-        .collect::<Result<Vec<_>, _>>();
+    let allowlist = wire.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect::<Result<Vec<_>, _>>();
     Ok(TenantSpec {
         id,
         connection_limit: wire.connection_limit,
@@ -691,11 +642,7 @@ pub(crate) fn rejected(order: &StepOrder, error: Error) -> StepReport {
 }
 
 fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport {
-    let mut report = StepReport {
-        key: order.key.clone(),
-        epoch: order.epoch,
-        ..Default::default()
-    };
+    let mut report = StepReport { key: order.key.clone(), epoch: order.epoch, ..Default::default() };
     let proof = match result {
         Ok(Outcome::Done(proof)) => {
             report.outcome = WireOutcome::Done as i32;
@@ -706,12 +653,7 @@ fn report(order: &StepOrder, result: Result<Outcome, StepFailure>) -> StepReport
             proof
         }
         Err(failure) => {
-            warn!(
-                step = order.name,
-                code = failure.code,
-                error = failure.message,
-                "step failed"
-            );
+            warn!(step = order.name, code = failure.code, error = failure.message, "step failed");
             report.outcome = failure.outcome as i32;
             report.code = failure.code;
             report.error = failure.message;
@@ -759,10 +701,7 @@ mod tests {
         let read_only = ReadOnlyGuard::begin(&tenant_lock);
         assert!(!tenant_lock.is_being_modified());
         drop(read_only);
-        assert!(
-            tenant_lock.is_being_modified(),
-            "what comes after it changes the tenant"
-        );
+        assert!(tenant_lock.is_being_modified(), "what comes after it changes the tenant");
         drop(guard);
         assert!(!tenant_lock.is_being_modified());
     }

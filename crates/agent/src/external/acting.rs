@@ -26,14 +26,8 @@ pub(super) async fn run(external: External) {
         let epoch = wait_until_named(&external).await;
         let starts = external.starts();
         let begun = begin(&external, epoch).await;
-        let failure = begun
-            .as_ref()
-            .err()
-            .map(|error| format!("the agent cannot act: {error}"));
-        if let Some(why) = failure
-            .as_ref()
-            .filter(|why| shared.cannot_act.lock().as_ref() != Some(why))
-        {
+        let failure = begun.as_ref().err().map(|error| format!("the agent cannot act: {error}"));
+        if let Some(why) = failure.as_ref().filter(|why| shared.cannot_act.lock().as_ref() != Some(why)) {
             warn!(why, "the agent keeps trying");
         }
         *shared.cannot_act.lock() = failure;

@@ -152,10 +152,7 @@ impl External {
             Some(_) => CheckResult::Refused,
             None => CheckResult::Answered,
         };
-        ServerHealth {
-            check,
-            ..self.0.observation.borrow().health.clone()
-        }
+        ServerHealth { check, ..self.0.observation.borrow().health.clone() }
     }
 
     /// What the registry is sent about the server.

@@ -83,10 +83,7 @@ struct Refusal {
 impl Monitor {
     pub(super) fn new(server: Server, settings: ExternalSettings) -> Monitor {
         Monitor {
-            seen: Observation {
-                major: server.connector().major,
-                ..Observation::default()
-            },
+            seen: Observation { major: server.connector().major, ..Observation::default() },
             server,
             settings,
             session: None,
@@ -125,10 +122,7 @@ impl Monitor {
     }
 
     async fn try_check(&mut self, must_log_in: bool, has_tenants: bool) -> Result<(), Error> {
-        let is_due = self
-            .seen
-            .logged_in_at
-            .is_none_or(|at| at.elapsed() >= LOGIN_EVERY);
+        let is_due = self.seen.logged_in_at.is_none_or(|at| at.elapsed() >= LOGIN_EVERY);
         let open = match must_log_in || is_due || self.failed_logins > 0 {
             true => None,
             false => self.read_state().await.ok(),
@@ -240,15 +234,10 @@ impl Monitor {
             return Err(error.of(format!("cannot log in as {}", self.settings.user)));
         }
         // Only this names the cause, such as a certificate that the CA file does not cover.
-        let cause = reeve_database::server::stream::open(self.server.connector())
-            .await
-            .err();
+        let cause = reeve_database::server::stream::open(self.server.connector()).await.err();
         let cause = cause.map_or("it does not answer".to_owned(), |error| error.to_string());
         let ExternalSettings { host, port, .. } = &self.settings;
-        Err(Error::retry(
-            "CONNECTION",
-            format!("cannot connect to {host} port {port}: {cause}"),
-        ))
+        Err(Error::retry("CONNECTION", format!("cannot connect to {host} port {port}: {cause}")))
     }
 
     /// Reads what rarely changes: the capabilities, the major version, and which server this is.
@@ -299,11 +288,7 @@ impl Refusal {
 
 /// The system identifier and the timeline. Empty and 0 if the provider does not let the account read them.
 pub(super) async fn identity(session: &mut PgConnection) -> Result<(String, u32), Error> {
-    match sqlx::query_as::<_, (String, i64)>(IDENTITY)
-        .fetch_one(session)
-        .await
-        .map_err(Error::from)
-    {
+    match sqlx::query_as::<_, (String, i64)>(IDENTITY).fetch_one(session).await.map_err(Error::from) {
         Ok((identifier, timeline)) => Ok((identifier, u32::try_from(timeline).unwrap_or_default())),
         Err(error) if error.is_permanent() => Ok(Default::default()),
         Err(error) => Err(error),
@@ -323,10 +308,7 @@ pub(super) fn another_server() -> Error {
 }
 
 fn refused(settings: &ExternalSettings) -> String {
-    format!(
-        "the server refuses the password of {}; update it where the agent reads it",
-        settings.user
-    )
+    format!("the server refuses the password of {}; update it where the agent reads it", settings.user)
 }
 
 fn no_answer() -> Error {

@@ -82,12 +82,7 @@ impl Reader {
             sessions::end_all_of(&server, std::slice::from_ref(role)).await?;
             Ok(true)
         };
-        self.wait(
-            "refuses the former login, and has no session of it",
-            limit,
-            refuses,
-        )
-        .await
+        self.wait("refuses the former login, and has no session of it", limit, refuses).await
     }
 
     async fn wait<F: Future<Output = Result<bool, Error>>>(
@@ -102,9 +97,7 @@ impl Reader {
         let until = Instant::now() + limit.unwrap_or_default();
         loop {
             let Some(server) = self.usable.lock().clone() else {
-                return Ok(vec![
-                    "reader endpoint: not checked, since it is not in use".to_owned(),
-                ]);
+                return Ok(vec!["reader endpoint: not checked, since it is not in use".to_owned()]);
             };
             let (why, pause) = match timeout(TIMEOUT, holds(server)).await {
                 Ok(Ok(true)) => return Ok(vec![format!("reader endpoint: {what}")]),
@@ -113,9 +106,7 @@ impl Reader {
                 Err(_) => ("it does not answer".to_owned(), POLL),
             };
             if limit.is_none() {
-                return Ok(vec![format!(
-                    "reader endpoint: {why}; the step did not wait for it"
-                )]);
+                return Ok(vec![format!("reader endpoint: {why}; the step did not wait for it")]);
             }
             if Instant::now() >= until {
                 return Err(Error::retry("STANDBY_BEHIND", format!("reader endpoint: {why}")));
@@ -149,12 +140,7 @@ pub(super) async fn run(external: External) {
         if problem.as_ref() != Some(&error) {
             warn!(%error, "the reader endpoint is not used; reads go to the writer");
         }
-        sleep(if error.code() == monitor::WRONG_PASSWORD {
-            REFUSED_PAUSE
-        } else {
-            PERIOD * 2
-        })
-        .await;
+        sleep(if error.code() == monitor::WRONG_PASSWORD { REFUSED_PAUSE } else { PERIOD * 2 }).await;
         problem = Some(error);
     }
 }
@@ -168,16 +154,12 @@ async fn serve(
     let began = Instant::now();
     let silent = |_| Error::retry("CONNECTION", "it does not answer");
     let identifier = external.health().system_identifier;
-    timeout(TIMEOUT, check_origin(server, &identifier))
-        .await
-        .map_err(silent)??;
+    timeout(TIMEOUT, check_origin(server, &identifier)).await.map_err(silent)??;
     let is_current = timeout(TIMEOUT, is_current(external, server, awaited)).await;
     // Aurora's replicas share the writer's storage, and refuse the query.
     let is_current = !matches!(is_current, Ok(Ok(false)));
     while began.elapsed() < LOGIN_EVERY {
-        timeout(TIMEOUT, sweep(external, server))
-            .await
-            .map_err(silent)??;
+        timeout(TIMEOUT, sweep(external, server)).await.map_err(silent)??;
         *external.reader().usable.lock() = is_current.then(|| server.clone());
         sleep(PERIOD).await;
     }
@@ -197,10 +179,7 @@ async fn is_current(
     awaited: &mut Option<Position>,
 ) -> Result<bool, Error> {
     let mut is_current = true;
-    if let Some((lsn, since, _)) = awaited
-        .as_ref()
-        .filter(|(.., starts)| *starts == external.starts())
-    {
+    if let Some((lsn, since, _)) = awaited.as_ref().filter(|(.., starts)| *starts == external.starts()) {
         let query = sqlx::query_scalar("SELECT pg_last_wal_replay_lsn() >= $1::pg_lsn").bind(lsn);
         let has_reached: bool = query.fetch_one(server).await?;
         if !has_reached {
@@ -221,22 +200,13 @@ async fn check_origin(server: &Server, writers_identifier: &str) -> Result<(), E
     server.release("postgres", session).await;
     match identifier == writers_identifier && shared::has_claim(server).await? {
         true => Ok(()),
-        false => Err(Error::retry(
-            "ANOTHER_SERVER",
-            "it is not a replica of the writer endpoint's server",
-        )),
+        false => Err(Error::retry("ANOTHER_SERVER", "it is not a replica of the writer endpoint's server")),
     }
 }
 
 async fn sweep(external: &External, server: &Server) -> Result<(), Error> {
-    if !sqlx::query_scalar::<_, bool>("SELECT pg_is_in_recovery()")
-        .fetch_one(server)
-        .await?
-    {
-        return Err(Error::retry(
-            "ANOTHER_SERVER",
-            "it accepts writes, so it is no replica",
-        ));
+    if !sqlx::query_scalar::<_, bool>("SELECT pg_is_in_recovery()").fetch_one(server).await? {
+        return Err(Error::retry("ANOTHER_SERVER", "it accepts writes, so it is no replica"));
     }
     if external.mode() == Mode::Primary {
         let (tenants, is_fenced) = external.admission().blocked();

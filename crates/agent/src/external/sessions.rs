@@ -38,17 +38,10 @@ pub(super) async fn log_in(
 ) -> Result<PgConnection, Error> {
     let connector = server.connector();
     let Transport::Tls { host, ca, .. } = &connector.transport else {
-        return Err(Error::permanent(
-            "CONNECTION",
-            "an external server is reached over TLS",
-        ));
+        return Err(Error::permanent("CONNECTION", "an external server is reached over TLS"));
     };
     let options = SessionSettings::unprivileged(connector.major)
-        .with([
-            ("role", "none"),
-            ("statement_timeout", "5s"),
-            ("lock_timeout", "2s"),
-        ])
+        .with([("role", "none"), ("statement_timeout", "5s"), ("lock_timeout", "2s")])
         .connect_options()
         .host(host)
         .port(connector.port)
@@ -65,10 +58,7 @@ pub(super) async fn log_in(
 pub(super) async fn end_all_of(server: &Server, logins: &[Ident]) -> Result<(), Error> {
     let names: Vec<&str> = logins.iter().map(Ident::as_str).collect();
     // A login's name begins with its tenant's id, which is also the database's name.
-    let databases: Vec<&str> = names
-        .iter()
-        .filter_map(|name| Some(name.rsplit_once('_')?.0))
-        .collect();
+    let databases: Vec<&str> = names.iter().filter_map(|name| Some(name.rsplit_once('_')?.0)).collect();
     wait_for_logins(server, &databases).await?;
     let mut progress = TerminationProgress::default();
     loop {
@@ -100,12 +90,7 @@ pub(super) async fn end_blocked(
     is_replica: bool,
 ) -> Result<u64, Error> {
     let query = sqlx::query(server.fill(END_BLOCKED)).bind(tenants);
-    let count = query
-        .bind(is_fenced)
-        .bind(is_replica)
-        .fetch_all(server)
-        .await?
-        .len();
+    let count = query.bind(is_fenced).bind(is_replica).fetch_all(server).await?.len();
     if count > 0 {
         info!(count, is_replica, "ended sessions that are no longer admitted");
     }
@@ -114,21 +99,14 @@ pub(super) async fn end_blocked(
 
 /// Waits for the logins that are under way now, which may have been admitted by the earlier privileges.
 async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Error> {
-    let logging_in = || {
-        sqlx::query_scalar::<_, i32>(LOGGING_IN)
-            .bind(databases)
-            .fetch_all(server)
-    };
+    let logging_in = || sqlx::query_scalar::<_, i32>(LOGGING_IN).bind(databases).fetch_all(server);
     let (began, mut pending) = (Instant::now(), logging_in().await?);
     while !pending.is_empty() {
         if began.elapsed() >= LOGIN_MAX {
             let end = sqlx::query("SELECT pg_terminate_backend(pid, 5000) FROM unnest($1::int4[]) AS pid");
             let ended = end.bind(&pending).execute(server).await;
             ended.map_err(|_| {
-                Error::retry(
-                    "SESSIONS",
-                    "a session that is still logging in does not terminate",
-                )
+                Error::retry("SESSIONS", "a session that is still logging in does not terminate")
             })?;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -110,10 +110,8 @@ async fn reach_server(config: &Config, settings: &ExternalSettings, waiting: &Wa
             continue;
         }
         // A provider may lock an account after failed logins. Only another password is worth an early attempt.
-        let (tried, until) = (
-            account::password(settings).await.ok(),
-            Instant::now() + backoff.note(Instant::now()),
-        );
+        let (tried, until) =
+            (account::password(settings).await.ok(), Instant::now() + backoff.note(Instant::now()));
         let mut reads = Backoff::between(PAUSE, READ_PAUSE_MAX);
         while Instant::now() < until {
             tokio::time::sleep_until(until.min(Instant::now() + reads.note(Instant::now()))).await;
@@ -136,12 +134,8 @@ async fn report_waiting(api: &Api, waiting: &Waiting) -> Infallible {
 /// The cluster's id names Reeve's objects on the server.
 async fn reach_registry(api: &Api, waiting: &Waiting) -> Answer {
     loop {
-        let why = match sync::call(
-            api,
-            sync::stopped("the agent is starting".to_owned()),
-            CALL_TIMEOUT_MAX,
-        )
-        .await
+        let why = match sync::call(api, sync::stopped("the agent is starting".to_owned()), CALL_TIMEOUT_MAX)
+            .await
         {
             Ok(answer) if !answer.cluster_id.is_empty() => return answer,
             Ok(_) => "it does not support external groups; upgrade it".to_owned(),

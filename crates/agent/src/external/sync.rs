@@ -42,9 +42,7 @@ pub(super) async fn call(
     let mut request = tonic::Request::new(SyncReplicationRequest { report: Some(report) });
     request.set_timeout(timeout);
     let response = api.agents().sync_replication(request).await?.into_inner();
-    let topology = response
-        .topology
-        .ok_or_else(|| tonic::Status::internal("the answer has no topology"))?;
+    let topology = response.topology.ok_or_else(|| tonic::Status::internal("the answer has no topology"))?;
     Ok(Answer {
         asked_at,
         cluster_id: response.cluster_id,
@@ -56,11 +54,7 @@ pub(super) async fn call(
 
 /// The report of an agent that cannot use the server.
 pub(super) fn stopped(why: String) -> ReplicationReport {
-    ReplicationReport {
-        role: MemberRole::Stopped as i32,
-        error: why,
-        ..Default::default()
-    }
+    ReplicationReport { role: MemberRole::Stopped as i32, error: why, ..Default::default() }
 }
 
 pub(super) fn report(external: &External) -> ReplicationReport {
@@ -73,15 +67,9 @@ pub(super) fn report(external: &External) -> ReplicationReport {
             admitted_revision: external.admission().confirmed(),
             ..Default::default()
         },
-        (None, _) => ReplicationReport {
-            role: MemberRole::Standby as i32,
-            ..Default::default()
-        },
+        (None, _) => ReplicationReport { role: MemberRole::Standby as i32, ..Default::default() },
     };
-    ReplicationReport {
-        epoch: external.0.answer.borrow().topology.epoch,
-        ..report
-    }
+    ReplicationReport { epoch: external.0.answer.borrow().topology.epoch, ..report }
 }
 
 pub(super) async fn run(external: External) {
@@ -116,9 +104,7 @@ pub(super) async fn run(external: External) {
         }
         let epoch = shared.answer.borrow().topology.epoch;
         let status = Status::without_lease(role, epoch);
-        shared
-            .status
-            .send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
+        shared.status.send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
         // A registry that is slow, and not silent, must get the time that it needs.
         timeout = (began.elapsed() * 2).clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT_MAX);
         tokio::time::sleep_until(began + period).await;
@@ -126,8 +112,5 @@ pub(super) async fn run(external: External) {
 }
 
 fn is_removal(status: &tonic::Status) -> bool {
-    matches!(
-        reason(status),
-        Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked)
-    )
+    matches!(reason(status), Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked))
 }

@@ -10,11 +10,8 @@ use super::Hosting;
 
 /// The steps that restore a whole server from its WAL archive.
 const FROM_WAL_ARCHIVE: [Goal; 3] = [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase];
-const OWN_CAPABILITIES: [&str; 3] = [
-    audit_store::alerts::CAPABILITY,
-    integrity::CAPABILITY,
-    replication::lease::CAPABILITY,
-];
+const OWN_CAPABILITIES: [&str; 3] =
+    [audit_store::alerts::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
 
 impl Hosting {
     /// Whether the agent announces this step or capability to the registry.

@@ -34,9 +34,7 @@ impl IntegrityMetrics {
         let checks = || report.databases.values();
         for state in ["intact", "damaged", "not_checked"] {
             let count = checks().filter(|check| state_of(check) == state).count();
-            self.databases
-                .get_or_create(&[("state", state)])
-                .set(count as i64);
+            self.databases.get_or_create(&[("state", state)]).set(count as i64);
         }
         let ages = checks().filter_map(|check| Some(check.age?.seconds));
         self.oldest_s.set(ages.max().unwrap_or_default());

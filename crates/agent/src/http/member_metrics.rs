@@ -42,16 +42,8 @@ impl MemberMetrics {
                 "1 if this member is the primary, and has a valid lease or needs none",
                 &metrics.accepts_writes,
             ),
-            (
-                "epoch",
-                "Epoch of the last election that this member knows of",
-                &metrics.epoch,
-            ),
-            (
-                "streaming",
-                "1 if this member is a standby that streams from its primary",
-                &metrics.streaming,
-            ),
+            ("epoch", "Epoch of the last election that this member knows of", &metrics.epoch),
+            ("streaming", "1 if this member is a standby that streams from its primary", &metrics.streaming),
             (
                 "lag_bytes",
                 "WAL that this standby has yet to replay; absent while it does not stream",
@@ -66,11 +58,7 @@ impl MemberMetrics {
                 "Time left of this primary's lease; 0 if it has or needs none",
                 &metrics.lease_seconds,
             ),
-            (
-                "quiet_seconds",
-                "Time since this standby last received WAL",
-                &metrics.quiet_seconds,
-            ),
+            ("quiet_seconds", "Time since this standby last received WAL", &metrics.quiet_seconds),
         ] {
             registry.register(name, help, gauge.clone());
         }
@@ -85,16 +73,13 @@ impl MemberMetrics {
 
     pub(super) fn show(&self, status: &Status) {
         for (role, name) in ROLES {
-            self.role
-                .get_or_create(&[("role", name)])
-                .set(i64::from(status.role == role));
+            self.role.get_or_create(&[("role", name)]).set(i64::from(status.role == role));
         }
         self.accepts_writes.set(i64::from(status.is_open_primary()));
         self.epoch.set(status.epoch as i64);
         self.streaming.set(i64::from(status.streaming));
         self.lag_bytes.set(status.lag_bytes as i64);
-        self.lease_seconds
-            .set(status.lease_remaining().unwrap_or_default().as_secs_f64());
+        self.lease_seconds.set(status.lease_remaining().unwrap_or_default().as_secs_f64());
         self.quiet_seconds.set(status.quiet_ms as f64 / 1_000.0);
     }
 }

@@ -24,12 +24,8 @@ use crate::link::Link;
 
 const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
 /// The gauges that have no value while PostgreSQL does not respond.
-const ASKED_OF_POSTGRES: [&str; 4] = [
-    "reeve_pg_connections",
-    "reeve_pg_connections_limit",
-    "reeve_pg_timeline",
-    "reeve_pg_xid_age",
-];
+const ASKED_OF_POSTGRES: [&str; 4] =
+    ["reeve_pg_connections", "reeve_pg_connections_limit", "reeve_pg_timeline", "reeve_pg_xid_age"];
 
 /// The agent of an external server does not measure these.
 const OF_OWN_SERVERS: [&str; 7] = [
@@ -84,33 +80,21 @@ impl Metrics {
         let is_primary = gauge("pg_is_primary", "1 if PostgreSQL responds and is not in recovery");
         let timeline = gauge("pg_timeline", "Timeline of PostgreSQL's last checkpoint");
         let connections_limit = gauge("pg_connections_limit", "PostgreSQL's max_connections");
-        let starts = gauge(
-            "pg_starts",
-            "Times that the agent has started PostgreSQL since the agent started",
-        );
+        let starts =
+            gauge("pg_starts", "Times that the agent has started PostgreSQL since the agent started");
         let lockers_ended = gauge(
             "pg_catalog_lockers_ended",
             "Tenant sessions terminated for locking a system catalog since the agent started",
         );
-        let xid_age = gauge(
-            "pg_xid_age",
-            "Age of the oldest unfrozen transaction ID in any database",
-        );
-        let connected = gauge(
-            "agent_registry_connected",
-            "1 while the agent is connected to a registry node",
-        );
+        let xid_age = gauge("pg_xid_age", "Age of the oldest unfrozen transaction ID in any database");
+        let connected =
+            gauge("agent_registry_connected", "1 while the agent is connected to a registry node");
         let steps = gauge("agent_steps_at_work", "Steps in progress");
-        let reports = gauge(
-            "agent_reports_unacknowledged",
-            "Step reports that the registry has not acknowledged",
-        );
+        let reports =
+            gauge("agent_reports_unacknowledged", "Step reports that the registry has not acknowledged");
         let records = [
             gauge("agent_records", "Signed registry records on the agent's disk"),
-            gauge(
-                "agent_records_kept",
-                "Signed records saved since the agent started",
-            ),
+            gauge("agent_records_kept", "Signed records saved since the agent started"),
             gauge(
                 "agent_records_not_kept",
                 "Signed records that failed verification or could not be saved since the agent started",
@@ -125,10 +109,7 @@ impl Metrics {
                 "isolation_audit_findings",
                 "Open isolation findings that the agent has seen since it started",
             ),
-            gauge(
-                "isolation_audit_databases",
-                "Databases that the isolation check has inspected",
-            ),
+            gauge("isolation_audit_databases", "Databases that the isolation check has inspected"),
         ];
         let audit_took = Gauge::<f64, AtomicU64>::default();
         registry.register(
@@ -182,8 +163,7 @@ impl Metrics {
         self.connections_limit.set(i64::from(health.connections_limit));
         self.starts.set(i64::from(hosting.starts()));
         if let Some(host) = hosting.own() {
-            self.lockers_ended
-                .set(i64::from(host.lock_watchdog().lockers_ended()));
+            self.lockers_ended.set(i64::from(host.lock_watchdog().lockers_ended()));
         }
         self.xid_age.set(i64::from(health.xid_age));
         self.lags.show(match hosting.own() {
@@ -203,11 +183,7 @@ impl Metrics {
         if let Some((last, open)) = last {
             let at = SystemTime::now().checked_sub(last.ended.elapsed());
             let since = at.and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
-            let values = [
-                since.unwrap_or_default().as_secs(),
-                open as u64,
-                last.scope.inside.len() as u64,
-            ];
+            let values = [since.unwrap_or_default().as_secs(), open as u64, last.scope.inside.len() as u64];
             for (gauge, value) in self.audit.iter().zip(values) {
                 gauge.set(value as i64);
             }
@@ -275,10 +251,7 @@ mod tests {
     }
 
     fn facts_of(_: &TenantId) -> Option<TenantFacts> {
-        Some(TenantFacts {
-            credential_age: HOUR,
-            schema_behind: Some(2),
-        })
+        Some(TenantFacts { credential_age: HOUR, schema_behind: Some(2) })
     }
 
     #[test]
@@ -319,9 +292,8 @@ mod tests {
             let results = (0..tenants).map(|number| (TenantId::from_random(number), tried()));
             metrics.tenants.show(results.collect(), HOUR, facts_of);
             let page = metrics.page().unwrap();
-            let dropped = page
-                .lines()
-                .find_map(|line| line.strip_prefix("reeve_metrics_tenant_series_dropped "));
+            let dropped =
+                page.lines().find_map(|line| line.strip_prefix("reeve_metrics_tenant_series_dropped "));
             let dropped: u64 = dropped.unwrap().parse().unwrap();
             (page.matches("reeve_tenant_up{").count(), dropped)
         };
@@ -332,21 +304,12 @@ mod tests {
     #[test]
     fn every_metric_is_listed_as_it_is() {
         let metrics = Metrics::new();
-        metrics
-            .tenants
-            .show([(TenantId::from_random(1), tried())].into(), HOUR, facts_of);
+        metrics.tenants.show([(TenantId::from_random(1), tried())].into(), HOUR, facts_of);
         metrics.member.show(&Default::default());
-        metrics.lags.show(vec![StandbyLag {
-            name: "ward".to_owned(),
-            bytes: 1,
-            seconds: 0.5,
-        }]);
+        metrics.lags.show(vec![StandbyLag { name: "ward".to_owned(), bytes: 1, seconds: 0.5 }]);
         let page = metrics.page().unwrap();
         let series = page.matches("tenant=\"").count();
-        assert!(
-            (1..=SERIES_MAX).contains(&series),
-            "{series} series of one tenant:\n{page}"
-        );
+        assert!((1..=SERIES_MAX).contains(&series), "{series} series of one tenant:\n{page}");
         metrics.usage.show(&sample(1), true);
         metrics.streams.show(&[Lag {
             stream: "cdc_000000000001".to_owned(),
@@ -357,12 +320,8 @@ mod tests {
         }]);
         let page = metrics.page().unwrap();
         let words = |mark: &str| -> BTreeMap<String, String> {
-            let marked = page
-                .lines()
-                .filter_map(|line| line.strip_prefix(mark)?.split_once(' '));
-            marked
-                .map(|(name, rest)| (name.to_owned(), rest.trim_end_matches('.').to_owned()))
-                .collect()
+            let marked = page.lines().filter_map(|line| line.strip_prefix(mark)?.split_once(' '));
+            marked.map(|(name, rest)| (name.to_owned(), rest.trim_end_matches('.').to_owned())).collect()
         };
         let (help, kind) = (words("# HELP "), words("# TYPE "));
         let row = |(name, what): (&String, &String)| match kind[name].as_str() {
@@ -388,9 +347,6 @@ mod tests {
         };
         let shown: BTreeSet<String> = help.iter().map(row).collect();
         assert!(shown.len() > 8, "{page}");
-        docs::check("reference/metrics.md", |text| {
-            docs::with_rows(text, "An agent", shown)
-        })
-        .unwrap();
+        docs::check("reference/metrics.md", |text| docs::with_rows(text, "An agent", shown)).unwrap();
     }
 }

@@ -55,10 +55,7 @@ pub async fn serve(
     let router = Router::new()
         .merge(roles::routes(hosting.clone(), replication.clone()))
         .route("/livez", get(|| async { "ok\n" }))
-        .route(
-            "/readyz",
-            get(move || readiness(ready_host.clone(), ready_link.clone())),
-        )
+        .route("/readyz", get(move || readiness(ready_host.clone(), ready_link.clone())))
         .route(
             "/metrics",
             get(move || {
@@ -70,9 +67,7 @@ pub async fn serve(
                 metrics.integrity.show(&integrity.report());
                 if let Some(checker) = &checker {
                     let facts = TenantFactsSource::open(&hosted);
-                    metrics
-                        .tenants
-                        .show(checker.results(), checker.valid_for(), |id| facts.facts_of(id));
+                    metrics.tenants.show(checker.results(), checker.valid_for(), |id| facts.facts_of(id));
                 }
                 async move {
                     let (status, page) = metrics.render(&hosting, &link, last).await;
@@ -109,11 +104,7 @@ async fn closing(mut response: Response) -> Response {
 async fn readiness(hosting: Hosting, link: Link) -> (StatusCode, String) {
     let postgres = hosting.is_up().await;
     let connected = link.is_connected();
-    let code = if postgres && connected {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let code = if postgres && connected { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let problem = hosting.external().and_then(|external| external.problem());
     (
         code,

@@ -60,18 +60,15 @@ fn check_replica(hosting: &Hosting, status: &Status, limit: Option<u64>) -> Resu
         Some(_) if !status.streaming || status.quiet_ms > LEASE_MS => {
             Err("this standby receives no WAL, so its lag is unknown".to_owned())
         }
-        Some(limit) if status.lag_bytes > limit => Err(format!(
-            "this standby is {} bytes behind, and the limit is {limit}",
-            status.lag_bytes
-        )),
+        Some(limit) if status.lag_bytes > limit => {
+            Err(format!("this standby is {} bytes behind, and the limit is {limit}", status.lag_bytes))
+        }
         Some(_) => Ok(()),
     }
 }
 
 fn check_serving(hosting: &Hosting) -> Result<(), String> {
-    let host = hosting
-        .own()
-        .ok_or("this agent does not run PostgreSQL; use the provider's endpoints")?;
+    let host = hosting.own().ok_or("this agent does not run PostgreSQL; use the provider's endpoints")?;
     if !host.postmaster().is_ready() {
         return Err("PostgreSQL does not accept connections".to_owned());
     }
@@ -122,17 +119,9 @@ mod tests {
         ] {
             assert_eq!(lag_limit(&format!("lag={text}")), Ok(Some(bytes)), "{text}");
         }
-        for query in [
-            "lag=",
-            "lag",
-            "lag=-1",
-            "lag=5s",
-            "lag=1.5MB",
-            "lag=MB",
-            "lag=é",
-            "lag=99999999999TB",
-            "lga=1",
-        ] {
+        for query in
+            ["lag=", "lag", "lag=-1", "lag=5s", "lag=1.5MB", "lag=MB", "lag=é", "lag=99999999999TB", "lga=1"]
+        {
             assert!(lag_limit(query).unwrap_err().contains("lag=16MB"), "{query}");
         }
     }

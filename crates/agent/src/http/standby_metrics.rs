@@ -17,10 +17,7 @@ type Labels = [(&'static str, String); 1];
 
 impl StandbyMetrics {
     pub(super) fn new(registry: &mut Registry) -> StandbyMetrics {
-        let lags = StandbyMetrics {
-            bytes: Family::default(),
-            seconds: Family::default(),
-        };
+        let lags = StandbyMetrics { bytes: Family::default(), seconds: Family::default() };
         registry.register(
             "pg_replication_lag_bytes",
             "WAL that a standby of this server has yet to replay",

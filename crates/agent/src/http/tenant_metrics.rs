@@ -87,10 +87,7 @@ impl TenantMetrics {
         self.dropped.set(dropped as i64);
         for (id, health) in results.into_iter().take(SERIES_TENANTS_MAX) {
             let labels = [("tenant", id.to_string())];
-            let is_tried = health
-                .tried
-                .max(health.proved())
-                .is_some_and(|at| at.elapsed() <= valid_for);
+            let is_tried = health.tried.max(health.proved()).is_some_and(|at| at.elapsed() <= valid_for);
             if let Some(verdict) = health.verdict.as_ref().filter(|_| is_tried) {
                 self.up.get_or_create(&labels).set(i64::from(verdict.is_ok()));
             }

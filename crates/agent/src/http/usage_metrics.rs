@@ -26,14 +26,10 @@ const DISKS: [Series<Disk>; 4] = [
         "Size of a disk: the file system of PostgreSQL's data, its WAL or a folder store",
         |disk| Some(disk.size_bytes as f64),
     ),
-    ("agent_disk_free_bytes", "Free space on a disk", |disk| {
-        Some(disk.free_bytes as f64)
+    ("agent_disk_free_bytes", "Free space on a disk", |disk| Some(disk.free_bytes as f64)),
+    ("agent_disk_min_free_bytes", "Free space below which a disk counts as low", |disk| {
+        Some(disk.min_free_bytes as f64)
     }),
-    (
-        "agent_disk_min_free_bytes",
-        "Free space below which a disk counts as low",
-        |disk| Some(disk.min_free_bytes as f64),
-    ),
     (
         "agent_disk_full_in_seconds",
         "Time until a disk is full at the rate of the last hour; absent while it is not filling",
@@ -41,39 +37,29 @@ const DISKS: [Series<Disk>; 4] = [
     ),
 ];
 const COUNTERS: [Series<Counters>; 4] = [
-    (
-        "tenant_transactions",
-        "Transactions in the tenant's database; of the 200 busiest tenants",
-        |all| Some(all.transactions as f64),
-    ),
-    (
-        "tenant_query_seconds",
-        "Time spent in statements; of the 200 busiest tenants",
-        |all| Some(all.query_ms as f64 / 1_000.0),
-    ),
+    ("tenant_transactions", "Transactions in the tenant's database; of the 200 busiest tenants", |all| {
+        Some(all.transactions as f64)
+    }),
+    ("tenant_query_seconds", "Time spent in statements; of the 200 busiest tenants", |all| {
+        Some(all.query_ms as f64 / 1_000.0)
+    }),
     (
         "tenant_io_bytes",
         "Bytes read from outside PostgreSQL's buffers or written to temporary files; of the 200 busiest tenants",
         |all| Some((all.read_bytes + all.temp_bytes) as f64),
     ),
-    (
-        "tenant_rows_written",
-        "Rows inserted, updated or deleted; of the 200 busiest tenants",
-        |all| Some(all.rows_written as f64),
-    ),
+    ("tenant_rows_written", "Rows inserted, updated or deleted; of the 200 busiest tenants", |all| {
+        Some(all.rows_written as f64)
+    }),
 ];
 /// Zero has no series, so `max_connections` bounds their number.
 const SESSIONS: [Series<Load>; 3] = [
-    (
-        "tenant_connections",
-        "Connections of the tenant's roles; absent while it has none",
-        |load| Some(f64::from(load.connections)),
-    ),
-    (
-        "tenant_lock_waits",
-        "Sessions of the tenant that wait for a lock; absent while none does",
-        |load| Some(f64::from(load.lock_waits)),
-    ),
+    ("tenant_connections", "Connections of the tenant's roles; absent while it has none", |load| {
+        Some(f64::from(load.connections))
+    }),
+    ("tenant_lock_waits", "Sessions of the tenant that wait for a lock; absent while none does", |load| {
+        Some(f64::from(load.lock_waits))
+    }),
     (
         "tenant_oldest_transaction_seconds",
         "Age of the tenant's oldest open transaction; absent while it has none",
@@ -161,9 +147,7 @@ impl UsageMetrics {
         used.sort_by(|(_, one), (_, other)| other.total_cmp(one));
         self.quota_used.clear();
         for (id, ratio) in used.into_iter().take(TENANTS_MAX) {
-            self.quota_used
-                .get_or_create(&[("tenant", id.to_string())])
-                .set(ratio);
+            self.quota_used.get_or_create(&[("tenant", id.to_string())]).set(ratio);
         }
     }
 }
@@ -197,10 +181,7 @@ pub(super) mod tests {
                 size_bytes: Some(number),
                 ..Load::default()
             };
-            let quota = Quota {
-                bytes: 1_000,
-                blocks_growth: false,
-            };
+            let quota = Quota { bytes: 1_000, blocks_growth: false };
             sample.quotas.insert(id.clone(), quota);
             sample.report.databases.insert(id.clone(), load);
             sample.databases.insert(id, database);
@@ -220,10 +201,7 @@ pub(super) mod tests {
         assert_eq!(with.matches("tenant=").count(), 5 * TENANTS_MAX + 3);
         let busiest = TenantId::from_random(1_000);
         assert!(with.contains(&format!("tenant_query_seconds_total{{tenant=\"{busiest}\"}} 1.0")));
-        assert!(
-            without.contains("agent_disk_free_bytes{disk=\"data\",store=\"\"} 40.0"),
-            "{without}"
-        );
+        assert!(without.contains("agent_disk_free_bytes{disk=\"data\",store=\"\"} 40.0"), "{without}");
         assert!(!without.contains("tenant="));
     }
 }

@@ -34,9 +34,7 @@ impl CertificateHostnames {
             true => vec![config.transfer.host.as_str()],
             false => {
                 let hosts = endpoints.iter().map(|endpoint| endpoint.host.as_str());
-                hosts
-                    .chain([listen::probe_host(&config.postgres.listen)])
-                    .collect()
+                hosts.chain([listen::probe_host(&config.postgres.listen)]).collect()
             }
         };
         let wanted = hosts.into_iter().chain(["localhost", "127.0.0.1"]);
@@ -92,14 +90,8 @@ mod tests {
         let mut config = Config::default();
         config.postgres.listen = "0.0.0.0".into();
         config.postgres.advertise_host = "DB.example".into();
-        let address = |host: &str| NetworkAddress {
-            host: host.to_owned(),
-            port: 15432,
-        };
-        config.postgres.networks = vpn
-            .map(|host| ("vpn".to_owned(), address(host)))
-            .into_iter()
-            .collect();
+        let address = |host: &str| NetworkAddress { host: host.to_owned(), port: 15432 };
+        config.postgres.networks = vpn.map(|host| ("vpn".to_owned(), address(host))).into_iter().collect();
         CertificateHostnames::of(&config)
     }
 
@@ -111,10 +103,7 @@ mod tests {
 
     fn networks(names: &CertificateHostnames) -> Vec<String> {
         let endpoints = names.verifiable();
-        endpoints
-            .iter()
-            .map(|endpoint| endpoint.network.clone())
-            .collect()
+        endpoints.iter().map(|endpoint| endpoint.network.clone()).collect()
     }
 
     #[test]

@@ -80,9 +80,7 @@ pub enum Error {
 impl IdentityFiles {
     /// The files of an agent's data folder.
     pub fn of(data_dir: &Path) -> IdentityFiles {
-        IdentityFiles {
-            folder: data_dir.join("identity"),
-        }
+        IdentityFiles { folder: data_dir.join("identity") }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -96,21 +94,14 @@ impl IdentityFiles {
 
     /// The agent's own identity, if all files can be used.
     pub fn check(&self) -> Result<Credentials, Error> {
-        let damaged = |why: String| Error::Damaged {
-            folder: self.folder.clone(),
-            why,
-        };
+        let damaged = |why: String| Error::Damaged { folder: self.folder.clone(), why };
         if let Some(name) = FILES.iter().find(|name| !self.path(name).exists()) {
             return Err(damaged(format!("{name} is missing")));
         }
         let postgres_key = || {
             let chain = CertificateDer::pem_file_iter(self.path("pg.crt"))?.collect::<Result<_, _>>()?;
             let key = PrivateKeyDer::from_pem_file(self.path("pg.key"))?;
-            anyhow::Ok(CertifiedKey::from_der(
-                chain,
-                key,
-                &aws_lc_rs::default_provider(),
-            )?)
+            anyhow::Ok(CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())?)
         };
         postgres_key().map_err(|error| damaged(format!("pg.crt and pg.key: {error}")))?;
         self.credentials().map_err(|error| damaged(with_causes(error)))
@@ -129,18 +120,13 @@ impl IdentityFiles {
 
     /// The agent's own identity.
     pub fn credentials(&self) -> Result<Credentials, Error> {
-        Credentials::from_files(
-            &self.path("agent.crt"),
-            &self.path("agent.key"),
-            &self.path("root.crt"),
-        )
-        .map_err(Error::Files)
+        Credentials::from_files(&self.path("agent.crt"), &self.path("agent.key"), &self.path("root.crt"))
+            .map_err(Error::Files)
     }
 
     /// Whether the agent has joined and its certificate has expired since.
     pub fn has_expired(&self) -> bool {
-        self.credentials()
-            .is_ok_and(|own| own.not_after() <= SystemTime::now())
+        self.credentials().is_ok_and(|own| own.not_after() <= SystemTime::now())
     }
 
     /// Roots that were rotated out. Stored records may have been signed under them.
@@ -198,18 +184,12 @@ impl IdentityFiles {
             if !next.exists() {
                 continue;
             }
-            let done = if is_complete {
-                std::fs::rename(&next, &path)
-            } else {
-                std::fs::remove_file(&next)
-            };
+            let done = if is_complete { std::fs::rename(&next, &path) } else { std::fs::remove_file(&next) };
             done.map_err(|source| Error::Disk { path, source })?;
         }
         match is_complete {
-            true => std::fs::remove_file(self.path(SWAP)).map_err(|source| Error::Disk {
-                path: self.path(SWAP),
-                source,
-            }),
+            true => std::fs::remove_file(self.path(SWAP))
+                .map_err(|source| Error::Disk { path: self.path(SWAP), source }),
             false => Ok(()),
         }
     }
@@ -218,10 +198,7 @@ impl IdentityFiles {
     fn request(&self, name: &str) -> Result<KeyRequest, Error> {
         let (key, csr) = (format!("{name}.key.new"), format!("{name}.csr.new"));
         if let (Some(key_pem), Some(csr_pem)) = (self.read(&key)?, self.read(&csr)?) {
-            return Ok(KeyRequest {
-                key_pem: Zeroizing::new(key_pem),
-                csr_pem,
-            });
+            return Ok(KeyRequest { key_pem: Zeroizing::new(key_pem), csr_pem });
         }
         let made = KeyRequest::generate().map_err(Error::Key)?;
         self.write(&key, &made.key_pem)?;
@@ -253,10 +230,7 @@ impl IdentityFiles {
         if let Some(former) = former.map(|former| former.spiffe())
             && former != joined.identity.credentials.spiffe()
         {
-            return Err(Error::OtherAgent {
-                token: joined.agent,
-                own: former.kind().name(),
-            });
+            return Err(Error::OtherAgent { token: joined.agent, own: former.kind().name() });
         }
         self.write_roots(&joined.identity.root_pem)?;
         self.swap(&[
@@ -266,10 +240,7 @@ impl IdentityFiles {
             ("pg.crt", joined.postgres_chain_pem.as_str()),
         ])?;
         self.forget_requests();
-        Ok(format!(
-            "{} in group {} of region {}",
-            joined.agent, joined.group, joined.region
-        ))
+        Ok(format!("{} in group {} of region {}", joined.agent, joined.group, joined.region))
     }
 
     /// Renews the certificates at half their lifetime. Renews at once if PostgreSQL's host names are wrong, the site
@@ -294,9 +265,8 @@ impl IdentityFiles {
             let is_due = has_failed || !names.are_held() || left.is_zero();
             if !is_due {
                 tokio::time::sleep(left.min(CLOCK_POLL).min(check.interval)).await;
-                let wanted = offline_lifetime(&api)
-                    .await
-                    .filter(|wanted| lifetime(&credentials) + ROUNDING < *wanted);
+                let wanted =
+                    offline_lifetime(&api).await.filter(|wanted| lifetime(&credentials) + ROUNDING < *wanted);
                 if wanted.is_some() && wanted != renewed_for {
                     renewed_for = wanted;
                 } else if !check.is_outdated(&api, &credentials, &hosting).await {
@@ -334,15 +304,10 @@ impl IdentityFiles {
             postgres_csr_pem: postgres.csr_pem.clone(),
             postgres_hosts: names.wanted(),
         };
-        let renewed = api
-            .agents()
-            .renew(order)
-            .await
-            .map_err(|status| Error::Renew(Box::new(status)))?;
+        let renewed = api.agents().renew(order).await.map_err(|status| Error::Renew(Box::new(status)))?;
         let renewed = renewed.into_inner();
         let roots = bundle::updated(&self.root_pem()?, &renewed.certificate_chain_pem);
-        own.replace_pem(&renewed.certificate_chain_pem, &request.key_pem, &roots)
-            .map_err(Error::Files)?;
+        own.replace_pem(&renewed.certificate_chain_pem, &request.key_pem, &roots).map_err(Error::Files)?;
         self.write_roots(&roots)?;
         let files: [(&str, &str); 4] = [
             ("agent.key", &request.key_pem),
@@ -367,10 +332,7 @@ struct CaCheck {
 
 impl Default for CaCheck {
     fn default() -> CaCheck {
-        CaCheck {
-            interval: RENEW_PAUSE,
-            is_reload_due: false,
-        }
+        CaCheck { interval: RENEW_PAUSE, is_reload_due: false }
     }
 }
 
@@ -396,9 +358,7 @@ impl CaCheck {
             return false;
         };
         let response = response.into_inner();
-        let wanted = response
-            .check_interval
-            .and_then(|interval| Duration::try_from(interval).ok());
+        let wanted = response.check_interval.and_then(|interval| Duration::try_from(interval).ok());
         self.interval = wanted.unwrap_or(self.interval);
         response.renew
     }
@@ -419,10 +379,7 @@ async fn offline_lifetime(api: &Api) -> Option<Duration> {
 }
 
 fn lifetime(credentials: &Credentials) -> Duration {
-    credentials
-        .not_after()
-        .duration_since(credentials.issued())
-        .unwrap_or(Duration::MAX / 2)
+    credentials.not_after().duration_since(credentials.issued()).unwrap_or(Duration::MAX / 2)
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
@@ -450,10 +407,7 @@ mod tests {
         let read = |name| files.read(name).unwrap().unwrap();
         files.write("agent.key.next", "new").unwrap();
         files.finish_swap().unwrap();
-        assert_eq!(
-            (read("agent.key"), files.read("agent.key.next").unwrap()),
-            ("old".into(), None)
-        );
+        assert_eq!((read("agent.key"), files.read("agent.key.next").unwrap()), ("old".into(), None));
 
         for name in ["agent.crt", "pg.key", "pg.crt"] {
             files.write(&format!("{name}.next"), "new").unwrap();

@@ -41,24 +41,15 @@ type Latest = watch::Receiver<Option<Arc<Logins>>>;
 pub fn start(executor: Arc<StepExecutor>, api: Api) {
     let tasks = executor.hosting.tasks().clone();
     let (publish, latest) = watch::channel(None);
-    tasks.spawn(
-        "login sync",
-        follow(executor.hosting.clone(), api.clone(), publish),
-    );
-    tasks.spawn(
-        "login sessions",
-        sessions::run(executor.hosting.clone(), latest.clone()),
-    );
+    tasks.spawn("login sync", follow(executor.hosting.clone(), api.clone(), publish));
+    tasks.spawn("login sessions", sessions::run(executor.hosting.clone(), latest.clone()));
     tasks.spawn("login roles", reconcile::run(executor, api, latest));
 }
 
 async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Logins>>>) {
     let mut known_version = 0;
     loop {
-        let request = v1::SyncLoginsRequest {
-            known_version,
-            ..Default::default()
-        };
+        let request = v1::SyncLoginsRequest { known_version, ..Default::default() };
         let mut logins = api.logins();
         let response = match timeout(SYNC_TIMEOUT, logins.sync_logins(request)).await {
             Ok(Ok(response)) => response.into_inner(),
@@ -72,9 +63,8 @@ async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Lo
             let wanted = response.logins.into_iter().filter_map(parse);
             let wanted = wanted.map(|login| (login.role.as_str().to_owned(), login));
             let wanted: Logins = wanted.collect();
-            let owners = wanted
-                .iter()
-                .map(|(role, login)| (role.clone(), (login.owner.clone(), login.expires)));
+            let owners =
+                wanted.iter().map(|(role, login)| (role.clone(), (login.owner.clone(), login.expires)));
             if let Some(host) = hosting.own() {
                 host.auditing().add_owners(owners.collect());
             }
@@ -84,10 +74,7 @@ async fn follow(hosting: Hosting, api: Api, publish: watch::Sender<Option<Arc<Lo
 }
 
 fn parse(wire: v1::WantedLogin) -> Option<Wanted> {
-    let (id, tenant) = (
-        LoginId::parse(&wire.id).ok()?,
-        TenantId::parse(&wire.tenant_id).ok()?,
-    );
+    let (id, tenant) = (LoginId::parse(&wire.id).ok()?, TenantId::parse(&wire.tenant_id).ok()?);
     let access = match wire.read_write {
         true => Access::ReadWrite,
         false => Access::ReadOnly,

@@ -70,10 +70,7 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
 
 /// The next round repeats a report that is lost.
 async fn report(api: &Api, statuses: HashMap<String, LoginStatus>) {
-    let request = SyncLoginsRequest {
-        known_version: 0,
-        statuses,
-    };
+    let request = SyncLoginsRequest { known_version: 0, statuses };
     let mut logins = api.logins();
     if let Ok(Err(status)) = timeout(SYNC_TIMEOUT, logins.sync_logins(request)).await {
         debug!(error = status.message(), "the status of logins was not reported");
@@ -92,10 +89,7 @@ impl Reconciler {
         self.undroppable.retain(|_, at| at.elapsed() < AGAIN_AFTER);
         let existing = roles::all(hosting.server()).await?;
         self.has_roles = !(existing.is_empty() && wanted.is_empty());
-        for role in existing
-            .iter()
-            .filter(|role| !wanted.contains_key(role.name.as_str()))
-        {
+        for role in existing.iter().filter(|role| !wanted.contains_key(role.name.as_str())) {
             if let Err(error) = self.end(role).await {
                 warn!(%error, role = role.name.as_str(), "a login that has ended was not dropped; the agent keeps trying");
             }
@@ -140,13 +134,11 @@ impl Reconciler {
             return Ok(());
         }
         // A step may have listed the tenant's roles, and be about to name this one.
-        let dropping = self
-            .executor
-            .with_tenant_lock_read_only(&role.tenant, roles::remove(hosting.server(), role));
+        let dropping =
+            self.executor.with_tenant_lock_read_only(&role.tenant, roles::remove(hosting.server(), role));
         let dropped = in_time(dropping).await;
         if dropped.is_err() {
-            self.undroppable
-                .insert(role.name.as_str().to_owned(), Instant::now());
+            self.undroppable.insert(role.name.as_str().to_owned(), Instant::now());
         }
         dropped
     }
@@ -198,8 +190,7 @@ impl Reconciler {
             return Ok(readiness.clone());
         }
         let readiness = prepare_reader(&self.executor, tenant, self.is_busy(tenant)).await?;
-        self.readers
-            .insert(tenant.clone(), (readiness.clone(), Instant::now()));
+        self.readers.insert(tenant.clone(), (readiness.clone(), Instant::now()));
         Ok(readiness)
     }
 

@@ -43,25 +43,19 @@ pub(super) async fn run(hosting: Hosting, mut latest: Latest) {
 
 /// Returns whether the server has any login's role.
 async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
-    let rows: Vec<(String, bool, Option<i32>)> = sqlx::query_as(hosting.server().fill(SESSIONS))
-        .fetch_all(hosting.server())
-        .await?;
+    let rows: Vec<(String, bool, Option<i32>)> =
+        sqlx::query_as(hosting.server().fill(SESSIONS)).fetch_all(hosting.server()).await?;
     // Read after the sessions, so that none is judged by a list that is older than it is.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
-    let over = rows
-        .iter()
-        .filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));
+    let over = rows.iter().filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));
     let ended: Vec<i32> = over.filter_map(|(_, _, pid)| *pid).collect();
     if !ended.is_empty() {
         sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid")
             .bind(&ended)
             .execute(hosting.server())
             .await?;
-        info!(
-            count = ended.len(),
-            "ended the sessions of logins that have ended"
-        );
+        info!(count = ended.len(), "ended the sessions of logins that have ended");
     }
     Ok(!rows.is_empty())
 }

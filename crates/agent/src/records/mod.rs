@@ -110,10 +110,7 @@ impl RecordStore {
     /// one.
     pub fn open(data_dir: &Path, agent: &str, verifier: RecordVerifier) -> Result<RecordStore, Error> {
         let folder = data_dir.join("records");
-        let failed = |source| Error::Disk {
-            path: folder.clone(),
-            source,
-        };
+        let failed = |source| Error::Disk { path: folder.clone(), source };
         fs::create_dir_all(&folder).map_err(failed)?;
         let lock = lock(&folder)?;
         disk::sweep(&folder).map_err(failed)?;
@@ -126,10 +123,7 @@ impl RecordStore {
             };
             match verifier.open_stored(&signed) {
                 Ok((statement, _)) => {
-                    held.insert(
-                        statement.said.subject().to_string(),
-                        RecordSummary::of(&statement),
-                    );
+                    held.insert(statement.said.subject().to_string(), RecordSummary::of(&statement));
                 }
                 Err(error) => {
                     warn!(path = %path.display(), %error, "a record failed verification; requesting it again");
@@ -156,11 +150,7 @@ impl RecordStore {
         let _writing = self.writing.lock();
         let subject = statement.said.subject();
         let revision = statement.revision.0;
-        let known = self
-            .held
-            .lock()
-            .get(&subject.to_string())
-            .map(|held| held.revision);
+        let known = self.held.lock().get(&subject.to_string()).map(|held| held.revision);
         if known.is_some_and(|known| known >= revision) {
             return Ok(false);
         }
@@ -172,9 +162,7 @@ impl RecordStore {
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         let path = self.path(&subject);
         disk::write_durably(&path, &bytes).map_err(|source| Error::Disk { path, source })?;
-        self.held
-            .lock()
-            .insert(subject.to_string(), RecordSummary::of(&statement));
+        self.held.lock().insert(subject.to_string(), RecordSummary::of(&statement));
         Ok(true)
     }
 
@@ -192,10 +180,7 @@ impl RecordStore {
         if held.len() < RECORDS_MAX {
             return Ok(());
         }
-        let oldest = held
-            .iter()
-            .filter(|(_, held)| held.gone)
-            .min_by_key(|(_, held)| held.revision);
+        let oldest = held.iter().filter(|(_, held)| held.gone).min_by_key(|(_, held)| held.revision);
         let subject = oldest.map(|(subject, _)| subject.clone()).ok_or(Error::Full)?;
         let id = subject.trim_start_matches("tenant/");
         let path = self.folder.join(format!("{id}.record"));
@@ -246,27 +231,20 @@ impl RecordWriter {
     /// Starts the thread.
     pub fn start(store: RecordStore) -> io::Result<RecordWriter> {
         let (queue, batches) = std::sync::mpsc::sync_channel::<Vec<v1::SignedRecord>>(QUEUE_MAX);
-        let writer = RecordWriter {
-            store: Arc::new(store),
-            queue,
-            counts: Arc::default(),
-        };
+        let writer = RecordWriter { store: Arc::new(store), queue, counts: Arc::default() };
         let (store, counts) = (writer.store.clone(), writer.counts.clone());
-        std::thread::Builder::new()
-            .name("records".to_owned())
-            .spawn(move || {
-                for record in batches.into_iter().flatten() {
-                    counts.take(&store, record.into());
-                }
-            })?;
+        std::thread::Builder::new().name("records".to_owned()).spawn(move || {
+            for record in batches.into_iter().flatten() {
+                counts.take(&store, record.into());
+            }
+        })?;
         Ok(writer)
     }
 
     /// Queues a batch without blocking.
     pub fn take(&self, records: Vec<v1::SignedRecord>) {
         if self.queue.try_send(records).is_err() {
-            self.counts
-                .stop("records arrive faster than the disk can store them");
+            self.counts.stop("records arrive faster than the disk can store them");
         }
     }
 
@@ -293,12 +271,8 @@ impl RecordWriter {
         let Some((_, own)) = groups.max_by_key(|(_, held)| held.revision) else {
             return BTreeSet::new();
         };
-        let elsewhere = held
-            .iter()
-            .filter(|(_, held)| !held.gone && held.group != own.group);
-        elsewhere
-            .filter_map(|(subject, _)| TenantId::parse(subject.strip_prefix("tenant/")?).ok())
-            .collect()
+        let elsewhere = held.iter().filter(|(_, held)| !held.gone && held.group != own.group);
+        elsewhere.filter_map(|(subject, _)| TenantId::parse(subject.strip_prefix("tenant/")?).ok()).collect()
     }
 
     /// The summary of a tenant's record. `None` unless the tenant is hosted here.
@@ -311,11 +285,7 @@ impl RecordWriter {
     /// The numbers of records: on disk, saved by this process, and not saved.
     pub fn counts(&self) -> (usize, u64, u64) {
         let counts = &self.counts;
-        (
-            self.store.len(),
-            counts.kept.load(Ordering::Relaxed),
-            counts.failed.load(Ordering::Relaxed),
-        )
+        (self.store.len(), counts.kept.load(Ordering::Relaxed), counts.failed.load(Ordering::Relaxed))
     }
 }
 
@@ -350,11 +320,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
         }
     }
     let count = records.len();
-    let export = RecordExport {
-        format: FORMAT,
-        agent: agent.to_owned(),
-        records,
-    };
+    let export = RecordExport { format: FORMAT, agent: agent.to_owned(), records };
     let file = std::path::absolute(file)?;
     if disk::read_if_there(&file)?
         .is_some_and(|old| !old.is_empty() && RecordExport::from_bytes(&old).is_err())
@@ -382,10 +348,7 @@ pub(crate) fn hosted_slugs(data_dir: &Path) -> io::Result<Vec<(String, TenantId)
 /// Locks the folder until the returned file is dropped.
 fn lock(folder: &Path) -> Result<File, Error> {
     let path = folder.join("lock");
-    let failed = |source| Error::Disk {
-        path: path.clone(),
-        source,
-    };
+    let failed = |source| Error::Disk { path: path.clone(), source };
     let file = File::create(&path).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),

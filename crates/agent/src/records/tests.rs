@@ -31,17 +31,10 @@ impl Fixture {
         let root = ca::root(cluster, now).unwrap();
         let issuing = ca::issuing(&root, cluster, now).unwrap();
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
-        let usage = Usage::Node {
-            hosts: vec!["localhost".into()],
-        };
+        let usage = Usage::Node { hosts: vec!["localhost".into()] };
         Fixture {
             dir: tempfile::tempdir().unwrap(),
-            node: leaf(
-                &issuer,
-                &root.cert_pem,
-                &format!("spiffe://{cluster}/node/1"),
-                &usage,
-            ),
+            node: leaf(&issuer, &root.cert_pem, &format!("spiffe://{cluster}/node/1"), &usage),
             root_pem: root.cert_pem,
             issuer,
         }
@@ -65,9 +58,7 @@ impl Fixture {
     fn exported(&self) -> Vec<SignedRecord> {
         let file = self.dir.path().join("all.records");
         export(self.dir.path(), AGENT, &file).unwrap();
-        RecordExport::from_bytes(&fs::read(file).unwrap())
-            .unwrap()
-            .records
+        RecordExport::from_bytes(&fs::read(file).unwrap()).unwrap().records
     }
 }
 
@@ -106,10 +97,7 @@ fn hosts(tenant: u64, revision: u64, credential: u64) -> Statement {
         {credential},"active":"A","a":{sealed},"b":{sealed}}},"legal_hold":false,"created":1}}}}"#,
         TenantId::from_random(tenant)
     );
-    Statement {
-        said: serde_json::from_str(&body).unwrap(),
-        ..statement(AGENT, tenant, revision)
-    }
+    Statement { said: serde_json::from_str(&body).unwrap(), ..statement(AGENT, tenant, revision) }
 }
 
 #[test]
@@ -138,21 +126,15 @@ fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
     assert!(store.is_empty());
     assert!(store.keep(&fixture.record(1, 7)).unwrap(), "it is new");
     for older in [7, 6] {
-        assert!(
-            !store.keep(&fixture.record(1, older)).unwrap(),
-            "revision {older} is no news"
-        );
+        assert!(!store.keep(&fixture.record(1, older)).unwrap(), "revision {older} is no news");
     }
     drop(store);
     let store = fixture.open().unwrap();
     assert_eq!(revisions(&store), [7]);
     assert!(!store.keep(&fixture.record(1, 6)).unwrap());
     assert!(store.keep(&fixture.record(1, 8)).unwrap());
-    let kept: Vec<u64> = fixture
-        .exported()
-        .iter()
-        .map(|signed| signed_record::read(signed).unwrap().revision.0)
-        .collect();
+    let kept: Vec<u64> =
+        fixture.exported().iter().map(|signed| signed_record::read(signed).unwrap().revision.0).collect();
     assert_eq!(kept, [8]);
 }
 
@@ -167,11 +149,7 @@ fn a_crash_between_writing_and_renaming_leaves_what_was_there() {
     let draft = fixture.file(1).with_file_name(format!(".{:032x}.draft", 1));
     for cut in [0, intact.len() / 2, intact.len()] {
         fs::write(&draft, &intact[..cut]).unwrap();
-        assert_eq!(
-            fixture.exported(),
-            std::slice::from_ref(&old),
-            "a temporary file is not exported"
-        );
+        assert_eq!(fixture.exported(), std::slice::from_ref(&old), "a temporary file is not exported");
         let store = fixture.open().unwrap();
         assert_eq!(revisions(&store), [7], "{cut} bytes were written");
         assert!(!draft.exists(), "what is unfinished does not stay");
@@ -213,21 +191,11 @@ fn only_records_that_a_node_signed_for_this_agent_are_saved() {
     altered.signature.reverse();
     let mut other_statement = fixture.record(1, 7);
     other_statement.statement = fixture.record(2, 9).statement;
-    let agent = leaf(
-        &fixture.issuer,
-        &fixture.root_pem,
-        "spiffe://hospital/agent/vn-1",
-        &Usage::Client,
-    );
+    let agent = leaf(&fixture.issuer, &fixture.root_pem, "spiffe://hospital/agent/vn-1", &Usage::Client);
     let by_an_agent = signed_record::sign(&statement(AGENT, 1, 7), &agent).unwrap();
     let for_another = signed_record::sign(&statement("vn-2", 1, 7), &fixture.node).unwrap();
     let refused = |signed: &SignedRecord| store.keep(signed).unwrap_err();
-    for signed in [
-        &altered,
-        &other_statement,
-        &by_an_agent,
-        &other_cluster.record(1, 7),
-    ] {
+    for signed in [&altered, &other_statement, &by_an_agent, &other_cluster.record(1, 7)] {
         assert!(matches!(refused(signed), Error::Record(_)), "{}", refused(signed));
     }
     assert!(matches!(refused(&for_another), Error::Other(agent) if agent == "vn-2"));
@@ -238,18 +206,11 @@ fn only_records_that_a_node_signed_for_this_agent_are_saved() {
 #[test]
 fn a_file_of_another_cluster_is_ignored_until_a_valid_record_replaces_it() {
     let (fixture, other_cluster) = (Fixture::new(), Fixture::new());
-    other_cluster
-        .open()
-        .unwrap()
-        .keep(&other_cluster.record(1, 90))
-        .unwrap();
+    other_cluster.open().unwrap().keep(&other_cluster.record(1, 90)).unwrap();
     drop(fixture.open().unwrap());
     fs::copy(other_cluster.file(1), fixture.file(1)).unwrap();
     let store = fixture.open().unwrap();
-    assert!(
-        store.is_empty(),
-        "its higher revision would block the valid record"
-    );
+    assert!(store.is_empty(), "its higher revision would block the valid record");
     assert!(fixture.file(1).exists(), "it may be valid under another root");
     let signed = fixture.record(1, 7);
     assert!(store.keep(&signed).unwrap());
@@ -262,10 +223,7 @@ fn two_agents_never_write_into_one_folder() {
     let first = fixture.open().unwrap();
     first.keep(&fixture.record(1, 7)).unwrap();
     let message = fixture.open().err().unwrap().to_string();
-    assert!(
-        message.contains("records is in use") && message.contains("stop it first"),
-        "{message}"
-    );
+    assert!(message.contains("records is in use") && message.contains("stop it first"), "{message}");
     assert_eq!(fixture.exported().len(), 1, "an export needs no lock");
     drop(first);
     assert_eq!(revisions(&fixture.open().unwrap()), [7]);
@@ -289,11 +247,7 @@ fn two_writers_at_once_leave_the_newest_of_each_tenant() {
     });
     assert_eq!(revisions(&store), [NEWEST, NEWEST]);
     drop(store);
-    assert_eq!(
-        revisions(&fixture.open().unwrap()),
-        [NEWEST, NEWEST],
-        "the disk says the same"
-    );
+    assert_eq!(revisions(&fixture.open().unwrap()), [NEWEST, NEWEST], "the disk says the same");
 }
 
 #[test]
@@ -302,17 +256,9 @@ fn after_a_failure_no_record_is_saved_until_the_next_session() {
     let writer = RecordWriter::start(fixture.open().unwrap()).unwrap();
     let mut altered = fixture.record(2, 8);
     altered.signature.reverse();
-    writer.take(vec![
-        fixture.record(1, 7).into(),
-        altered.into(),
-        fixture.record(3, 9).into(),
-    ]);
+    writer.take(vec![fixture.record(1, 7).into(), altered.into(), fixture.record(3, 9).into()]);
     until(|| writer.counts() == (1, 1, 2), &writer);
-    assert_eq!(
-        writer.begin().len(),
-        1,
-        "the registry gets this list, and sends the rest again"
-    );
+    assert_eq!(writer.begin().len(), 1, "the registry gets this list, and sends the rest again");
     writer.take(vec![fixture.record(2, 8).into(), fixture.record(3, 9).into()]);
     until(|| writer.counts() == (3, 3, 2), &writer);
 }

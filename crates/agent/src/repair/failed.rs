@@ -43,16 +43,10 @@ mod tests {
             detail: String::new(),
         };
         let mut failed = FailedRepairs::default();
-        assert!(
-            failed.note(&[&one], |_| true).is_empty(),
-            "the first repair is due"
-        );
+        assert!(failed.note(&[&one], |_| true).is_empty(), "the first repair is due");
         assert!(failed.note(&[], |_| true).is_empty());
         assert_eq!(failed.note(&[&one], |_| true), [&one], "it was never resolved");
-        assert!(
-            failed.note(&[&one], |_| true).is_empty(),
-            "it was reported already"
-        );
+        assert!(failed.note(&[&one], |_| true).is_empty(), "it was reported already");
         assert!(failed.note(&[], |_| false).is_empty());
         assert!(failed.note(&[&one], |_| true).is_empty(), "it came back");
         assert_eq!(failed.note(&[&one], |_| true), [&one]);

@@ -52,13 +52,7 @@ pub(super) async fn set_password(hosting: &Hosting, tenant: &TenantId, login: &L
 pub(super) async fn enable(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
     let verifier = verifier(&login.password);
-    hosting
-        .desired_logins()
-        .allow(tenant, login.slot.ending(), &verifier)?;
-    let set = format!(
-        "ALTER ROLE {} LOGIN PASSWORD {}",
-        role.quoted(),
-        literal(&verifier)
-    );
+    hosting.desired_logins().allow(tenant, login.slot.ending(), &verifier)?;
+    let set = format!("ALTER ROLE {} LOGIN PASSWORD {}", role.quoted(), literal(&verifier));
     alter(hosting, tenant, &[set]).await
 }

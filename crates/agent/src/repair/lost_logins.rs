@@ -35,9 +35,7 @@ pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_cha
         let broken = health.broken_logins();
         retries.retain(|tenant, _| broken.contains_key(tenant));
         for (tenant, how) in broken {
-            let is_due = retries
-                .get(&tenant)
-                .is_none_or(|retry| retry.is_due(Instant::now()));
+            let is_due = retries.get(&tenant).is_none_or(|retry| retry.is_due(Instant::now()));
             if !is_due || (how == BrokenLogin::Changed && !repairs_changed) {
                 continue;
             }
@@ -72,10 +70,7 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
             let has_next = executor.credentials.has_next(tenant).await;
             !has_next.map_err(|error| Error::retry("CREDENTIAL", error))?
         };
-        let fetched = executor
-            .credentials
-            .fetch(tenant, CredentialSelector::InForce)
-            .await;
+        let fetched = executor.credentials.fetch(tenant, CredentialSelector::InForce).await;
         let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
         if closes_other {
             // A lost rotation had retired it, perhaps because its password had leaked.
@@ -90,10 +85,6 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
         logins::enable(hosting, tenant, &login).await
     };
     let in_time = timeout(TIMEOUT, executor.with_tenant_lock(tenant, work)).await;
-    in_time.unwrap_or_else(|_| {
-        Err(Error::retry(
-            "BUSY",
-            "a step is running on the tenant, or a lock is held",
-        ))
-    })
+    in_time
+        .unwrap_or_else(|_| Err(Error::retry("BUSY", "a step is running on the tenant, or a lock is held")))
 }

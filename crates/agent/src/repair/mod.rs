@@ -90,10 +90,7 @@ pub async fn instance(
         let names = COMMON.map(str::to_owned);
         let statements = resets(hosting, allowed, &names, true).await?;
         if !statements.is_empty() {
-            hosting
-                .server()
-                .in_one_transaction("postgres", &statements)
-                .await?;
+            hosting.server().in_one_transaction("postgres", &statements).await?;
             changed = true;
         }
     }
@@ -151,10 +148,7 @@ pub async fn tenant(
         let Some(host) = hosting.own() else {
             return Ok(end_shared_sessions(hosting.server(), allowed, tenant.as_str()).await? || changed);
         };
-        let from = host
-            .hba()
-            .allowlist_of(tenant)
-            .map(|listed| host.hba().allowed_ranges(&listed));
+        let from = host.hba().allowlist_of(tenant).map(|listed| host.hba().allowed_ranges(&listed));
         let from: Vec<String> = from.iter().flatten().map(ToString::to_string).collect();
         let ended = sqlx::query(END_TENANT_SESSIONS)
             .bind(tenant.as_str())
@@ -218,17 +212,11 @@ async fn resets(
             .fetch_all(hosting.server())
             .await?;
     let reset = |(role, database): (Option<String>, Option<String>)| {
-        let kept = role
-            .as_deref()
-            .filter(|role| *role == marks::SUPERUSER && database.is_none());
+        let kept = role.as_deref().filter(|role| *role == marks::SUPERUSER && database.is_none());
         let kept = kept.map(log_every_statement).unwrap_or_default();
         let role = role.map_or_else(|| "ALL".to_owned(), |role| quoted(&role));
         let within = database.map(|database| format!(" IN DATABASE {}", quoted(&database)));
-        std::iter::once(format!(
-            "ALTER ROLE {role}{} RESET ALL",
-            within.unwrap_or_default()
-        ))
-        .chain(kept)
+        std::iter::once(format!("ALTER ROLE {role}{} RESET ALL", within.unwrap_or_default())).chain(kept)
     };
     Ok(with_settings.into_iter().flat_map(reset).collect())
 }
@@ -244,10 +232,7 @@ async fn alter(hosting: &Hosting, tenant: &TenantId, statements: &[Statement]) -
                 .bind(tenant.as_str())
                 .fetch_all(hosting.server())
                 .await?;
-            hosting
-                .server()
-                .in_one_transaction("postgres", statements)
-                .await?;
+            hosting.server().in_one_transaction("postgres", statements).await?;
         }
         altered => altered?,
     }

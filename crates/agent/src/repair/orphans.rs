@@ -28,13 +28,7 @@ impl OrphanReaper {
     /// `pause` is the first pause after a failed removal. `after` is how long leftovers are reported first; with `None`
     /// they are never removed. A tenant that has a role or database in `allowed` is left alone.
     pub fn new(pause: Duration, after: Option<Duration>, allowed: AllowedObjects) -> OrphanReaper {
-        OrphanReaper {
-            pause,
-            after,
-            allowed,
-            reported_at: BTreeMap::new(),
-            retries: BTreeMap::new(),
-        }
+        OrphanReaper { pause, after, allowed, reported_at: BTreeMap::new(), retries: BTreeMap::new() }
     }
 
     /// The tenants whose leftovers should be removed now. `gone` has the tenants that a signed record shows as deleted.
@@ -47,8 +41,7 @@ impl OrphanReaper {
         now: Instant,
     ) -> Vec<TenantId> {
         let leftovers = self.leftovers(found, gone);
-        self.reported_at
-            .retain(|tenant, _| leftovers.contains_key(tenant));
+        self.reported_at.retain(|tenant, _| leftovers.contains_key(tenant));
         self.retries.retain(|tenant, _| leftovers.contains_key(tenant));
         let (Some(accepted), Some(after)) = (accepted, self.after) else {
             return Vec::new();
@@ -179,11 +172,7 @@ mod tests {
         assert_eq!(rounds.due(&found, Some(&found[..1]), 0), []);
         assert_eq!(rounds.due(&found, Some(&[]), 10_000), []);
         assert_eq!(rounds.due(&found, Some(&found), 20_000), [], "the wait begins");
-        assert_eq!(
-            rounds.due(&found, Some(&found[..1]), 22_000),
-            [],
-            "the wait is reset"
-        );
+        assert_eq!(rounds.due(&found, Some(&found[..1]), 22_000), [], "the wait is reset");
         assert_eq!(rounds.due(&found, Some(&found), 24_000), []);
         assert_eq!(rounds.due(&found, Some(&found), 27_600), ids(&[1]));
     }
@@ -211,9 +200,7 @@ mod tests {
         let one = TenantId::from_random(1);
         for (at_s, pause_s) in [(3_600, 60), (3_660, 120), (3_780, 240)] {
             assert_eq!(rounds.due(&found, Some(&found), at_s), ids(&[1, 3]));
-            rounds
-                .reaper
-                .note_failure(&one, rounds.began + Duration::from_secs(at_s));
+            rounds.reaper.note_failure(&one, rounds.began + Duration::from_secs(at_s));
             assert_eq!(rounds.due(&found, Some(&found), at_s + pause_s - 1), ids(&[3]));
         }
     }

@@ -56,10 +56,7 @@ pub(super) async fn of_tenant(
     changed |= restore_owner(hosting, tenant.as_str(), "ctl_owner", rights).await?;
     let inside = rights_to_revoke(hosting.server(), tenant).await?;
     if !inside.is_empty() {
-        hosting
-            .server()
-            .in_one_transaction(tenant.as_str(), &inside)
-            .await?;
+        hosting.server().in_one_transaction(tenant.as_str(), &inside).await?;
         changed = true;
     }
     Ok(changed)
@@ -90,16 +87,9 @@ async fn restore_owner(
     if wrong_owners == 0 {
         return Ok(false);
     }
-    let mut statements = vec![format!(
-        "ALTER DATABASE {} OWNER TO {}",
-        quoted(database),
-        quoted(owner)
-    )];
+    let mut statements = vec![format!("ALTER DATABASE {} OWNER TO {}", quoted(database), quoted(owner))];
     statements.extend(rights);
-    hosting
-        .server()
-        .in_one_transaction("postgres", &statements)
-        .await?;
+    hosting.server().in_one_transaction("postgres", &statements).await?;
     Ok(true)
 }
 
@@ -117,14 +107,10 @@ pub(super) async fn revoke(
     let mut statements: Vec<Statement> = Vec::new();
     for (role, _) in open.iter().filter(|(_, grantable)| *grantable) {
         let from = grantee(role.as_deref());
-        statements.push(format!(
-            "REVOKE GRANT OPTION FOR ALL PRIVILEGES ON DATABASE {name} FROM {from} CASCADE"
-        ));
+        statements
+            .push(format!("REVOKE GRANT OPTION FOR ALL PRIVILEGES ON DATABASE {name} FROM {from} CASCADE"));
     }
-    for (role, _) in open
-        .iter()
-        .filter(|(role, _)| !is_its_own(database, role.as_deref()))
-    {
+    for (role, _) in open.iter().filter(|(role, _)| !is_its_own(database, role.as_deref())) {
         let from = grantee(role.as_deref());
         statements.push(format!("REVOKE ALL ON DATABASE {name} FROM {from} CASCADE"));
     }
@@ -138,10 +124,9 @@ pub(super) async fn revoke(
     }
     match grants(hosting, allowed, database).await?.is_empty() {
         true => Ok(true),
-        false => Err(Error::retry(
-            "GRANT",
-            format!("privileges on {database} remain that other roles granted"),
-        )),
+        false => {
+            Err(Error::retry("GRANT", format!("privileges on {database} remain that other roles granted")))
+        }
     }
 }
 
@@ -168,9 +153,7 @@ fn is_its_own(database: &str, role: Option<&str>) -> bool {
     let Ok(tenant) = TenantId::parse(database) else {
         return false;
     };
-    let mut own = RoleSuffix::ALL
-        .map(|ending| Ident::role(&tenant, ending))
-        .to_vec();
+    let mut own = RoleSuffix::ALL.map(|ending| Ident::role(&tenant, ending)).to_vec();
     own.push(Ident::reader(&tenant));
     role.is_some_and(|role| role == database || own.iter().any(|own| own.as_str() == role))
 }

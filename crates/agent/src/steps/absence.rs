@@ -30,10 +30,7 @@ pub(super) async fn prove(context: &Context<'_>) -> StepResult {
         left.push(format!("{sessions} sessions"));
     }
     if !left.is_empty() {
-        return Err(Error::retry(
-            "LEFTOVER",
-            format!("still present: {}", left.join(", ")),
-        ));
+        return Err(Error::retry("LEFTOVER", format!("still present: {}", left.join(", "))));
     }
     Ok(Outcome::Done(Proof::of(match hosting.own() {
         Some(_) => "absence: no role, no database, no HBA rule, no session",

@@ -29,17 +29,9 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if let Some(pitr) = context.backups.and_then(|services| services.pitr.as_ref()) {
         pitr.note_adopted(tenant);
     }
-    let absent = || {
-        Error::permanent(
-            NOT_IN_ARCHIVE,
-            "the WAL archive has no complete database of this tenant",
-        )
-    };
-    if provision::comment(hosting.server(), tenant.as_str())
-        .await?
-        .as_deref()
-        != Some(READY)
-    {
+    let absent =
+        || Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no complete database of this tenant");
+    if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
     // A database is created empty, before it is migrated or a loaded one is swapped in.
@@ -49,9 +41,7 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
         return Err(absent());
     }
     let mut session = reeve_database::backup::dump_session(hosting.server(), tenant.as_str()).await?;
-    let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS)
-        .fetch_optional(&mut session)
-        .await?;
+    let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS).fetch_optional(&mut session).await?;
     let warnings = unlogged::warnings(&mut session).await?;
     drop(session);
     if let Some(collation) = changed {

@@ -40,9 +40,9 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
         // The attempt failed for the same reason, and ran nothing.
-        Err(error) if error.is_permanent() => Ok(Outcome::AlreadyTrue(Proof::of(format!(
-            "nothing was read: {error}"
-        )))),
+        Err(error) if error.is_permanent() => {
+            Ok(Outcome::AlreadyTrue(Proof::of(format!("nothing was read: {error}"))))
+        }
         result => result,
     }
 }
@@ -79,11 +79,7 @@ async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
         },
         lines: Vec::new(),
     };
-    let result = if is_undo {
-        migrator.clean_up().await
-    } else {
-        migrator.advance().await
-    };
+    let result = if is_undo { migrator.clean_up().await } else { migrator.advance().await };
     migration_role::close(hosting, tenant, session, result).await
 }
 
@@ -137,13 +133,7 @@ impl Migrator<'_> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
         let (context, setup) = (self.context, &self.channel.setup);
-        privileges::prepare(
-            context.hosting.server(),
-            self.session(),
-            &context.tenant.id,
-            setup,
-        )
-        .await?;
+        privileges::prepare(context.hosting.server(), self.session(), &context.tenant.id, setup).await?;
         self.catch_up(&ledger).await?;
         let (version, target) = (applied.version(), self.order.target_version);
         if version != self.order.current_version {
@@ -174,9 +164,8 @@ impl Migrator<'_> {
         }
         let [repeatables, _] = self.channel.unversioned(target);
         let repeatables = repeatables.iter().filter(|_| !self.order.down);
-        let pending: Vec<&Migration> = repeatables
-            .filter(|one| matches!(ledger.is_pending(one), Ok(true)))
-            .collect();
+        let pending: Vec<&Migration> =
+            repeatables.filter(|one| matches!(ledger.is_pending(one), Ok(true))).collect();
         if version == target {
             if checkpoint.is_some_and(|left| left.is_half_applied()) {
                 return Err(Error::permanent(
@@ -187,11 +176,7 @@ impl Migrator<'_> {
             self.apply_repeatables(&pending).await?;
             return Ok(true);
         }
-        let (number, down) = if version < target {
-            (version + 1, false)
-        } else {
-            (version, true)
-        };
+        let (number, down) = if version < target { (version + 1, false) } else { (version, true) };
         let down_script = self.down_script(number, down)?;
         let is_last = match down {
             true => version == target + 1,
@@ -211,12 +196,7 @@ impl Migrator<'_> {
         }
         for migration in &channel.start_callbacks {
             self.prepare_extensions(&[migration]).await?;
-            let change = Change {
-                migration,
-                version: 0,
-                down: None,
-                is_last: false,
-            };
+            let change = Change { migration, version: 0, down: None, is_last: false };
             self.prepare_streams(&change).await?;
             self.live.apply(&change).await?;
             self.lines.push(format!("ran {}", migration.name));
@@ -227,9 +207,7 @@ impl Migrator<'_> {
     /// Updates the database's records of versions that the channel has renumbered, renamed or repaired.
     async fn catch_up(&mut self, ledger: &Ledger) -> Result<(), Error> {
         let channel = self.channel;
-        let mut sql = ledger
-            .catch_up(self.session(), &channel.setup, &channel.versions)
-            .await?;
+        let mut sql = ledger.catch_up(self.session(), &channel.setup, &channel.versions).await?;
         if !sql.is_empty() {
             // The tool's history table may be new.
             sql.push(privileges::grant_statements(&channel.setup));
@@ -283,17 +261,12 @@ impl Migrator<'_> {
             }
             None => self.live.apply(change).await?,
         }
-        let verb = if change.down.is_some() {
-            "rolled back"
-        } else {
-            "applied"
-        };
+        let verb = if change.down.is_some() { "rolled back" } else { "applied" };
         let retries = match self.live.locks.retries {
             0 => String::new(),
             count => format!(", after {count} lock timeouts"),
         };
-        self.lines
-            .push(format!("{verb} version {}{retries}", change.migration.name));
+        self.lines.push(format!("{verb} version {}{retries}", change.migration.name));
         Ok(())
     }
 
@@ -302,12 +275,7 @@ impl Migrator<'_> {
         self.prepare_extensions(pending).await?;
         let is_newest = self.order.target_version as usize == self.channel.versions.len();
         for migration in pending {
-            let change = Change {
-                migration,
-                version: 0,
-                down: None,
-                is_last: false,
-            };
+            let change = Change { migration, version: 0, down: None, is_last: false };
             self.prepare_streams(&change).await?;
             let skipped = match is_newest {
                 true => self.live.apply(&change).await.map(|()| None)?,
@@ -327,12 +295,7 @@ impl Migrator<'_> {
     }
 
     async fn prepare_extensions(&mut self, migrations: &[&Migration]) -> Result<(), Error> {
-        let Context {
-            hosting,
-            tenant,
-            allowed,
-            ..
-        } = self.context;
+        let Context { hosting, tenant, allowed, .. } = self.context;
         let created = extensions::prepare(
             hosting.server(),
             &tenant.id,
@@ -350,14 +313,11 @@ impl Migrator<'_> {
             return Ok(None);
         }
         let migration = version(self.channel, number)?;
-        let script = migration
-            .down(self.channel.layout)
-            .map_err(|error| Error::permanent("SCHEMA_FOLDER", error))?;
+        let script =
+            migration.down(self.channel.layout).map_err(|error| Error::permanent("SCHEMA_FOLDER", error))?;
         let missing = || Error::permanent("SCHEMA_FOLDER", format!("{} has no down script", migration.name));
         let mut script = script.ok_or_else(missing)?;
-        self.channel
-            .setup
-            .enter_history(migration.history.as_ref(), &mut script);
+        self.channel.setup.enter_history(migration.history.as_ref(), &mut script);
         Ok(Some(script))
     }
 
@@ -365,10 +325,7 @@ impl Migrator<'_> {
         match self.live.checkpoint().await {
             Ok(Some(left)) if left.is_half_applied() => Error::permanent(
                 HALF_APPLIED,
-                format!(
-                    "{error}; {} runs without a transaction, and is half-applied",
-                    left.path
-                ),
+                format!("{error}; {} runs without a transaction, and is half-applied", left.path),
             ),
             // A repeatable file runs again from its start.
             _ if error.code() == HALF_APPLIED => Error::permanent("STEP_FAILED", error),
@@ -380,16 +337,11 @@ impl Migrator<'_> {
         let timestamp = |ms: i64| time::timestamp(Stamp(ms.unsigned_abs()));
         let (version, started_ms) = ledger::newest(self.session()).await?;
         let half_applied = self.live.checkpoint().await?.filter(Checkpoint::is_half_applied);
-        let mut proof = Proof {
-            lines: std::mem::take(&mut self.lines),
-            ..Proof::default()
-        };
+        let mut proof = Proof { lines: std::mem::take(&mut self.lines), ..Proof::default() };
         let has_acted = !proof.lines.is_empty();
         let label = self.channel.label(version);
         match &half_applied {
-            Some(left) => proof
-                .lines
-                .push(format!("at version {label}; {} is half-applied", left.path)),
+            Some(left) => proof.lines.push(format!("at version {label}; {} is half-applied", left.path)),
             None if !has_acted => proof.lines.push(format!("at version {label}")),
             None => {}
         }
@@ -406,11 +358,7 @@ impl Migrator<'_> {
                 path: left.path,
             }),
         }));
-        Ok(if has_acted {
-            Outcome::Done(proof)
-        } else {
-            Outcome::AlreadyTrue(proof)
-        })
+        Ok(if has_acted { Outcome::Done(proof) } else { Outcome::AlreadyTrue(proof) })
     }
 
     fn session(&mut self) -> &mut PgConnection {
@@ -425,20 +373,12 @@ fn change<'a>(
     is_last: bool,
 ) -> Result<Change<'a>, Error> {
     let migration = version(channel, number)?;
-    let previous = channel.versions[..number as usize - 1]
-        .iter()
-        .rfind(|one| one.history == migration.history);
-    Ok(Change {
-        migration,
-        version: number,
-        down: down.map(|script| (script, previous)),
-        is_last,
-    })
+    let previous =
+        channel.versions[..number as usize - 1].iter().rfind(|one| one.history == migration.history);
+    Ok(Change { migration, version: number, down: down.map(|script| (script, previous)), is_last })
 }
 
 fn version(channel: &Channel, number: u32) -> Result<&Migration, Error> {
-    let found = (number as usize)
-        .checked_sub(1)
-        .and_then(|index| channel.versions.get(index));
+    let found = (number as usize).checked_sub(1).and_then(|index| channel.versions.get(index));
     found.ok_or_else(|| Error::permanent("SCHEMA_FOLDER", format!("the channel has no version {number}")))
 }

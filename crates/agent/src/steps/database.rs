@@ -10,14 +10,8 @@ use super::Context;
 /// Creates the database, revokes all privileges from PUBLIC, and grants the tenant what it needs.
 pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
-    if provision::comment(hosting.server(), tenant.id.as_str())
-        .await?
-        .as_deref()
-        == Some(READY)
-    {
-        return Ok(Outcome::AlreadyTrue(Proof::of(
-            "database: exists, closed to PUBLIC",
-        )));
+    if provision::comment(hosting.server(), tenant.id.as_str()).await?.as_deref() == Some(READY) {
+        return Ok(Outcome::AlreadyTrue(Proof::of("database: exists, closed to PUBLIC")));
     }
     if let Some(external) = hosting.external() {
         external.admission().forget_swap(&tenant.id);

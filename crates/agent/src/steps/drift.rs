@@ -49,10 +49,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
             differences,
             difference_count,
         })),
-        ..Proof::of(format!(
-            "{difference_count} objects differ from version {}",
-            channel.label(version)
-        ))
+        ..Proof::of(format!("{difference_count} objects differ from version {}", channel.label(version)))
     }))
 }
 
@@ -73,10 +70,7 @@ async fn expected(
     }
     let expanded = templates::expand(channel, version as usize)?;
     let spec = shadow_spec(context);
-    let login = Login {
-        slot: Slot::A,
-        password: random_password(),
-    };
+    let login = Login { slot: Slot::A, password: random_password() };
     let shadow = of_shadow(context, &spec, Some(&login));
     // A crash may have left one.
     drop_shadow(&shadow).await?;
@@ -116,10 +110,7 @@ async fn apply(
 ) -> Result<Expected, Error> {
     let version = order.version;
     if version as usize > channel.versions.len() {
-        return Err(Error::permanent(
-            "SCHEMA_FOLDER",
-            format!("the channel has no version {version}"),
-        ));
+        return Err(Error::permanent("SCHEMA_FOLDER", format!("the channel has no version {version}")));
     }
     let mut versions = pending::up_to(channel, &Versions::default(), version);
     let later = order.later_versions.iter();
@@ -148,11 +139,7 @@ async fn apply(
         objects = after;
     }
     let [of_repeatables, of_seeds] = changed;
-    Ok(Expected {
-        objects,
-        of_repeatables,
-        of_seeds,
-    })
+    Ok(Expected { objects, of_repeatables, of_seeds })
 }
 
 async fn drop_shadow(shadow: &Context<'_>) -> Result<(), Error> {
@@ -174,10 +161,5 @@ fn shadow_spec(context: &Context<'_>) -> TenantSpec {
 }
 
 fn of_shadow<'a>(context: &Context<'a>, tenant: &'a TenantSpec, login: Option<&'a Login>) -> Context<'a> {
-    Context {
-        tenant,
-        login,
-        pushed: None,
-        ..*context
-    }
+    Context { tenant, login, pushed: None, ..*context }
 }

@@ -26,23 +26,13 @@ pub(super) async fn erase(context: &Context<'_>) -> StepResult {
         results.push(from_server(context, id).await);
         context.progress.keep_alive();
     }
-    Ok(Outcome::Done(Proof {
-        lines: results.into_iter().collect::<Result<_, _>>()?,
-        ..Proof::default()
-    }))
+    Ok(Outcome::Done(Proof { lines: results.into_iter().collect::<Result<_, _>>()?, ..Proof::default() }))
 }
 
 /// A tenant that was given up with its group still has its own database there, if the group has come back.
 async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Error> {
-    let tenant = TenantSpec {
-        id,
-        ..context.tenant.clone()
-    };
-    let context = Context {
-        tenant: &tenant,
-        pushed: None,
-        ..*context
-    };
+    let tenant = TenantSpec { id, ..context.tenant.clone() };
+    let context = Context { tenant: &tenant, pushed: None, ..*context };
     let before = databases(&context).await?;
     if context.hosting.has_rules(&tenant.id) {
         hba::close(&context).await?;
@@ -56,11 +46,7 @@ async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Erro
         );
         return Err(Error::permanent("LEFTOVER", why));
     }
-    Ok(format!(
-        "{}: {} databases dropped; no database or role is left",
-        tenant.id,
-        before.len()
-    ))
+    Ok(format!("{}: {} databases dropped; no database or role is left", tenant.id, before.len()))
 }
 
 async fn databases(context: &Context<'_>) -> Result<Vec<String>, Error> {

@@ -137,10 +137,7 @@ fn on_shared_server(server: &Server) -> Vec<String> {
 async fn check_file_functions(session: &mut PgConnection) -> Result<(), Error> {
     let allowed: Option<String> = sqlx::query_scalar(FILE_FUNCTIONS).fetch_optional(session).await?;
     match allowed {
-        Some(function) => Err(Error::permanent(
-            "LEAK",
-            format!("the tenant's login may call {function}"),
-        )),
+        Some(function) => Err(Error::permanent("LEAK", format!("the tenant's login may call {function}"))),
         None => Ok(()),
     }
 }
@@ -169,20 +166,13 @@ pub async fn refused_statements(session: &mut PgConnection, database: &str) -> R
 
 async fn run(session: &mut PgConnection, text: &str) -> Result<(), sqlx::Error> {
     // The text is a constant, except for the tenant's id and quoted names.
-    let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
-        .execute(session)
-        .await;
+    let result = sqlx::raw_sql(AssertSqlSafe(text.to_owned())).execute(session).await;
     result.map(drop)
 }
 
 /// Accepts only a failure for lack of privilege.
 fn check_outcome(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks: bool) -> Result<(), Error> {
-    let leak = || {
-        Err(Error::permanent(
-            "LEAK",
-            format!("the tenant's login was allowed to run: {text}"),
-        ))
-    };
+    let leak = || Err(Error::permanent("LEAK", format!("the tenant's login was allowed to run: {text}")));
     let Err(error) = tried else {
         return leak();
     };
@@ -194,10 +184,9 @@ fn check_outcome(text: &str, tried: Result<(), sqlx::Error>, another_code_leaks:
         {
             leak()
         }
-        Some(code) => Err(Error::retry(
-            "INCONCLUSIVE",
-            format!("{text}: rejected with {code}, which is inconclusive"),
-        )),
+        Some(code) => {
+            Err(Error::retry("INCONCLUSIVE", format!("{text}: rejected with {code}, which is inconclusive")))
+        }
         None => Err(error.into()),
     }
 }

@@ -29,15 +29,9 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
     };
     let had_rules = host.hba().allowlist_of(&tenant.id).as_ref() == Some(&tenant.allowlist);
     // The rules may be on disk but not loaded, so they are always written, reloaded and probed.
-    host.hba()
-        .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
-        .await?;
+    host.hba().set_allowlist(&tenant.id, Some(tenant.allowlist.clone())).await?;
     let proof = Proof::of("HBA rules: written, checked, reloaded, in effect");
-    Ok(if had_rules {
-        Outcome::AlreadyTrue(proof)
-    } else {
-        Outcome::Done(proof)
-    })
+    Ok(if had_rules { Outcome::AlreadyTrue(proof) } else { Outcome::Done(proof) })
 }
 
 /// Changes the allowlist. Without `ends_all`, refuses a change that would disconnect all of the tenant's services. No
@@ -56,9 +50,7 @@ pub(super) async fn set(context: &Context<'_>) -> StepResult {
             "no allowlist: the provider decides which addresses may connect",
         )));
     };
-    host.hba()
-        .set_allowlist(&tenant.id, Some(tenant.allowlist.clone()))
-        .await?;
+    host.hba().set_allowlist(&tenant.id, Some(tenant.allowlist.clone())).await?;
     let ended = end_forbidden_sessions(host, tenant).await?;
     let from = match tenant.allowlist.as_slice() {
         [] => "the fleet's default".to_owned(),
@@ -97,14 +89,10 @@ fn require_one_allowed(open_sessions: &[SessionsByNetwork]) -> Result<(), Error>
     }
     let all: i64 = open_sessions.iter().map(|(_, _, sessions)| sessions).sum();
     let named = open_sessions.iter().take(NAMED_MAX);
-    let mut from: Vec<String> = named
-        .map(|(_, network, sessions)| format!("{sessions} from {network}"))
-        .collect();
+    let mut from: Vec<String> =
+        named.map(|(_, network, sessions)| format!("{sessions} from {network}")).collect();
     if open_sessions.len() > NAMED_MAX {
-        from.push(format!(
-            "others from {} more networks",
-            open_sessions.len() - NAMED_MAX
-        ));
+        from.push(format!("others from {} more networks", open_sessions.len() - NAMED_MAX));
     }
     let why = format!(
         "this would disconnect all {all} sessions of the tenant's services: {}; if that is \
@@ -141,10 +129,7 @@ async fn end_forbidden_sessions(host: &Host, tenant: &TenantSpec) -> Result<u64,
         .bind(&from)
         .fetch_all(host.server())
         .await?;
-        if let Some(ended) = progress
-            .record("from other addresses", found.len() as u64)
-            .await?
-        {
+        if let Some(ended) = progress.record("from other addresses", found.len() as u64).await? {
             return Ok(ended);
         }
     }
@@ -156,10 +141,7 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
     let had_rules = hosting.has_rules(&tenant.id);
     // Disable the logins and terminate the sessions even if this fails. Its error is returned afterwards.
     let (what, removed) = match hosting {
-        Hosting::Own(host) => (
-            "HBA rules: removed",
-            host.hba().set_allowlist(&tenant.id, None).await,
-        ),
+        Hosting::Own(host) => ("HBA rules: removed", host.hba().set_allowlist(&tenant.id, None).await),
         Hosting::External(external) => ("CONNECT: revoked", external.admission().close(&tenant.id).await),
     };
     hosting.desired_logins().revoke_all(&tenant.id)?;
@@ -171,19 +153,12 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
         .filter(|login| roles.iter().any(|role| role == login.as_str()))
         .map(|login| format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", login.quoted()))
         .collect();
-    hosting
-        .server()
-        .in_one_transaction("postgres", &statements)
-        .await?;
+    hosting.server().in_one_transaction("postgres", &statements).await?;
     ended += end_sessions(hosting, &tenant.id).await?;
     removed?;
     match had_rules || ended > 0 {
-        true => Ok(Outcome::Done(Proof::of(format!(
-            "{what}, logins disabled, {ended} sessions terminated"
-        )))),
-        false => Ok(Outcome::AlreadyTrue(Proof::of(format!(
-            "{what}, no sessions remain"
-        )))),
+        true => Ok(Outcome::Done(Proof::of(format!("{what}, logins disabled, {ended} sessions terminated")))),
+        false => Ok(Outcome::AlreadyTrue(Proof::of(format!("{what}, no sessions remain")))),
     }
 }
 
@@ -233,9 +208,8 @@ mod tests {
     #[test]
     fn a_change_that_would_end_all_sessions_names_their_networks() {
         let from = |stay, network: &str, sessions| (stay, network.to_owned(), sessions);
-        let many: Vec<SessionsByNetwork> = (0..6)
-            .map(|n| from(false, &format!("2001:db8:ffff:{n}::/64"), 1_000))
-            .collect();
+        let many: Vec<SessionsByNetwork> =
+            (0..6).map(|n| from(false, &format!("2001:db8:ffff:{n}::/64"), 1_000)).collect();
         assert_eq!(require_one_allowed(&[]), Ok(()), "no session is open");
         let one_stays = [from(false, "10.1.2.0/24", 9), from(true, "10.1.3.0/24", 1)];
         assert_eq!(require_one_allowed(&one_stays), Ok(()));

@@ -17,10 +17,7 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
         1 => String::new(),
         count => format!(", and {} more", count - 1),
     };
-    Err(Error::retry(
-        "FINDING",
-        format!("{}: {}{more}", first.rule, first.subject),
-    ))
+    Err(Error::retry("FINDING", format!("{}: {}{more}", first.rule, first.subject)))
 }
 
 /// Names the rules that were checked, and each that was not.
@@ -33,8 +30,6 @@ fn proof(context: &Context<'_>) -> Proof {
         false => checked.map(Rule::code).collect::<Vec<_>>().join(", "),
     };
     let mut proof = Proof::of(format!("isolation check: {checked} checked, no blocking finding"));
-    proof
-        .lines
-        .extend(skipped.iter().map(|one| format!("not checked: {one}")));
+    proof.lines.extend(skipped.iter().map(|one| format!("not checked: {one}")));
     proof
 }

@@ -128,11 +128,7 @@ impl StepKind {
 
     /// Whether it runs the tenant's own SQL, which takes as long as it takes.
     pub fn runs_files(self, undo: bool) -> bool {
-        !undo
-            && matches!(
-                self.spec.files,
-                ChannelFiles::Run | ChannelFiles::RunAndReadInUndo
-            )
+        !undo && matches!(self.spec.files, ChannelFiles::Run | ChannelFiles::RunAndReadInUndo)
     }
 
     /// Whether a pushed channel must be fetched before it runs.
@@ -217,20 +213,11 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::DrainClients
         | Goal::SwitchGroup => return None,
     };
-    Some(StepSpec {
-        lock,
-        timeout,
-        runs_on,
-        waits_for_quorum,
-        files,
-    })
+    Some(StepSpec { lock, timeout, runs_on, waits_for_quorum, files })
 }
 
 pub(super) fn unsupported(name: &str) -> Error {
-    Error::permanent(
-        "UNKNOWN_STEP",
-        format!("this agent does not support the step {name}"),
-    )
+    Error::permanent("UNKNOWN_STEP", format!("this agent does not support the step {name}"))
 }
 
 #[cfg(test)]
@@ -241,11 +228,7 @@ mod tests {
     fn a_name_parses_only_if_an_agent_runs_the_step() {
         assert_eq!(StepKind::parse("open_doors").unwrap().goal(), Goal::OpenDoors);
         for name in ["activate", "Probe", "a_later_step", ""] {
-            assert_eq!(
-                StepKind::parse(name).unwrap_err().code(),
-                "UNKNOWN_STEP",
-                "{name}"
-            );
+            assert_eq!(StepKind::parse(name).unwrap_err().code(), "UNKNOWN_STEP", "{name}");
         }
     }
 

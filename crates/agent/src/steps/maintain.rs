@@ -28,10 +28,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     if job.freeze && job.tables.is_empty() {
         catalogs::freeze(&maintenance, &mut summary).await?;
     }
-    let proof = Proof {
-        lines: summary.lines,
-        ..Proof::default()
-    };
+    let proof = Proof { lines: summary.lines, ..Proof::default() };
     Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
 }
 
@@ -45,9 +42,7 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     let mut session = log_in(context).await?;
     let left = maintenance.drop_leftovers(&mut session).await;
     let _ = session.close().await;
-    Ok(Outcome::Done(
-        Proof::of("the work has stopped").with_warnings(&left?),
-    ))
+    Ok(Outcome::Done(Proof::of("the work has stopped").with_warnings(&left?)))
 }
 
 fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {

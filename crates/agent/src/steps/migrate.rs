@@ -30,9 +30,7 @@ pub(super) struct Progress {
 
 impl Progress {
     fn outcome(self, mut proof: Proof) -> Outcome {
-        proof
-            .lines
-            .extend(self.skipped.into_iter().take(SKIPPED_SHOWN_MAX));
+        proof.lines.extend(self.skipped.into_iter().take(SKIPPED_SHOWN_MAX));
         let proof = proof.with_warnings(&self.warnings);
         match self.applied {
             0 => Outcome::AlreadyTrue(proof),
@@ -85,11 +83,7 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     }
     let login = Ident::role(&tenant.id, tenant.active_slot.ending());
     privileges::verify(hosting.server(), &tenant.id, &login, &channel.setup).await?;
-    let proof = Proof::of(format!(
-        "seed: {} files, {} applied now",
-        channel.seeds.len(),
-        progress.applied
-    ));
+    let proof = Proof::of(format!("seed: {} files, {} applied now", channel.seeds.len(), progress.applied));
     Ok(progress.outcome(proof))
 }
 
@@ -152,10 +146,7 @@ async fn apply_seeds(
         return Err(Error::permanent("SCHEMA_DRIFT", why));
     }
     let version = ledger.version(&channel.versions)?;
-    let (is_newest, [_, seeds]) = (
-        version >= channel.versions.len(),
-        channel.unversioned(version as u32),
-    );
+    let (is_newest, [_, seeds]) = (version >= channel.versions.len(), channel.unversioned(version as u32));
     let mut runner = runner(context, session, channel, seeds.iter().collect()).await?;
     let progress = apply_unversioned(&mut runner, &ledger, seeds, is_newest).await?;
     privileges::grant(session, &channel.setup).await?;
@@ -177,9 +168,7 @@ pub(super) async fn apply_unversioned(
         if is_newest {
             runner.apply(file).await?;
         } else if let Some(why) = runner.apply_if_possible(file).await? {
-            progress
-                .skipped
-                .push(format!("skipped, it needs a later version: {why}"));
+            progress.skipped.push(format!("skipped, it needs a later version: {why}"));
             continue;
         }
         progress.applied += 1;
@@ -194,12 +183,8 @@ pub(super) async fn runner<'a>(
     files: Vec<&Migration>,
 ) -> Result<Runner<'a>, Error> {
     let tenant = &context.tenant.id;
-    let files: Vec<&Migration> = channel
-        .bootstrap
-        .iter()
-        .chain(&channel.start_callbacks)
-        .chain(files)
-        .collect();
+    let files: Vec<&Migration> =
+        channel.bootstrap.iter().chain(&channel.start_callbacks).chain(files).collect();
     privileges::prepare(context.hosting.server(), session, tenant, &channel.setup).await?;
     let created = extensions::prepare(
         context.hosting.server(),
@@ -209,13 +194,7 @@ pub(super) async fn runner<'a>(
         &files,
     )
     .await?;
-    Ok(Runner::new(
-        context.hosting.server(),
-        session,
-        tenant,
-        &channel.setup,
-        created,
-    ))
+    Ok(Runner::new(context.hosting.server(), session, tenant, &channel.setup, created))
 }
 
 /// The pushed channel, or else the agent's folder.
@@ -229,9 +208,7 @@ pub(crate) async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error
         return Err(Error::permanent("SCHEMA_FOLDER", why));
     };
     let reading = tokio::task::spawn_blocking(move || folders::read(&path, &name));
-    let channel = reading
-        .await
-        .map_err(|error| Error::retry("SCHEMA_FOLDER", error))??;
+    let channel = reading.await.map_err(|error| Error::retry("SCHEMA_FOLDER", error))??;
     Ok(Arc::new(channel))
 }
 

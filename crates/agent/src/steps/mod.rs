@@ -83,8 +83,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     fn login(&self) -> Result<&Login, Error> {
-        self.login
-            .ok_or_else(|| Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
+        self.login.ok_or_else(|| Error::retry("CREDENTIAL", "the step needs the tenant's credential"))
     }
 }
 

@@ -24,65 +24,17 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     let settings = host.settings();
     let own = || HbaProbe::at(settings, &context.tenant.id);
     let mut tries = vec![
-        (
-            "database postgres",
-            HbaProbe {
-                database: "postgres".to_owned(),
-                ..own()
-            },
-        ),
-        (
-            "database template1",
-            HbaProbe {
-                database: "template1".to_owned(),
-                ..own()
-            },
-        ),
-        (
-            "the canary database",
-            HbaProbe {
-                database: CANARY.to_owned(),
-                ..own()
-            },
-        ),
-        (
-            "a nonexistent database",
-            HbaProbe {
-                database: "t_000000000000".to_owned(),
-                ..own()
-            },
-        ),
+        ("database postgres", HbaProbe { database: "postgres".to_owned(), ..own() }),
+        ("database template1", HbaProbe { database: "template1".to_owned(), ..own() }),
+        ("the canary database", HbaProbe { database: CANARY.to_owned(), ..own() }),
+        ("a nonexistent database", HbaProbe { database: "t_000000000000".to_owned(), ..own() }),
         ("without TLS", HbaProbe { tls: false, ..own() }),
-        (
-            "physical replication",
-            HbaProbe {
-                replication: Some("true"),
-                ..own()
-            },
-        ),
-        (
-            "as the superuser",
-            HbaProbe {
-                user: "ctl_agent".to_owned(),
-                ..own()
-            },
-        ),
-        (
-            "as the migration role",
-            HbaProbe {
-                user: format!("{}_mig", context.tenant.id),
-                ..own()
-            },
-        ),
+        ("physical replication", HbaProbe { replication: Some("true"), ..own() }),
+        ("as the superuser", HbaProbe { user: "ctl_agent".to_owned(), ..own() }),
+        ("as the migration role", HbaProbe { user: format!("{}_mig", context.tenant.id), ..own() }),
     ];
     if let Some(other) = neighbour(context).await? {
-        tries.push((
-            "another tenant's database",
-            HbaProbe {
-                database: other,
-                ..own()
-            },
-        ));
+        tries.push(("another tenant's database", HbaProbe { database: other, ..own() }));
     }
     for (what, attempt) in tries {
         proof.lines.push(check_response(what, attempt.go().await?)?);
@@ -96,20 +48,18 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
 fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
     match response {
         HbaProbeResult::Refused(code) => check_refusal(what, &code),
-        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => Err(Error::permanent(
-            "LEAK",
-            format!("{what}: the HBA rules allow the connection"),
-        )),
+        HbaProbeResult::AsksForPassword | HbaProbeResult::LetIn => {
+            Err(Error::permanent("LEAK", format!("{what}: the HBA rules allow the connection")))
+        }
     }
 }
 
 pub(super) fn check_refusal(what: &str, code: &str) -> Result<String, Error> {
     match REFUSED.contains(&code) {
         true => Ok(format!("refused ({code}): {what}")),
-        false => Err(Error::retry(
-            "INCONCLUSIVE",
-            format!("{what}: rejected with {code}, which is inconclusive"),
-        )),
+        false => {
+            Err(Error::retry("INCONCLUSIVE", format!("{what}: rejected with {code}, which is inconclusive")))
+        }
     }
 }
 
@@ -118,9 +68,7 @@ pub(super) async fn check_escapes(context: &Context<'_>) -> Result<String, Error
     let mut session = login(context).await?;
     let refused = escape_probe::try_all(&mut session, context).await?;
     let _ = session.close().await;
-    Ok(format!(
-        "refused (42501): {refused} attempts to escape the tenant's database"
-    ))
+    Ok(format!("refused (42501): {refused} attempts to escape the tenant's database"))
 }
 
 /// Connects with the tenant's active login.
@@ -155,10 +103,7 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
             "the tenant's login reached the wrong database, connected without TLS, or has too many privileges",
         ));
     }
-    Ok(format!(
-        "logged in as the tenant over {}",
-        version.as_deref().unwrap_or("TLS")
-    ))
+    Ok(format!("logged in as the tenant over {}", version.as_deref().unwrap_or("TLS")))
 }
 
 pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
@@ -185,14 +130,8 @@ mod tests {
     fn a_connection_limit_does_not_count_as_a_refusal() {
         let outcome_of =
             |response| check_response("a probe", response).unwrap_or_else(|error| error.code().to_owned());
-        assert_eq!(
-            outcome_of(HbaProbeResult::Refused("28000".into())),
-            "refused (28000): a probe"
-        );
-        assert_eq!(
-            outcome_of(HbaProbeResult::Refused("53300".into())),
-            "INCONCLUSIVE"
-        );
+        assert_eq!(outcome_of(HbaProbeResult::Refused("28000".into())), "refused (28000): a probe");
+        assert_eq!(outcome_of(HbaProbeResult::Refused("53300".into())), "INCONCLUSIVE");
         assert_eq!(outcome_of(HbaProbeResult::AsksForPassword), "LEAK");
     }
 }

@@ -40,9 +40,7 @@ impl Relay {
     /// Admits the tenant's migration role to its database.
     pub(super) fn for_migration(hosting: &Hosting, tenant: &TenantId, lock_timeout: Duration) -> Relay {
         let server = hosting.server().clone();
-        let major = hosting.own().map_or(server.connector().major, |host| {
-            host.installation().data_version()
-        });
+        let major = hosting.own().map_or(server.connector().major, |host| host.installation().data_version());
         Relay {
             server,
             role: Ident::role(tenant, RoleSuffix::Mig).as_str().to_owned(),
@@ -96,25 +94,17 @@ impl Relay {
         // The answer to a cancel request is the end of the connection.
         loop {
             let (kind, body) = read_message(&mut server).await?;
-            client
-                .write_all(&message(kind, &without_channel_binding(kind, body)))
-                .await?;
+            client.write_all(&message(kind, &without_channel_binding(kind, body))).await?;
             if kind != NEGOTIATE_VERSION {
                 break;
             }
         }
-        tokio::io::copy_bidirectional(&mut client, &mut server)
-            .await
-            .map(drop)
+        tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 
     /// The startup message to send in place of the client's. None if that asks for more than the login.
     fn startup(&self, protocol: u32, body: &[u8]) -> Option<Vec<u8>> {
-        let words: Vec<&str> = str::from_utf8(body)
-            .ok()?
-            .strip_suffix("\0\0")?
-            .split('\0')
-            .collect();
+        let words: Vec<&str> = str::from_utf8(body).ok()?.strip_suffix("\0\0")?.split('\0').collect();
         let (pairs, []) = words.as_chunks::<2>() else {
             return None;
         };
@@ -192,10 +182,7 @@ mod tests {
             port: 5432,
             account: String::new(),
             major: 18,
-            programs: Programs {
-                bin_dir: Default::default(),
-                run_as: None,
-            },
+            programs: Programs { bin_dir: Default::default(), run_as: None },
         };
         Relay {
             server: Server::new(connector, Capabilities::of_superuser(18)),

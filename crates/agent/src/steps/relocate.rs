@@ -33,10 +33,8 @@ const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer,
 
 /// The defaults of a frozen login. No table can be created in `pg_global`, which stops `EXPLAIN ANALYZE CREATE TABLE AS`:
 /// it fires no event trigger.
-const READ_ONLY_DEFAULTS: [(&str, &str); 2] = [
-    ("default_transaction_read_only", "on"),
-    ("default_tablespace", "pg_global"),
-];
+const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
+    [("default_transaction_read_only", "on"), ("default_tablespace", "pg_global")];
 
 /// Ends those sessions of the logins `$1` that began before `$2` and are idle, or with `$3` all of them. Counts them all.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
@@ -61,11 +59,7 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
     disable::writers(hosting, tenant).await?;
     closing::refuse_emergency_session(hosting.server(), tenant).await?;
 
-    let mut guards = vec![
-        RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
-        freeze::remove(),
-        refuse_ddl,
-    ];
+    let mut guards = vec![RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::remove(), refuse_ddl];
     if context.tenant.large_objects {
         guards.push(format!(
             "REVOKE EXECUTE ON FUNCTION {}, {CHANGE_LARGE_OBJECTS} FROM PUBLIC, {}",
@@ -73,21 +67,13 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
             Ident::of(tenant).quoted()
         ));
     }
-    hosting
-        .server()
-        .execute_ending_blockers(tenant.as_str(), &guards)
-        .await?;
+    hosting.server().execute_ending_blockers(tenant.as_str(), &guards).await?;
     // An earlier session may be creating a table.
     end_earlier_sessions(hosting, tenant).await?;
 
     // The set of tables is final now. A read-only default can be overridden, as `BEGIN READ WRITE` does, and a trigger cannot.
-    hosting
-        .server()
-        .execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()])
-        .await?;
-    Ok(Outcome::Done(Proof::of(
-        "PostgreSQL refuses the tenant's writes, and serves its reads",
-    )))
+    hosting.server().execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()]).await?;
+    Ok(Outcome::Done(Proof::of("PostgreSQL refuses the tenant's writes, and serves its reads")))
 }
 
 /// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that.
@@ -106,19 +92,10 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let mut session = hosting.server().control(tenant.as_str()).await?;
     let mut statements = vec![freeze::REFUSE_SEQUENCES.to_owned()];
     if freeze::is_of_0_2(&mut session).await? {
-        statements.extend([
-            RESTORE_SEQUENCE_FUNCTIONS.to_owned(),
-            freeze::convert_0_2(hosting.server())?,
-        ]);
+        statements.extend([RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::convert_0_2(hosting.server())?]);
     }
-    hosting
-        .server()
-        .execute_ending_blockers(tenant.as_str(), &statements)
-        .await?;
-    if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS)
-        .fetch_one(&mut session)
-        .await?
-    {
+    hosting.server().execute_ending_blockers(tenant.as_str(), &statements).await?;
+    if sqlx::query_scalar(HAS_DEFINER_FUNCTIONS).fetch_one(&mut session).await? {
         set_connection_limit(hosting, tenant, 0).await?;
         end_earlier_sessions(hosting, tenant).await?;
     }
@@ -129,18 +106,13 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
         let why = format!("{} while the database was copied", changes.join(", "));
         return Err(Error::permanent("WRITTEN_DURING_MOVE", why));
     }
-    Ok(Outcome::Done(Proof::of(
-        "nothing was created and no sequence has changed since the copy began",
-    )))
+    Ok(Outcome::Done(Proof::of("nothing was created and no sequence has changed since the copy began")))
 }
 
 async fn set_connection_limit(hosting: &Hosting, tenant: &TenantId, limit: u32) -> Result<(), Error> {
     let statements =
         logins(tenant).map(|login| format!("ALTER ROLE {} CONNECTION LIMIT {limit}", login.quoted()));
-    hosting
-        .server()
-        .execute_ending_blockers("postgres", &statements)
-        .await
+    hosting.server().execute_ending_blockers("postgres", &statements).await
 }
 
 pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
@@ -151,21 +123,14 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     if provision::exists(hosting.server(), tenant).await? {
         let mut statements = vec![RESTORE_SEQUENCE_FUNCTIONS.to_owned(), freeze::remove()];
         if context.tenant.large_objects {
-            statements.push(format!(
-                "GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"
-            ));
+            statements.push(format!("GRANT EXECUTE ON FUNCTION {CHANGE_LARGE_OBJECTS} TO PUBLIC"));
         }
-        hosting
-            .server()
-            .execute_ending_blockers(tenant.as_str(), &statements)
-            .await?;
+        hosting.server().execute_ending_blockers(tenant.as_str(), &statements).await?;
         database_settings::catch_up(context.hosting.server(), context.tenant).await?;
     }
     set_read_only(hosting, tenant, false).await?;
     set_connection_limit(hosting, tenant, context.tenant.connection_limit).await?;
-    Ok(Outcome::Done(Proof::of(
-        "PostgreSQL accepts the tenant's writes again",
-    )))
+    Ok(Outcome::Done(Proof::of("PostgreSQL accepts the tenant's writes again")))
 }
 
 /// A session keeps the defaults that it began with, so the earlier ones are ended.
@@ -179,10 +144,7 @@ async fn set_read_only(hosting: &Hosting, tenant: &TenantId, is_on: bool) -> Res
         }));
         statements.push(format!("COMMENT ON ROLE {login} IS {comment}"));
     }
-    hosting
-        .server()
-        .execute_ending_blockers("postgres", &statements)
-        .await?;
+    hosting.server().execute_ending_blockers("postgres", &statements).await?;
     end_earlier_sessions(hosting, tenant).await
 }
 
@@ -193,16 +155,12 @@ async fn end_earlier_sessions(hosting: &Hosting, tenant: &TenantId) -> Result<()
 
 /// Repeats `query` until it counts nothing.
 async fn end_earlier(hosting: &Hosting, query: &'static str, names: &[String]) -> Result<(), Error> {
-    let now: String = sqlx::query_scalar("SELECT clock_timestamp()::text")
-        .fetch_one(hosting.server())
-        .await?;
+    let now: String =
+        sqlx::query_scalar("SELECT clock_timestamp()::text").fetch_one(hosting.server()).await?;
     let began = Instant::now();
     loop {
         let end = sqlx::query_scalar(query).bind(names).bind(&now);
-        let left: i64 = end
-            .bind(began.elapsed() >= GRACE)
-            .fetch_one(hosting.server())
-            .await?;
+        let left: i64 = end.bind(began.elapsed() >= GRACE).fetch_one(hosting.server()).await?;
         if left == 0 {
             return Ok(());
         }
@@ -227,15 +185,8 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = $1 AND {MAY_END}"
         )));
         end.bind(tenant.as_str()).execute(hosting.server()).await?;
-        let rename = format!(
-            "ALTER DATABASE {} RENAME TO {}",
-            quoted(tenant.as_str()),
-            quoted(kept.name())
-        );
-        hosting
-            .server()
-            .execute_ending_blockers("postgres", &[rename])
-            .await?;
+        let rename = format!("ALTER DATABASE {} RENAME TO {}", quoted(tenant.as_str()), quoted(kept.name()));
+        hosting.server().execute_ending_blockers("postgres", &[rename]).await?;
     }
     let roles = provision::tenant_roles::existing(hosting.server(), tenant).await?;
     let names = sqlx::query_scalar(hosting.server().fill(
@@ -244,31 +195,17 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     ));
     let names: Vec<String> = names.bind(tenant.as_str()).fetch_all(hosting.server()).await?;
     for name in names {
-        let allow = |is_on: bool| {
-            [format!(
-                "ALTER DATABASE {} ALLOW_CONNECTIONS {is_on}",
-                quoted(&name)
-            )]
-        };
+        let allow = |is_on: bool| [format!("ALTER DATABASE {} ALLOW_CONNECTIONS {is_on}", quoted(&name))];
         if !roles.is_empty() {
-            hosting
-                .server()
-                .execute_ending_blockers("postgres", &allow(true))
-                .await?;
+            hosting.server().execute_ending_blockers("postgres", &allow(true)).await?;
             disown(hosting.server(), &name, &roles).await?;
         }
         // The isolation check accepts a database's settings only while the tenant's roles exist.
         let [close] = allow(false);
         let reset = format!("ALTER DATABASE {} RESET ALL", quoted(&name));
-        hosting
-            .server()
-            .execute_ending_blockers("postgres", &[close, reset])
-            .await?;
+        hosting.server().execute_ending_blockers("postgres", &[close, reset]).await?;
     }
-    Ok(Outcome::Done(Proof::of(format!(
-        "the former database is kept as {}",
-        kept.name()
-    ))))
+    Ok(Outcome::Done(Proof::of(format!("the former database is kept as {}", kept.name()))))
 }
 
 /// Gives what `roles` own in a kept database to the owner of the databases, and revokes their privileges.
@@ -277,9 +214,8 @@ async fn disown(server: &Server, database: &str, roles: &[String]) -> Result<(),
     let mut statements: Vec<Statement> = Vec::new();
     // Only a superuser may give a function to a role that could not have created it.
     if !server.capabilities().has(Capability::ActAsAnyRole) {
-        let schemas: Vec<String> = sqlx::query_scalar(OWNED_SCHEMAS)
-            .fetch_all(&mut server.control(database).await?)
-            .await?;
+        let schemas: Vec<String> =
+            sqlx::query_scalar(OWNED_SCHEMAS).fetch_all(&mut server.control(database).await?).await?;
         let grant = |schema: &String| format!("GRANT CREATE ON SCHEMA {} TO {owner}", quoted(schema));
         statements.extend(schemas.iter().map(grant));
     }

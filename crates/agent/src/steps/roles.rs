@@ -16,16 +16,11 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     }
     let login = context.login()?;
     let verifier = verifier(&login.password);
-    if !tenant_roles::existing(hosting.server(), &tenant.id)
-        .await?
-        .is_empty()
-    {
+    if !tenant_roles::existing(hosting.server(), &tenant.id).await?.is_empty() {
         // Left by an earlier credential or an earlier tenant. Nothing depends on them before there is a database.
         drop(context).await?;
     }
-    hosting
-        .desired_logins()
-        .allow(&tenant.id, login.slot.ending(), &verifier)?;
+    hosting.desired_logins().allow(&tenant.id, login.slot.ending(), &verifier)?;
     tenant_roles::create(hosting.server(), tenant, login.slot, &verifier).await?;
     Ok(Outcome::Done(Proof::of(
         "roles: group, owner, two logins, migration role; none has special attributes",
@@ -67,11 +62,7 @@ pub(crate) async fn recreate_if_lost(
     if tenant_roles::existing(server, tenant).await?.is_empty() {
         let login = credentials.fetch(tenant, CredentialSelector::InForce).await;
         let login = login.map_err(|error| Error::retry("CREDENTIAL", error))?;
-        let context = Context {
-            login: Some(&login),
-            pushed: None,
-            ..*context
-        };
+        let context = Context { login: Some(&login), pushed: None, ..*context };
         create(&context).await?;
     }
     admission.note_recreated(tenant).await

@@ -41,19 +41,13 @@ const END_ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_acti
 pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let (hosting, tenant, next) = (context.hosting, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
-        return Err(Error::permanent(
-            "BAD_ORDER",
-            "cannot set a new password on the login that is in use",
-        ));
+        return Err(Error::permanent("BAD_ORDER", "cannot set a new password on the login that is in use"));
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
     // An interrupted attempt may have saved a verifier's checksum without setting the verifier.
     let was_set = can_log_in(hosting, &role).await?
         && has_saved_verifier(hosting, &role).await? != Some(false)
-        && match hosting
-            .as_tenant(&tenant.id, next.slot.ending(), &next.password)
-            .await
-        {
+        && match hosting.as_tenant(&tenant.id, next.slot.ending(), &next.password).await {
             Ok(_) => true,
             Err(error) => error.code() == BLOCKED,
         };
@@ -69,12 +63,7 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let timeout = (!context.leaked).then_some(context.timeout);
     let standby_lines = match hosting {
         Hosting::Own(host) => standbys::wait_for_replay(host, timeout, None).await?,
-        Hosting::External(external) => {
-            external
-                .reader()
-                .wait_for_login(&tenant.id, next, timeout)
-                .await?
-        }
+        Hosting::External(external) => external.reader().wait_for_login(&tenant.id, next, timeout).await?,
     };
     proof.lines.extend(standby_lines);
     Ok(match was_set {
@@ -91,10 +80,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     // Remove any settings from when this login was last active.
     let statements = [
         format!("ALTER ROLE {name} RESET ALL"),
-        format!(
-            "ALTER ROLE {name} IN DATABASE {} RESET ALL",
-            Ident::of(&tenant.id).quoted()
-        ),
+        format!("ALTER ROLE {name} IN DATABASE {} RESET ALL", Ident::of(&tenant.id).quoted()),
         format!(
             "ALTER ROLE {name} LOGIN PASSWORD {} CONNECTION LIMIT {} VALID UNTIL 'infinity'",
             literal(&verifier),
@@ -103,9 +89,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     ];
     // Disable it first: its password may have leaked and never been retired.
     disable(hosting, role).await?;
-    hosting
-        .desired_logins()
-        .allow(&tenant.id, next.slot.ending(), &verifier)?;
+    hosting.desired_logins().allow(&tenant.id, next.slot.ending(), &verifier)?;
     failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
     alter(hosting, role, END_ALL, &statements).await?;
     failpoint::at("prepare_login", false, Failpoint::Set).await;
@@ -120,16 +104,11 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
         tried => tried?,
     };
     let (who, database): (String, String) =
-        sqlx::query_as("SELECT session_user::text, current_database()::text")
-            .fetch_one(&mut tried)
-            .await?;
+        sqlx::query_as("SELECT session_user::text, current_database()::text").fetch_one(&mut tried).await?;
     // The result is read, so an error in closing does not matter.
     let _ = tried.close().await;
     if who != role.as_str() || database != tenant.id.as_str() {
-        return Err(Error::permanent(
-            "LOGIN",
-            "the login reached the wrong role or database",
-        ));
+        return Err(Error::permanent("LOGIN", "the login reached the wrong role or database"));
     }
     Ok(Proof::of(format!("login {who}: password set, verified over TLS")))
 }
@@ -202,11 +181,7 @@ async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login)
         }
         let verifier = verifier(&in_use.password);
         hosting.desired_logins().allow(&tenant.id, ending, &verifier)?;
-        let reset = format!(
-            "ALTER ROLE {} LOGIN PASSWORD {}",
-            role.quoted(),
-            literal(&verifier)
-        );
+        let reset = format!("ALTER ROLE {} LOGIN PASSWORD {}", role.quoted(), literal(&verifier));
         alter(hosting, &role, END_ALTERING, &[reset]).await?;
     }
     Ok(())
@@ -269,11 +244,7 @@ async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(),
         [only] if only == in_use.as_str() => Ok(()),
         others => Err(Error::retry(
             "LOGIN",
-            format!(
-                "{} should be the only login; usable are: {}",
-                in_use.as_str(),
-                others.join(" ")
-            ),
+            format!("{} should be the only login; usable are: {}", in_use.as_str(), others.join(" ")),
         )),
     }
 }
@@ -311,17 +282,11 @@ async fn alter(
             altered => return altered.map(|()| ended),
         }
     }
-    Err(Error::retry(
-        LOCK_NOT_AVAILABLE,
-        format!("role {} is locked by another transaction", role.as_str()),
-    ))
+    Err(Error::retry(LOCK_NOT_AVAILABLE, format!("role {} is locked by another transaction", role.as_str())))
 }
 
 /// Runs a query that terminates some of the role's sessions, and returns how many it found.
 async fn end(hosting: &Hosting, role: &Ident, those: &'static str) -> Result<u64, Error> {
-    let found = sqlx::query(those)
-        .bind(role.as_str())
-        .fetch_all(hosting.server())
-        .await?;
+    let found = sqlx::query(those).bind(role.as_str()).fetch_all(hosting.server()).await?;
     Ok(found.len() as u64)
 }

@@ -48,12 +48,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     }
     create_extensions(context, &order.extensions).await?;
     // The version's template shows which extensions the command needs.
-    let template = Vec::from_iter(
-        channel
-            .templates
-            .as_ref()
-            .and_then(|templates| templates.at(target)),
-    );
+    let template = Vec::from_iter(channel.templates.as_ref().and_then(|templates| templates.at(target)));
     extensions::prepare(
         context.hosting.server(),
         &context.tenant.id,
@@ -63,9 +58,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     )
     .await?;
 
-    let client = v1::Transfer {
-        client: order.client.clone(),
-    };
+    let client = v1::Transfer { client: order.client.clone() };
     let accepted = transfer::accept(services, context, &client).await;
     let connection = accepted.map_err(|error| Error::permanent(NO_RUNNER, error))?;
     connection.get_ref().0.set_nodelay(true)?;
@@ -86,9 +79,9 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
         Ok::<_, Error>(proof(&channel, version, false, Vec::new()))
     };
     match cleanup.await {
-        Err(error) if error.is_permanent() => Ok(Outcome::Done(Proof::of(format!(
-            "the login is disabled; {error}"
-        )))),
+        Err(error) if error.is_permanent() => {
+            Ok(Outcome::Done(Proof::of(format!("the login is disabled; {error}"))))
+        }
         result => result.map(Outcome::Done),
     }
 }
@@ -112,18 +105,13 @@ async fn migrate(
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
     privileges::verify(hosting.server(), tenant, &login, &channel.setup).await?;
     // Running the command again would not change a finding.
-    let checked = isolation_check::audit(context)
-        .await
-        .map_err(|error| match error.code() {
-            "FINDING" => error.for_good(),
-            _ => error,
-        });
+    let checked = isolation_check::audit(context).await.map_err(|error| match error.code() {
+        "FINDING" => error.for_good(),
+        _ => error,
+    });
     let (Outcome::Done(isolation) | Outcome::AlreadyTrue(isolation)) = checked?;
     let mut lines = vec![
-        format!(
-            "the command of {} succeeded, in {sessions} sessions of the migration role",
-            order.client
-        ),
+        format!("the command of {} succeeded, in {sessions} sessions of the migration role", order.client),
         "the login is disabled, and the grants are refreshed".to_owned(),
     ];
     lines.extend(isolation.lines);
@@ -138,10 +126,7 @@ async fn migrate(
     tunnel.send(&[]).await;
     while tunnel.recv().await.is_some() {}
     lines.push(format!("sent the template's dump of {} bytes", dump.len()));
-    Ok(Proof {
-        lines,
-        ..Proof::default()
-    })
+    Ok(Proof { lines, ..Proof::default() })
 }
 
 /// Relays the command's sessions until it ends. Returns how many it had.
@@ -151,11 +136,8 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
     let relay = Arc::new(Relay::for_migration(hosting, tenant, lock_timeout));
     let password = migrator::enable_for_tool(hosting.server(), tenant).await?;
     polling::migration::prepare(hosting.server(), tenant, None).await?;
-    let login = Zeroizing::new(format!(
-        "{}\n{tenant}\n{}",
-        Ident::role(tenant, RoleSuffix::Mig).as_str(),
-        *password
-    ));
+    let login =
+        Zeroizing::new(format!("{}\n{tenant}\n{}", Ident::role(tenant, RoleSuffix::Mig).as_str(), *password));
     tunnel.send(login.as_bytes()).await;
     context.progress.note("running the command");
 
@@ -194,12 +176,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
 async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<(), Error> {
     let (tenant, allowed) = (&context.tenant.id, &context.allowed.extensions);
     for name in names {
-        let extension = Extension {
-            name: name.clone(),
-            schema: None,
-            version: None,
-            cascade: true,
-        };
+        let extension = Extension { name: name.clone(), schema: None, version: None, cascade: true };
         extensions::create_if_privileged(
             context.hosting.server(),
             tenant.as_str(),
@@ -237,9 +214,7 @@ async fn record_in(session: &mut PgConnection, channel: &Channel, target: usize)
     let missing = channel.versions.get(version..target).unwrap_or_default();
     if !missing.is_empty() {
         let script: Vec<String> = missing.iter().map(ledger::record_applied).collect();
-        sqlx::raw_sql(tenants_own(script.join(";\n")))
-            .execute(session)
-            .await?;
+        sqlx::raw_sql(tenants_own(script.join(";\n"))).execute(session).await?;
     }
     Ok(version + missing.len())
 }

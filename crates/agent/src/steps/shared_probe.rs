@@ -30,10 +30,7 @@ pub(super) async fn run(context: &Context<'_>) -> StepResult {
     let neighbour = neighbour.map(|database| ("another tenant's database", database));
     for (what, database) in [canary].into_iter().chain(neighbour) {
         let Some(code) = refusal(server, role.as_str(), &login.password, &database).await? else {
-            return Err(Error::permanent(
-                "LEAK",
-                format!("{what}: the tenant's login was admitted"),
-            ));
+            return Err(Error::permanent("LEAK", format!("{what}: the tenant's login was admitted")));
         };
         proof.lines.push(probe::check_refusal(what, &code)?);
         context.progress.keep_alive();

@@ -59,9 +59,8 @@ pub(super) async fn wait_for_replay(
     let until = Instant::now() + timeout.unwrap_or_default();
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
     // The flushed position covers every finished commit, and a standby cannot have more.
-    let committed: String = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text")
-        .fetch_one(host.server())
-        .await?;
+    let committed: String =
+        sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text").fetch_one(host.server()).await?;
     let mut seen = BTreeSet::new();
     let mut has_unmanaged = false;
     loop {
@@ -74,23 +73,14 @@ pub(super) async fn wait_for_replay(
                 && !late.contains(&standby.name)
                 && (!standby.is_member || now < members_until)
         };
-        let behind: Vec<&str> = all
-            .iter()
-            .filter(behind)
-            .map(|standby| standby.label.as_str())
-            .collect();
+        let behind: Vec<&str> = all.iter().filter(behind).map(|standby| standby.label.as_str()).collect();
         if behind.is_empty() || timeout.is_none() {
             let mut lines = describe_standbys(host, &all, &seen).await?;
             lines.extend(former.filter(|_| has_unmanaged).map(open_sessions_warning));
             return Ok(lines);
         }
         if now >= until {
-            let why = format!(
-                "{} of {} standbys are behind: {}",
-                behind.len(),
-                all.len(),
-                behind.join(", ")
-            );
+            let why = format!("{} of {} standbys are behind: {}", behind.len(), all.len(), behind.join(", "));
             return Err(Error::retry("STANDBY_BEHIND", why));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -100,12 +90,7 @@ pub(super) async fn wait_for_replay(
 async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> {
     let query = sqlx::query_as(STREAMING).bind(committed).bind(REPLICATOR);
     let rows: Vec<(String, String, bool, bool)> = query.fetch_all(host.server()).await?;
-    let standby = |(name, label, has_replayed, is_member)| Standby {
-        name,
-        label,
-        has_replayed,
-        is_member,
-    };
+    let standby = |(name, label, has_replayed, is_member)| Standby { name, label, has_replayed, is_member };
     Ok(rows.into_iter().map(standby).collect())
 }
 
@@ -120,21 +105,13 @@ async fn describe_standbys(
     let names: Vec<&str> = have.iter().map(|standby| standby.label.as_str()).collect();
     let mut lines = vec![match all.len() {
         0 => "standbys: none is streaming".to_owned(),
-        many => format!(
-            "standbys: {} of {many} have replayed the change: {}",
-            have.len(),
-            names.join(", ")
-        ),
+        many => format!("standbys: {} of {many} have replayed the change: {}", have.len(), names.join(", ")),
     }];
-    let mut inactive: Vec<String> = sqlx::query_scalar(INACTIVE_SLOTS)
-        .bind(SLOT_PREFIX)
-        .fetch_all(host.server())
-        .await?;
+    let mut inactive: Vec<String> =
+        sqlx::query_scalar(INACTIVE_SLOTS).bind(SLOT_PREFIX).fetch_all(host.server()).await?;
     // A slot usually has its standby's name.
     inactive.retain(|slot| !seen.iter().any(|label| label.split(" at ").next() == Some(slot)));
-    let gone = seen
-        .iter()
-        .filter(|label| all.iter().all(|standby| standby.label != **label));
+    let gone = seen.iter().filter(|label| all.iter().all(|standby| standby.label != **label));
     let behind = behind.iter().map(|standby| (&standby.label, "behind"));
     let disconnected = gone.chain(&inactive).map(|name| (name, "disconnected"));
     lines.extend(

@@ -31,9 +31,7 @@ pub(crate) async fn named_store(
     api: &Api,
     name: &str,
 ) -> Result<(v1::StoreAccess, Option<v1::StoreAccess>), Error> {
-    let request = v1::GetBackupStoreRequest {
-        store: name.to_owned(),
-    };
+    let request = v1::GetBackupStoreRequest { store: name.to_owned() };
     let response = api.agents().get_backup_store(request).await;
     let response = response.map_err(unavailable)?.into_inner();
     Ok((response.store.unwrap_or_default(), response.copy))
@@ -51,10 +49,7 @@ pub(crate) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository
     };
     Ok(match in_time(unlocked(first)).await {
         Ok(repository) => repository.with_copy(copy),
-        Err(cause) => copy
-            .await
-            .map_err(|error| both_failed(cause.clone(), error))?
-            .instead_of(cause),
+        Err(cause) => copy.await.map_err(|error| both_failed(cause.clone(), error))?.instead_of(cause),
     })
 }
 
@@ -71,10 +66,7 @@ pub(crate) async fn writable(
     order: &v1::TakeBackup,
 ) -> Result<(Repository, bool), Error> {
     let ((first, copy), tenant) = (stores_of(api, backup).await?, &backup.tenant_id);
-    let expected = Expected {
-        backups: order.store_has_backups,
-        archives: order.store_has_archives,
-    };
+    let expected = Expected { backups: order.store_has_backups, archives: order.store_has_archives };
     let first = unlock_or_create(api, &first, tenant, expected);
     let Some(copy) = copy.filter(|_| order.point_in_time.is_some()) else {
         return Ok((first.await?, false));
@@ -82,10 +74,7 @@ pub(crate) async fn writable(
     match in_time(first).await {
         Ok(repository) => Ok((repository, false)),
         Err(cause) => {
-            let expected = Expected {
-                backups: true,
-                archives: false,
-            };
+            let expected = Expected { backups: true, archives: false };
             let second = unlock_or_create(api, &copy, tenant, expected).await;
             Ok((second.map_err(|error| both_failed(cause, error))?, true))
         }
@@ -141,23 +130,15 @@ pub(super) async fn unlock(
         return Err(unusable_key(tenant));
     }
     let response = key(api, tenant, wrapped).await?;
-    let (secret, others) = (
-        Zeroizing::new(response.secret_key),
-        Zeroizing::new(response.other_secret_keys),
-    );
+    let (secret, others) = (Zeroizing::new(response.secret_key), Zeroizing::new(response.other_secret_keys));
     let secret = secret.as_slice().try_into().map_err(|_| unusable_key(tenant))?;
-    let others = others
-        .iter()
-        .filter_map(|key| <&[u8; 32]>::try_from(key.as_slice()).ok());
+    let others = others.iter().filter_map(|key| <&[u8; 32]>::try_from(key.as_slice()).ok());
     Ok(others.fold(Repository::new(store, tenant, secret), Repository::with_other_key))
 }
 
 async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBackupKeyResponse, StoreError> {
-    let request = v1::GetBackupKeyRequest {
-        tenant_id: tenant.to_owned(),
-        wrapped_key,
-        uses_other_keys: true,
-    };
+    let request =
+        v1::GetBackupKeyRequest { tenant_id: tenant.to_owned(), wrapped_key, uses_other_keys: true };
     match api.agents().get_backup_key(request).await {
         Ok(response) => Ok(response.into_inner()),
         Err(status) if reason(&status) == Some(ErrorReason::BadField) => Err(unusable_key(tenant)),
@@ -176,9 +157,6 @@ fn unusable_key(tenant: &str) -> StoreError {
 fn unavailable(status: tonic::Status) -> StoreError {
     StoreError::new(
         Reason::Registry,
-        format!(
-            "cannot get the backup's store or key from the registry: {}",
-            status.message()
-        ),
+        format!("cannot get the backup's store or key from the registry: {}", status.message()),
     )
 }

@@ -29,10 +29,7 @@ pub(super) struct Check {
 
 impl Check {
     pub(super) async fn run(&self) -> StoreCheckReport {
-        let mut report = StoreCheckReport {
-            check_id: self.order.check_id.clone(),
-            ..Default::default()
-        };
+        let mut report = StoreCheckReport { check_id: self.order.check_id.clone(), ..Default::default() };
         report.error = match timeout(TIMEOUT, self.test(&mut report)).await {
             Ok(tested) => tested.err().unwrap_or_default(),
             Err(_) => format!("the test did not finish in {} s", TIMEOUT.as_secs()),
@@ -46,8 +43,7 @@ impl Check {
         };
         let deleting = async {
             if let Some(pitr) = &self.pitr {
-                pitr.remove_test_repository(&store, &self.name_of(&self.member))
-                    .await?;
+                pitr.remove_test_repository(&store, &self.name_of(&self.member)).await?;
             }
             store.delete(&self.marker()).await
         };
@@ -74,9 +70,7 @@ impl Check {
         store.put_text(&self.marker(), "").await.map_err(why)?;
         let seen = store.list_below(&self.markers()).await.map_err(why)?;
         // A file server may add names of its own.
-        let seen = seen
-            .into_iter()
-            .filter(|name| reeve_domain::values::Name::parse(name).is_ok());
+        let seen = seen.into_iter().filter(|name| reeve_domain::values::Name::parse(name).is_ok());
         report.seen = seen.collect();
         for other in &report.seen {
             if let Some(pitr) = &self.pitr
@@ -97,11 +91,7 @@ impl Check {
 
     /// New keys, or a new endpoint, must reach what is there already.
     async fn test_backups(&self, store: &Store) -> Result<(), String> {
-        if let Some(folder) = store
-            .folder()
-            .map(|folder| folder.join("tenants"))
-            .filter(|f| f.exists())
-        {
+        if let Some(folder) = store.folder().map(|folder| folder.join("tenants")).filter(|f| f.exists()) {
             let writable = rustix::fs::access(&folder, Access::WRITE_OK | Access::EXEC_OK);
             writable.map_err(|error| format!("the agent cannot write to {}: {error}", folder.display()))?;
         }

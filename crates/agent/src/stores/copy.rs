@@ -52,14 +52,7 @@ struct Round {
 
 impl Copier {
     pub(super) fn new(hosting: Hosting, api: Api, pitr: Option<Pitr>) -> Copier {
-        Copier {
-            hosting,
-            api,
-            pitr,
-            backups: Rounds::new(),
-            archives: Rounds::new(),
-            asked: None,
-        }
+        Copier { hosting, api, pitr, backups: Rounds::new(), archives: Rounds::new(), asked: None }
     }
 
     /// Of the rounds that have ended.
@@ -79,17 +72,11 @@ impl Copier {
             return;
         }
         // A change of these is a reason for a round.
-        let stores: Vec<_> = orders
-            .iter()
-            .map(|order| (name_of(order), order.started))
-            .collect();
+        let stores: Vec<_> = orders.iter().map(|order| (name_of(order), order.started)).collect();
         if orders.iter().any(|order| !order.backups.is_empty()) {
             self.backups.settled = None;
         }
-        self.backups.start_if_due(
-            format!("{stores:?}"),
-            copy_backups(self.api.clone(), orders.clone()),
-        );
+        self.backups.start_if_due(format!("{stores:?}"), copy_backups(self.api.clone(), orders.clone()));
 
         let Some(pitr) = self.pitr.clone() else {
             return;
@@ -109,11 +96,7 @@ impl Copier {
 
 impl Rounds {
     fn new() -> Rounds {
-        Rounds {
-            running: JoinSet::new(),
-            retry: Backoff::between(RETRY_MIN, RETRY_MAX),
-            settled: None,
-        }
+        Rounds { running: JoinSet::new(), retry: Backoff::between(RETRY_MIN, RETRY_MAX), settled: None }
     }
 
     fn is_free(&self) -> bool {
@@ -150,10 +133,7 @@ impl Rounds {
 async fn copy_backups(api: Api, orders: Vec<StoreCopyOrder>) -> Round {
     let mut round = Round::default();
     for order in &orders {
-        let mut report = StoreCopyReport {
-            store: name_of(order).to_owned(),
-            ..Default::default()
-        };
+        let mut report = StoreCopyReport { store: name_of(order).to_owned(), ..Default::default() };
         if let Err(error) = copy_backups_of(&api, order, &mut report).await {
             report.error = error.what.replace("backup.s3.", "");
         }
@@ -196,11 +176,7 @@ async fn copy_backup(
 ) -> Result<(), StoreError> {
     let (tenant, id) = (&backup.tenant_id, &backup.backup_id);
     if holds(copy, tenant, id).await? {
-        return access::unlock_stored(api, copy.clone(), tenant, id)
-            .await?
-            .manifest(id)
-            .await
-            .map(drop);
+        return access::unlock_stored(api, copy.clone(), tenant, id).await?.manifest(id).await.map(drop);
     }
     let original = store::open(&order.original.clone().unwrap_or_default())?;
     let Some(wrapped) = read_key(&original, tenant).await? else {
@@ -226,9 +202,7 @@ async fn copy_archives(pitr: Pitr, orders: Vec<StoreCopyOrder>) -> Round {
             match copying.await {
                 Ok(copied) => {
                     round.has_more |= copied.has_more;
-                    report
-                        .copied_archives
-                        .extend(copied.is_current.then(|| archive.folder.clone()));
+                    report.copied_archives.extend(copied.is_current.then(|| archive.folder.clone()));
                 }
                 Err(error) => report.error = format!("WAL archive {}: {error}", archive.folder),
             }

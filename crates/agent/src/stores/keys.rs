@@ -68,10 +68,7 @@ async fn update(
     report: &mut SyncStoreKeysRequest,
 ) -> Result<(), StoreError> {
     let store = store::open(&order.store.clone().unwrap_or_default())?;
-    let expected = Expected {
-        backups: order.has_backups,
-        archives: order.has_archives,
-    };
+    let expected = Expected { backups: order.has_backups, archives: order.has_archives };
     expected.check_mounted(&store)?;
     failpoint::at(FAILPOINT, false, Failpoint::Before).await;
     for wal_key in &order.wal_keys {
@@ -100,12 +97,9 @@ async fn update(
         let mut writes = Vec::new();
         for (old, new) in old.iter().zip(&new) {
             match (new.wrapped_key.is_empty(), new.error.is_empty()) {
-                (false, _) => writes.push(replace_key(
-                    &store,
-                    &old.tenant_id,
-                    &old.wrapped_key,
-                    &new.wrapped_key,
-                )),
+                (false, _) => {
+                    writes.push(replace_key(&store, &old.tenant_id, &old.wrapped_key, &new.wrapped_key))
+                }
                 (true, true) => report.unreadable += 1,
                 (true, false) => report.error = format!("tenants/{}/key: {}", old.tenant_id, new.error),
             }

@@ -34,9 +34,7 @@ struct Checks {
 /// Starts the tasks, which run as long as the agent does.
 pub(crate) fn start(name: String, hosting: &Hosting, api: Api, pitr: Option<Pitr>) {
     hosting.tasks().spawn("store keys", keys::run(api.clone()));
-    hosting
-        .tasks()
-        .spawn("stores", run(name, hosting.clone(), api, pitr));
+    hosting.tasks().spawn("stores", run(name, hosting.clone(), api, pitr));
 }
 
 async fn run(name: String, hosting: Hosting, api: Api, pitr: Option<Pitr>) {
@@ -54,10 +52,7 @@ async fn run(name: String, hosting: Hosting, api: Api, pitr: Option<Pitr>) {
                 }
             }
             Err(status) if status.code() == Code::InvalidArgument => {
-                warn!(
-                    error = status.message(),
-                    "the registry refused a report about a store"
-                );
+                warn!(error = status.message(), "the registry refused a report about a store");
                 request = SyncStoresRequest::default();
             }
             Err(status) => debug!(error = status.message(), "SyncStores failed"),
@@ -78,19 +73,14 @@ async fn sync(api: &Api, request: SyncStoresRequest) -> Result<SyncStoresRespons
 
 impl Checks {
     fn follow(&mut self, orders: Vec<StoreCheckOrder>, member: &str, pitr: &Option<Pitr>, tasks: &Tasks) {
-        self.open
-            .retain(|id, _| orders.iter().any(|order| order.check_id == *id));
+        self.open.retain(|id, _| orders.iter().any(|order| order.check_id == *id));
         for order in orders {
             if self.open.contains_key(&order.check_id) {
                 continue;
             }
             let (is_open, ended) = oneshot::channel();
             self.open.insert(order.check_id.clone(), is_open);
-            let check = check::Check {
-                order,
-                member: member.to_owned(),
-                pitr: pitr.clone(),
-            };
+            let check = check::Check { order, member: member.to_owned(), pitr: pitr.clone() };
             let tasks = tasks.clone();
             self.running.spawn(async move {
                 let report = check.run().await;

@@ -35,8 +35,5 @@ pub(super) async fn answer(hosting: &Hosting, question: &ActivityQuestion) -> Me
     };
     let answered = tokio::time::timeout(TIMEOUT, work).await;
     let answered = answered.unwrap_or_else(|_| Err("PostgreSQL did not answer in time".to_owned()));
-    answered.unwrap_or_else(|error| MemberActivity {
-        error,
-        ..Default::default()
-    })
+    answered.unwrap_or_else(|error| MemberActivity { error, ..Default::default() })
 }

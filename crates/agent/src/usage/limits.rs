@@ -36,11 +36,7 @@ pub(super) async fn run(
         };
         blocked.retain(|_, at| at.elapsed() < BLOCK_AGAIN_AFTER);
         let busy = executor.touched_since(Instant::now());
-        let idle = sample
-            .report
-            .databases
-            .iter()
-            .filter(|(id, _)| !busy.contains(*id));
+        let idle = sample.report.databases.iter().filter(|(id, _)| !busy.contains(*id));
         let mut changes = Vec::new();
         for (id, load) in idle {
             let limits = wanted.limits.get(id).copied();
@@ -48,14 +44,8 @@ pub(super) async fn run(
                 leftovers.entry(id.clone()).or_insert(Some(Instant::now()));
             }
             let applied = sample.databases.get(id).map(|database| database.connection_limit);
-            let connections = limits
-                .map(|(limit, _)| limit)
-                .filter(|limit| Some(*limit) != applied);
-            let growth = growth(
-                limits.and_then(|(_, quota)| quota),
-                load,
-                blocked.contains_key(id),
-            );
+            let connections = limits.map(|(limit, _)| limit).filter(|limit| Some(*limit) != applied);
+            let growth = growth(limits.and_then(|(_, quota)| quota), load, blocked.contains_key(id));
             let own = connections.map(Change::Connections).into_iter().chain(growth);
             changes.extend(own.map(|change| (id.clone(), change)));
         }
@@ -79,21 +69,14 @@ pub(super) async fn run(
 
         // One database in each round, so that this delays no limit.
         let is_due = |id: &TenantId, at: Option<Instant>| {
-            let is_allowed = sample
-                .report
-                .databases
-                .get(id)
-                .is_some_and(|load| !load.growth_blocked);
+            let is_allowed = sample.report.databases.get(id).is_some_and(|load| !load.growth_blocked);
             is_allowed
                 && !blocked.contains_key(id)
                 && !busy.contains(id)
                 && at.is_some_and(|at| at <= Instant::now())
         };
         if let Some((tenant, at)) = leftovers.iter_mut().find(|(id, at)| is_due(id, **at)) {
-            match hosting
-                .while_primary(timeout(CHANGE_TIMEOUT, drop_leftovers(&executor, tenant)))
-                .await
-            {
+            match hosting.while_primary(timeout(CHANGE_TIMEOUT, drop_leftovers(&executor, tenant))).await {
                 None => {}
                 Some(Ok(Ok(()))) => *at = None,
                 Some(failed) => {
@@ -110,7 +93,5 @@ async fn drop_leftovers(executor: &StepExecutor, tenant: &TenantId) -> Result<()
     if !has_triggers(server, tenant).await? {
         return Ok(());
     }
-    executor
-        .with_tenant_lock(tenant, drop_triggers(server, tenant))
-        .await
+    executor.with_tenant_lock(tenant, drop_triggers(server, tenant)).await
 }

@@ -69,33 +69,16 @@ pub fn start(
     // Without a measurement, the registry shows an external server's disks as not checked.
     let data_dir = hosting.own().map(|host| host.settings().data_dir.clone());
     let disks = data_dir.map(|data_dir| Disks::new(data_dir, min_free_disk_mb));
-    tasks.spawn(
-        "usage sampler",
-        sample(hosting.clone(), disks, orders.clone(), publish_sample),
-    );
+    tasks.spawn("usage sampler", sample(hosting.clone(), disks, orders.clone(), publish_sample));
     let (publish_moves, open_moves) = watch::channel(None);
     tasks.spawn("slots of moves", moves::limit(hosting.clone(), samples.clone()));
-    tasks.spawn(
-        "abandoned moves",
-        moves::sweep(hosting.clone(), agent_dir.to_owned(), open_moves),
-    );
+    tasks.spawn("abandoned moves", moves::sweep(hosting.clone(), agent_dir.to_owned(), open_moves));
     let history = History::start(&hosting, agent_dir, samples.clone());
     let slow_log = SlowLog::default();
-    tasks.spawn(
-        "slow statements",
-        slow_log.clone().run(hosting.clone(), orders.clone()),
-    );
+    tasks.spawn("slow statements", slow_log.clone().run(hosting.clone(), orders.clone()));
     tasks.spawn(
         "usage sync",
-        sync(
-            hosting,
-            api,
-            history,
-            slow_log,
-            samples.clone(),
-            publish_orders,
-            publish_moves,
-        ),
+        sync(hosting, api, history, slow_log, samples.clone(), publish_orders, publish_moves),
     );
     tasks.spawn("limits", limits::run(executor, samples.clone(), orders));
     samples
@@ -130,10 +113,7 @@ async fn sample(
                 Sample::default()
             }
         };
-        let quotas = wanted
-            .limits
-            .iter()
-            .filter_map(|(id, (_, quota))| Some((id.clone(), (*quota)?)));
+        let quotas = wanted.limits.iter().filter_map(|(id, (_, quota))| Some((id.clone(), (*quota)?)));
         sample.quotas = quotas.collect();
         sizes.fill(hosting.server(), &mut sample).await;
         if let Some(disks) = &mut disks {
@@ -180,10 +160,7 @@ async fn sync(
         }
         for question in response.questions {
             if question.history {
-                answering.spawn(std::future::ready((
-                    question.id,
-                    history.answer(&question.tenant_id),
-                )));
+                answering.spawn(std::future::ready((question.id, history.answer(&question.tenant_id))));
                 continue;
             }
             let (hosting, slow_log) = (hosting.clone(), slow_log.clone());

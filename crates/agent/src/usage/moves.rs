@@ -38,10 +38,7 @@ pub(super) struct OpenMoves {
 impl OpenMoves {
     pub(super) fn new(asked: Instant, operations: &[String]) -> OpenMoves {
         let ids = operations.iter().filter_map(|id| OperationId::parse(id).ok());
-        OpenMoves {
-            asked,
-            names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect(),
-        }
+        OpenMoves { asked, names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect() }
     }
 
     /// A move's further slots have a suffix.
@@ -57,11 +54,7 @@ pub(super) async fn limit(hosting: Hosting, mut samples: watch::Receiver<Arc<Sam
         if !hosting.is_ready() {
             continue;
         }
-        let disk = sample
-            .report
-            .disks
-            .iter()
-            .find(|disk| disk.purpose == Purpose::Wal);
+        let disk = sample.report.disks.iter().find(|disk| disk.purpose == Purpose::Wal);
         match timeout(LIMIT_TIMEOUT, limit_slots(hosting.server(), disk)).await {
             Ok(Ok(())) => {}
             // The health check reports that PostgreSQL is down.
@@ -77,10 +70,7 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
             continue;
         };
         match slot::give_up(server, &slot).await {
-            Ok(()) => warn!(
-                slot = slot.name,
-                why, "dropped the slot of a move, which cannot go on"
-            ),
+            Ok(()) => warn!(slot = slot.name, why, "dropped the slot of a move, which cannot go on"),
             Err(error) => warn!(slot = slot.name, why, %error, "cannot drop the slot of a move"),
         }
     }
@@ -115,12 +105,7 @@ fn reason_to_drop(slot: &Slot, disk: Option<&Disk>) -> Option<&'static str> {
 
 /// Removes the slots, publications and passwords of moves that the registry does not list as open.
 pub(super) async fn sweep(hosting: Hosting, data_dir: PathBuf, open: watch::Receiver<Option<OpenMoves>>) {
-    let mut sweeper = Sweeper {
-        hosting,
-        data_dir,
-        open,
-        publications: BTreeMap::new(),
-    };
+    let mut sweeper = Sweeper { hosting, data_dir, open, publications: BTreeMap::new() };
     loop {
         sleep(SWEEP_EVERY).await;
         if let Err(error) = sweeper.round().await {
@@ -232,10 +217,7 @@ mod tests {
             });
             let why = reason_to_drop(&slot, disk.as_ref());
             assert_eq!(why.is_some(), expected.is_some(), "{slot:?}");
-            assert!(
-                why.zip(expected).is_none_or(|(why, word)| why.contains(word)),
-                "{why:?}"
-            );
+            assert!(why.zip(expected).is_none_or(|(why, word)| why.contains(word)), "{why:?}");
         }
     }
 }

@@ -61,10 +61,7 @@ impl SlowLog {
     async fn sample(&self, hosting: &Hosting, orders: LatestOrders, queue: mpsc::Sender<Run>) {
         let mut tracker = Tracker::default();
         loop {
-            let threshold_ms = orders
-                .borrow()
-                .as_ref()
-                .map_or(0, |orders| orders.slow_statement_ms);
+            let threshold_ms = orders.borrow().as_ref().map_or(0, |orders| orders.slow_statement_ms);
             // A spare agent would log the acting agent's statements again.
             let is_on = threshold_ms > 0 && (hosting.own().is_some() || hosting.is_ready());
             let sampled = match is_on {
@@ -81,10 +78,7 @@ impl SlowLog {
             };
             // After a failed sample it is not known which statements have ended.
             let ended = sampled.map(|runs| tracker.advance(runs)).unwrap_or_default();
-            let dropped = ended
-                .into_iter()
-                .filter_map(|run| queue.try_send(run).err())
-                .count();
+            let dropped = ended.into_iter().filter_map(|run| queue.try_send(run).err()).count();
             if dropped > 0 {
                 warn!(dropped, "too many slow statements; some were not logged");
             }
@@ -145,8 +139,7 @@ async fn read_names(server: &Server, tenant: &TenantId) -> Result<(), Error> {
 
 impl Latest {
     fn keep(&mut self, tenant: TenantId, statement: SlowStatement, now: Instant) {
-        self.statements
-            .retain(|_, kept| kept.front().is_some_and(|(at, _)| now - *at < KEPT_FOR));
+        self.statements.retain(|_, kept| kept.front().is_some_and(|(at, _)| now - *at < KEPT_FOR));
         let kept = self.statements.entry(tenant).or_default();
         kept.push_front((now, statement));
         kept.truncate(KEPT_MAX);
@@ -173,10 +166,7 @@ mod tests {
         let (mut latest, now) = (Latest::default(), Instant::now());
         assert_eq!(latest.of_tenant(&busy, now), None);
         latest.threshold_ms = 100;
-        let statement = |duration_ms| SlowStatement {
-            duration_ms,
-            ..Default::default()
-        };
+        let statement = |duration_ms| SlowStatement { duration_ms, ..Default::default() };
         latest.keep(quiet.clone(), statement(7), now);
         for duration_ms in 1..=30 {
             latest.keep(busy.clone(), statement(duration_ms), now);

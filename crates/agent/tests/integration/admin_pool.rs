@@ -46,10 +46,7 @@ async fn a_session_is_reset_after_success_and_closed_after_failure() {
     .unwrap();
     assert_eq!(found, (first, "50s".to_owned(), "pg_catalog,pg_temp".to_owned()));
     let script = |statement: &str| [statement.to_owned()];
-    host.server()
-        .in_one_transaction("postgres", &script("SELECT 1"))
-        .await
-        .unwrap();
+    host.server().in_one_transaction("postgres", &script("SELECT 1")).await.unwrap();
     // `pg_stat_activity` must not show its last statement, which may contain a password's verifier.
     let mut observer = host.server().control("postgres").await.unwrap();
     let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
@@ -61,21 +58,12 @@ async fn a_session_is_reset_after_success_and_closed_after_failure() {
     assert_eq!(pid(host).await, first);
 
     // A session with a failed transaction is closed.
-    host.server()
-        .in_one_transaction("postgres", &script("SELECT 1 / 0"))
-        .await
-        .unwrap_err();
+    host.server().in_one_transaction("postgres", &script("SELECT 1 / 0")).await.unwrap_err();
     ends(host, first).await;
     // So is a session in a database that may be dropped.
-    host.server()
-        .in_one_transaction("template1", &script("SELECT 1"))
-        .await
-        .unwrap();
+    host.server().in_one_transaction("template1", &script("SELECT 1")).await.unwrap();
     let inside = "SELECT pid FROM pg_stat_activity WHERE datname = 'template1' AND usename = 'ctl_agent'";
-    let inside: Option<i32> = sqlx::query_scalar(inside)
-        .fetch_optional(host.server())
-        .await
-        .unwrap();
+    let inside: Option<i32> = sqlx::query_scalar(inside).fetch_optional(host.server()).await.unwrap();
     if let Some(pid) = inside {
         ends(host, pid).await;
     }

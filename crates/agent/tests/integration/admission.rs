@@ -46,16 +46,11 @@ fn listing(tenants: &[&TestTenant]) -> Allowlists {
 
 /// As the tenant's service, without a certificate.
 async fn connect(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<PgConnection, String> {
-    instance
-        .enter_at(port, tenant, &tenant.login, tenant.tenant.id.as_str())
-        .await
+    instance.enter_at(port, tenant, &tenant.login, tenant.tenant.id.as_str()).await
 }
 
 async fn open(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<PgConnection> {
-    until("a login", TIMEOUT, async || {
-        Ok(connect(instance, port, tenant).await.ok())
-    })
-    .await
+    until("a login", TIMEOUT, async || Ok(connect(instance, port, tenant).await.ok())).await
 }
 
 async fn wait_refused(instance: &TestInstance, port: u16, tenant: &TestTenant) -> Result<()> {
@@ -78,10 +73,7 @@ async fn wait_ended(mut session: PgConnection) -> Result<()> {
 
 async fn assert_no_findings(instance: &TestInstance, tenants: &[&TestTenant]) -> Result<()> {
     let known = listing(tenants).into_keys().collect();
-    assert_eq!(
-        check(&instance.host, &instance.allowed(), CheckTarget::All(&known)).await?,
-        []
-    );
+    assert_eq!(check(&instance.host, &instance.allowed(), CheckTarget::All(&known)).await?, []);
     Ok(())
 }
 
@@ -90,34 +82,19 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
     let mut instance = TestInstance::new().await;
     let (mut tenant, other) = (onboard(&instance).await?, onboard(&instance).await?);
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
-    let sessions = [
-        open(&instance, local, &tenant).await?,
-        open(&instance, remote, &tenant).await?,
-    ];
+    let sessions = [open(&instance, local, &tenant).await?, open(&instance, remote, &tenant).await?];
     let mut others = open(&instance, remote, &other).await?;
 
-    let suspended = Blocked {
-        all: false,
-        tenants: [tenant.tenant.id.clone()].into(),
-    };
-    instance
-        .host
-        .hba()
-        .admit(listing(&[&tenant, &other]), suspended)?;
-    let mut probe = instance
-        .host
-        .as_tenant(&tenant.tenant.id, RoleSuffix::A, &tenant.login.password)
-        .await?;
+    let suspended = Blocked { all: false, tenants: [tenant.tenant.id.clone()].into() };
+    instance.host.hba().admit(listing(&[&tenant, &other]), suspended)?;
+    let mut probe = instance.host.as_tenant(&tenant.tenant.id, RoleSuffix::A, &tenant.login.password).await?;
     assert_eq!(SessionSweeper::default().sweep(&instance.host).await?, 2);
     for session in sessions {
         wait_ended(session).await?;
     }
     assert!(is_alive(&mut others).await && is_alive(&mut probe).await);
 
-    instance
-        .host
-        .hba()
-        .admit(listing(&[&other]), Blocked::default())?;
+    instance.host.hba().admit(listing(&[&other]), Blocked::default())?;
     assert!(
         instance.host.hba().is_blocked(&tenant.tenant.id),
         "only a tenant that is listed is admitted again"
@@ -127,39 +104,27 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
     instance.host.supervisor().stop().await?;
     instance.host = Host::start(instance.settings.clone(), Tasks::default()).await?;
     (tenant.host, tenant.hosting) = (instance.host.clone(), instance.host.clone().into());
-    tenant.login = Login {
-        slot: Slot::B,
-        password: random_password(),
-    };
+    tenant.login = Login { slot: Slot::B, password: random_password() };
     tenant.forward("prepare_login").await?;
     tenant.tenant.active_slot = Slot::B;
     for step in ["retire_login", "change_doors", "migrate", "probe", "audit"] {
         tenant.forward(step).await?;
     }
     for port in [local, remote] {
-        assert_eq!(
-            connect(&instance, port, &tenant).await.err().as_deref(),
-            Some(NOT_ADMITTED)
-        );
+        assert_eq!(connect(&instance, port, &tenant).await.err().as_deref(), Some(NOT_ADMITTED));
     }
     assert_no_findings(&instance, &[&tenant, &other]).await?;
 
     // In a fenced group, a tenant can still be created and deleted.
     let others = open(&instance, remote, &other).await?;
-    let fenced = Blocked {
-        all: true,
-        ..Blocked::default()
-    };
+    let fenced = Blocked { all: true, ..Blocked::default() };
     instance.host.hba().admit(listing(&[&tenant, &other]), fenced)?;
     SessionSweeper::default().sweep(&instance.host).await?;
     wait_ended(others).await?;
     wait_refused(&instance, local, &other).await?;
     onboard(&instance).await?.undo_all().await;
 
-    instance
-        .host
-        .hba()
-        .admit(listing(&[&tenant, &other]), Blocked::default())?;
+    instance.host.hba().admit(listing(&[&tenant, &other]), Blocked::default())?;
     for port in [local, remote] {
         open(&instance, port, &tenant).await?;
     }
@@ -199,9 +164,7 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
     // As if replayed: the login is retired, and later gets a new password.
     let role = format!("{}_a", tenant.tenant.id);
     let alter = async |how: &str| {
-        host.server()
-            .in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")])
-            .await
+        host.server().in_one_transaction("postgres", &[format!("ALTER ROLE {role} {how}")]).await
     };
     alter("NOLOGIN").await?;
     sweeper.sweep(host).await?;
@@ -221,17 +184,11 @@ async fn steps_own_the_rules_of_a_primary_and_the_registry_those_of_a_standby() 
         Journal::open(folder.path())?,
         Fence::open(folder.path())?,
         tenant.schemas.clone(),
-        Arc::new(FixedCredential(Login {
-            slot: Slot::A,
-            password: tenant.login.password.clone(),
-        })),
+        Arc::new(FixedCredential(Login { slot: Slot::A, password: tenant.login.password.clone() })),
         instance.allowed(),
     );
     let refused = perform(&executor, &order(&tenant, (0, "audit"), 1, TIMEOUT)).await?;
-    assert_eq!(
-        (refused.outcome(), refused.code.as_str()),
-        (Outcome::Retry, "NOT_PRIMARY")
-    );
+    assert_eq!((refused.outcome(), refused.code.as_str()), (Outcome::Retry, "NOT_PRIMARY"));
     host.set_mode(Mode::Primary).await?;
     let checked = perform(&executor, &order(&tenant, (0, "audit"), 2, TIMEOUT)).await?;
     assert_eq!(checked.outcome(), Outcome::Done, "{checked:?}");
@@ -273,11 +230,8 @@ async fn a_commit_whose_wait_was_cancelled_does_not_count_as_replicated() -> Res
         }
     })
     .await?;
-    let waited = tokio::time::timeout(
-        Duration::from_millis(500),
-        standbys::wait_for_quorum(host.server()),
-    )
-    .await;
+    let waited =
+        tokio::time::timeout(Duration::from_millis(500), standbys::wait_for_quorum(host.server())).await;
     assert!(waited.is_err(), "{waited:?}");
     set_quorum("").await?;
     Ok(standbys::wait_for_quorum(host.server()).await?)

@@ -118,32 +118,21 @@ async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
     let mut outside = log_in(&bench, &case, far).await.unwrap();
     let mut inside = log_in(&bench, &case, bench.settings.port).await.unwrap();
     let mut of_neighbour = log_in(&bench, &neighbour, bench.settings.port).await.unwrap();
-    let from: String = sqlx::query_scalar("SELECT host(inet_client_addr())")
-        .fetch_one(&mut outside)
-        .await
-        .unwrap();
+    let from: String =
+        sqlx::query_scalar("SELECT host(inet_client_addr())").fetch_one(&mut outside).await.unwrap();
     assert_eq!(from, "127.0.0.2");
 
     case.tenant.allowlist = cidrs(&["10.0.0.0/8", "2001:db8::/32"]);
     let Outcome::Done(proof) = case.forward("change_doors").await.unwrap() else {
         panic!("the HBA rules are always written")
     };
-    assert!(
-        proof.lines[0].contains("2 ranges") && proof.lines[0].contains("1 sessions"),
-        "{proof:?}"
-    );
-    assert!(
-        sqlx::query("SELECT 1").execute(&mut outside).await.is_err(),
-        "the session was not terminated"
-    );
+    assert!(proof.lines[0].contains("2 ranges") && proof.lines[0].contains("1 sessions"), "{proof:?}");
+    assert!(sqlx::query("SELECT 1").execute(&mut outside).await.is_err(), "the session was not terminated");
     for session in [&mut inside, &mut of_neighbour] {
         sqlx::query("SELECT 1").execute(session).await.unwrap();
     }
     let refused = log_in(&bench, &case, far).await.unwrap_err();
-    assert_eq!(
-        refused.as_database_error().and_then(|e| e.code()).as_deref(),
-        Some("28000")
-    );
+    assert_eq!(refused.as_database_error().and_then(|e| e.code()).as_deref(), Some("28000"));
     case.forward("probe").await.unwrap();
 
     case.tenant.allowlist = cidrs(&["127.0.0.0/8"]);
@@ -155,22 +144,14 @@ async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
 async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut TestTenant, far: u16) {
     let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
     // The agent's probe is always allowed, and does not count as a service.
-    let probe = bench
-        .host
-        .as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password);
+    let probe = bench.host.as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password);
     let _probe = probe.await.unwrap();
     let mut outside = log_in(bench, case, far).await.unwrap();
     case.tenant.allowlist = others.clone();
     let refused = case.forward("change_doors").await.unwrap_err();
-    assert!(
-        refused.is_permanent() && refused.code() == "ENDS_ALL",
-        "{refused}"
-    );
+    assert!(refused.is_permanent() && refused.code() == "ENDS_ALL", "{refused}");
     assert!(refused.to_string().contains("1 from 127.0.0.0/24"), "{refused}");
-    assert_eq!(
-        bench.host.hba().allowlist_of(&case.tenant.id).as_ref(),
-        Some(&former)
-    );
+    assert_eq!(bench.host.hba().allowlist_of(&case.tenant.id).as_ref(), Some(&former));
     sqlx::query("SELECT 1").execute(&mut outside).await.unwrap();
 
     case.ends_all = true;
@@ -203,12 +184,7 @@ async fn a_narrower_allowlist_ends_clients_at_every_stage_of_their_login() {
     }
     // Shorten the default of ten seconds.
     let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
-    bench
-        .host
-        .server()
-        .execute_outside_transaction(hurry.to_owned())
-        .await
-        .unwrap();
+    bench.host.server().execute_outside_transaction(hurry.to_owned()).await.unwrap();
     bench.reload().await;
 
     let barrier = Arc::new(Barrier::new(MESSAGES + 2));
@@ -261,9 +237,7 @@ async fn the_repair_ends_a_session_from_a_forbidden_address() {
 async fn the_address_of_a_listen_name_is_always_allowed() {
     // Nothing is sent: this asks for the address that others would see.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-    let seen = socket
-        .connect("198.51.100.1:9")
-        .and_then(|()| socket.local_addr());
+    let seen = socket.connect("198.51.100.1:9").and_then(|()| socket.local_addr());
     let Ok(IpAddr::V4(own)) = seen.map(|seen| seen.ip()) else {
         let test = "the_address_of_a_listen_name_is_always_allowed";
         return fixture::not_played(test, "this machine has no address but the loopback's");
@@ -286,13 +260,9 @@ async fn the_allowlist_applies_to_ipv6_clients() {
     let mut case = TestTenant::new(&bench, "ehr");
     case.tenant.allowlist = cidrs(&["::1/128", "10.0.0.0/8"]);
     case.onboard().await;
-    let mut inside = log_in_at(&bench, &case, "::1", bench.settings.port)
-        .await
-        .unwrap();
-    let from: String = sqlx::query_scalar("SELECT host(inet_client_addr())")
-        .fetch_one(&mut inside)
-        .await
-        .unwrap();
+    let mut inside = log_in_at(&bench, &case, "::1", bench.settings.port).await.unwrap();
+    let from: String =
+        sqlx::query_scalar("SELECT host(inet_client_addr())").fetch_one(&mut inside).await.unwrap();
     assert_eq!(from, "::1");
     case.tenant.allowlist = cidrs(&["2001:db8::/32", "10.0.0.0/8"]);
     case.ends_all = true;
@@ -300,13 +270,8 @@ async fn the_allowlist_applies_to_ipv6_clients() {
         panic!("the HBA rules are always written")
     };
     assert!(proof.lines[0].contains("1 sessions"), "{proof:?}");
-    assert!(
-        sqlx::query("SELECT 1").execute(&mut inside).await.is_err(),
-        "the session was not terminated"
-    );
-    let refused = log_in_at(&bench, &case, "::1", bench.settings.port)
-        .await
-        .unwrap_err();
+    assert!(sqlx::query("SELECT 1").execute(&mut inside).await.is_err(), "the session was not terminated");
+    let refused = log_in_at(&bench, &case, "::1", bench.settings.port).await.unwrap_err();
     let code = refused.as_database_error().and_then(|error| error.code());
     assert_eq!(code.as_deref(), Some("28000"));
 }
@@ -334,12 +299,7 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     const TENANTS: u64 = 5_000;
     let bench = TestInstance::new().await;
     let allowlists: BTreeMap<TenantId, Vec<Cidr>> = (1..=TENANTS)
-        .map(|serial| {
-            (
-                TenantId::from_random(serial),
-                cidrs(&["10.1.0.0/16", "2001:db8::/32"]),
-            )
-        })
+        .map(|serial| (TenantId::from_random(serial), cidrs(&["10.1.0.0/16", "2001:db8::/32"])))
         .collect();
     let file = bench.settings.state_dir.join("doors.json");
     std::fs::create_dir_all(&bench.settings.state_dir).unwrap();
@@ -350,23 +310,15 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     let last = TenantId::from_random(TENANTS);
     let probe = HbaProbe::at(&bench.settings, &last);
     let baseline = cost_of(&probe, &bench.settings.data_dir).await;
-    let host = Host::start(bench.settings.clone(), Tasks::default())
-        .await
-        .unwrap();
+    let host = Host::start(bench.settings.clone(), Tasks::default()).await.unwrap();
     // The tenant has no role, but PostgreSQL applies the HBA rules first. An unknown tenant meets the final reject
     // rule.
     assert_eq!(probe.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     let unknown = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
-    assert_eq!(
-        unknown.go().await.unwrap(),
-        HbaProbeResult::Refused("28000".into())
-    );
+    assert_eq!(unknown.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
 
     let began = Instant::now();
-    host.hba()
-        .set_allowlist(&last, Some(cidrs(&["10.2.0.0/16"])))
-        .await
-        .unwrap();
+    host.hba().set_allowlist(&last, Some(cidrs(&["10.2.0.0/16"]))).await.unwrap();
     let (changed, among_all) = (began.elapsed(), cost_of(&probe, &bench.settings.data_dir).await);
     println!(
         "{TENANTS} tenants: changed in {changed:?}, a probe takes {among_all:?}, and {baseline:?} without them"

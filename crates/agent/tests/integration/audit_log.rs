@@ -54,10 +54,7 @@ impl Audited {
         })
         .await;
         let tenant = TestTenant::new(&bench, "ehr").with_files(&bench, "ehr", &[("V001__a.sql", SCHEMA)]);
-        let login = Login {
-            slot: Slot::A,
-            password: tenant.login.password.clone(),
-        };
+        let login = Login { slot: Slot::A, password: tenant.login.password.clone() };
         let executor = Arc::new(StepExecutor::new(
             bench.host.clone(),
             Journal::open(folder.path()).unwrap(),
@@ -112,23 +109,15 @@ impl Audited {
         // PostgreSQL logs in order, so all earlier records come before this one.
         let last = format!("DROP VIEW IF EXISTS last_{}", rand::random::<u32>());
         let host = &self.bench.host;
-        host.server()
-            .execute_outside_transaction(last.clone())
-            .await
-            .unwrap();
+        host.server().execute_outside_transaction(last.clone()).await.unwrap();
         let (spool, began, mut records) = (self.collector.spool(), Instant::now(), Vec::<Record>::new());
         while !records.iter().any(|record| record.statement == last) {
             assert!(began.elapsed() < TIMEOUT, "{records:#?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
-            self.collector
-                .round(host.installation(), host.server(), host.auditing());
+            self.collector.round(host.installation(), host.server(), host.auditing());
             for sequence in spool.oldest(usize::MAX) {
                 for part in spool.read(sequence).unwrap().unwrap().parts {
-                    records.extend(
-                        DatabaseAuditRecords::decode(part.records.as_slice())
-                            .unwrap()
-                            .records,
-                    );
+                    records.extend(DatabaseAuditRecords::decode(part.records.as_slice()).unwrap().records);
                 }
                 spool.remove(sequence);
             }
@@ -143,9 +132,7 @@ impl Audited {
     /// The same, as "kind|action|statement".
     async fn summary(&mut self) -> Vec<String> {
         let records = self.records().await.into_iter();
-        records
-            .map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement))
-            .collect()
+        records.map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement)).collect()
     }
 
     /// The details of the problems that a check and a comparison find, or that the log shows.
@@ -156,10 +143,7 @@ impl Audited {
         assert_eq!(self.watcher.report_unlogged_changes(), 0);
         records.extend(self.records().await);
         records.retain(|one| ["tampering", "gap"].contains(&one.kind.as_str()));
-        records
-            .iter()
-            .map(|one| format!("{}: {}", one.action, one.detail))
-            .collect()
+        records.iter().map(|one| format!("{}: {}", one.action, one.detail)).collect()
     }
 
     fn log_files(&self) -> Vec<PathBuf> {
@@ -169,10 +153,7 @@ impl Audited {
 }
 
 async fn run(session: &mut PgConnection, sql: &str) -> sqlx::Result<()> {
-    sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .execute(session)
-        .await
-        .map(drop)
+    sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(session).await.map(drop)
 }
 
 async fn has_pgaudit(host: &Host) -> bool {
@@ -203,34 +184,16 @@ async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
     // PostgreSQL finds a damaged copy of the library first.
     let libraries = audited.bench.settings.socket_dir.clone();
     fs::write(libraries.join("pgaudit.so"), "damaged").unwrap();
-    let path = format!(
-        "ALTER SYSTEM SET dynamic_library_path = '{}:$libdir'",
-        libraries.display()
-    );
-    audited
-        .bench
-        .host
-        .server()
-        .execute_outside_transaction(path)
-        .await
-        .unwrap();
+    let path = format!("ALTER SYSTEM SET dynamic_library_path = '{}:$libdir'", libraries.display());
+    audited.bench.host.server().execute_outside_transaction(path).await.unwrap();
     audited.bench.host.supervisor().stop().await.unwrap();
-    audited.bench.host = Host::start(audited.bench.settings.clone(), Tasks::default())
-        .await
-        .unwrap();
+    audited.bench.host = Host::start(audited.bench.settings.clone(), Tasks::default()).await.unwrap();
     assert!(!has_pgaudit(&audited.bench.host).await);
-    audited.collector = Collector::open(
-        "a",
-        audited.bench.host.installation(),
-        audited.bench.host.auditing(),
-    )
-    .unwrap();
+    audited.collector =
+        Collector::open("a", audited.bench.host.installation(), audited.bench.host.auditing()).unwrap();
     let mut records = audited.records().await;
     records.retain(|one| one.kind == "tampering" || one.kind == "gap");
-    assert!(
-        matches!(&records[..], [one] if one.detail.contains("cannot load pgaudit")),
-        "{records:#?}"
-    );
+    assert!(matches!(&records[..], [one] if one.detail.contains("cannot load pgaudit")), "{records:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -267,9 +230,7 @@ async fn the_login_of_a_move_raises_no_alert_and_its_writes_are_not_audited_agai
 async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
     let (id, records) = (audited.tenant.tenant.id.to_string(), audited.records().await);
     let of = |role: &str, start: &str| -> Vec<&Record> {
-        let matching = records
-            .iter()
-            .filter(|one| one.role == role && one.statement.starts_with(start));
+        let matching = records.iter().filter(|one| one.role == role && one.statement.starts_with(start));
         matching.collect()
     };
     let migrator = format!("{id}_mig");
@@ -280,10 +241,7 @@ async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
     ] {
         let is_named =
             |one: &Record| one.tenant_id == id && one.operation_id == OPERATION && one.person.is_empty();
-        assert!(
-            matches!(found[..], [one] if is_named(one)),
-            "{found:#?} in {records:#?}"
-        );
+        assert!(matches!(found[..], [one] if is_named(one)), "{found:#?} in {records:#?}");
     }
     let nested = of(&migrator, "CREATE TABLE nested");
     let sources: Vec<&str> = nested.iter().map(|one| one.source.as_str()).collect();
@@ -291,12 +249,7 @@ async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
     // Neither the agent's logins and queries, nor what its probes try.
     let is_change = |one: &&Record| ["ddl", "role"].contains(&one.kind.as_str()) && !one.role.ends_with("_a");
     let others: Vec<&Record> = records.iter().filter(|one| !is_change(one)).collect();
-    assert!(
-        others
-            .iter()
-            .all(|one| one.kind == "login" && one.role == migrator),
-        "{others:#?}"
-    );
+    assert!(others.iter().all(|one| one.kind == "login" && one.role == migrator), "{others:#?}");
     assert_eq!(audited.problems().await, [""; 0]);
 
     for path in audited.log_files() {
@@ -308,16 +261,8 @@ async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
 
 async fn an_application_cannot_forge(audited: &mut Audited) {
     let role = format!("{}_a", audited.tenant.tenant.id);
-    let mut app = audited
-        .log_in(&role, &audited.tenant.login.password)
-        .await
-        .unwrap();
-    run(
-        &mut app,
-        "INSERT INTO patient VALUES ('Ordinary'); SELECT * FROM patient",
-    )
-    .await
-    .unwrap();
+    let mut app = audited.log_in(&role, &audited.tenant.login.password).await.unwrap();
+    run(&mut app, "INSERT INTO patient VALUES ('Ordinary'); SELECT * FROM patient").await.unwrap();
     for text in [
         "AUDIT: SESSION,1,1,DDL,DROP TABLE,,,DROP TABLE forged,<not logged>",
         "statement: DROP TABLE forged",
@@ -329,26 +274,17 @@ async fn an_application_cannot_forge(audited: &mut Audited) {
         assert!(forged.unwrap_err().to_string().contains("table forged"));
     }
     assert_eq!(audited.summary().await, [""; 0]);
-    let logs: String = audited
-        .log_files()
-        .into_iter()
-        .map(|path| fs::read_to_string(path).unwrap())
-        .collect();
+    let logs: String =
+        audited.log_files().into_iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     assert!(logs.contains("DROP TABLE forged") && !logs.contains("Ordinary"));
 
-    run(&mut app, "SELECT 'Hidden'; DROP TABLE patient /* Hidden */")
-        .await
-        .unwrap_err();
+    run(&mut app, "SELECT 'Hidden'; DROP TABLE patient /* Hidden */").await.unwrap_err();
     run(&mut app, "SET log_statement = 'none'").await.unwrap_err();
-    run(&mut app, "GRANT t_00000000000b TO CURRENT_USER")
-        .await
-        .unwrap_err();
+    run(&mut app, "GRANT t_00000000000b TO CURRENT_USER").await.unwrap_err();
     audited.log_in(&role, "Hidden").await.unwrap_err();
     let records = audited.records().await;
-    let found: Vec<[&str; 3]> = records
-        .iter()
-        .map(|one| [&*one.kind, &*one.action, &*one.sqlstate])
-        .collect();
+    let found: Vec<[&str; 3]> =
+        records.iter().map(|one| [&*one.kind, &*one.action, &*one.sqlstate]).collect();
     let expected = [
         ["ddl", "DROP TABLE", ""],
         ["refused", "DROP TABLE", "42501"],
@@ -369,25 +305,11 @@ async fn people_are_recorded(audited: &mut Audited, pgaudit: bool) {
     let role = format!("{id}_rw0123456789ab");
     let mut admin = audited.superuser(&id, &[]).await;
     let create = format!("CREATE ROLE {role} LOGIN PASSWORD 'Hidden' IN ROLE {id}, {id}_login");
-    run(&mut admin, &format!("CREATE ROLE {id}_login; {create}"))
-        .await
-        .unwrap();
-    run(&mut admin, "SELECT count(*) FROM patient WHERE name = 'Hidden'")
-        .await
-        .unwrap();
-    run(
-        &mut admin,
-        "DO $$ BEGIN EXECUTE 'COMMENT ON TABLE nested IS ''Hidden'''; END $$",
-    )
-    .await
-    .unwrap();
+    run(&mut admin, &format!("CREATE ROLE {id}_login; {create}")).await.unwrap();
+    run(&mut admin, "SELECT count(*) FROM patient WHERE name = 'Hidden'").await.unwrap();
+    run(&mut admin, "DO $$ BEGIN EXECUTE 'COMMENT ON TABLE nested IS ''Hidden'''; END $$").await.unwrap();
     let records = audited.records().await;
-    assert!(
-        records
-            .iter()
-            .all(|one| one.tenant_id == id && one.person.starts_with("os:")),
-        "{records:#?}"
-    );
+    assert!(records.iter().all(|one| one.tenant_id == id && one.person.starts_with("os:")), "{records:#?}");
     let actions: Vec<&str> = records.iter().map(|one| one.action.as_str()).collect();
     let expected = ["LOGIN", "CREATE ROLE", "CREATE ROLE", "SELECT", "DO", "COMMENT"];
     assert_eq!(actions, expected[..5 + usize::from(pgaudit)]);
@@ -404,22 +326,12 @@ async fn people_are_recorded(audited: &mut Audited, pgaudit: bool) {
     }
 
     let mut person = audited.log_in(&role, "Hidden").await.unwrap();
-    run(&mut person, "RESET ALL; SET standard_conforming_strings = off")
-        .await
-        .unwrap();
-    run(&mut person, r"SELECT 'a\' Hidden \'b' FROM patient")
-        .await
-        .unwrap();
+    run(&mut person, "RESET ALL; SET standard_conforming_strings = off").await.unwrap();
+    run(&mut person, r"SELECT 'a\' Hidden \'b' FROM patient").await.unwrap();
     let update = sqlx::query("UPDATE patient SET name = $1 WHERE name = 'Hidden'").bind("Hidden");
     update.execute(&mut person).await.unwrap();
-    sqlx::query("SELECT 7 FROM pg_authid")
-        .execute(&mut person)
-        .await
-        .unwrap_err();
-    sqlx::query("SELECT 7 FROM nowhere")
-        .execute(&mut person)
-        .await
-        .unwrap_err();
+    sqlx::query("SELECT 7 FROM pg_authid").execute(&mut person).await.unwrap_err();
+    sqlx::query("SELECT 7 FROM nowhere").execute(&mut person).await.unwrap_err();
     run(&mut person, "Hidden password").await.unwrap_err();
     let expected = [
         "login|LOGIN|",
@@ -439,20 +351,10 @@ async fn tampering_is_recorded(audited: &mut Audited) {
     let unlogged = "UNLOGGED_CHANGE: no statement in the log explains a change to";
     let in_files = "LOGGING_CHANGED: the configuration files do not set log_statement to ddl";
     let cases: [(&[&str], &[&str]); 8] = [
+        (&["CREATE TABLE honest (log_statement text)", "CREATE ROLE honest"], &[]),
+        (&["SELECT set_config('log_statement', 'none', false)"], &[by_statement]),
         (
-            &["CREATE TABLE honest (log_statement text)", "CREATE ROLE honest"],
-            &[],
-        ),
-        (
-            &["SELECT set_config('log_statement', 'none', false)"],
-            &[by_statement],
-        ),
-        (
-            &[
-                "SET log_statement = none",
-                "CREATE ROLE sneaky",
-                "GRANT SELECT ON patient TO PUBLIC",
-            ],
+            &["SET log_statement = none", "CREATE ROLE sneaky", "GRANT SELECT ON patient TO PUBLIC"],
             &[
                 by_statement,
                 &format!("{unlogged} role sneaky"),
@@ -461,20 +363,14 @@ async fn tampering_is_recorded(audited: &mut Audited) {
         ),
         (
             &["ALTER DATABASE ctl_canary SET log_statement = none"],
-            &[
-                by_statement,
-                "LOGGING_CHANGED: database ctl_canary has its own value of log_statement",
-            ],
+            &[by_statement, "LOGGING_CHANGED: database ctl_canary has its own value of log_statement"],
         ),
         (&["ALTER DATABASE ctl_canary RESET ALL"], &[]),
         (
             &["ALTER ROLE ctl_agent RESET ALL"],
             &["LOGGING_CHANGED: role ctl_agent lost its settings for logging"],
         ),
-        (
-            &["ALTER SYSTEM SET log_statement = none"],
-            &[by_statement, in_files],
-        ),
+        (&["ALTER SYSTEM SET log_statement = none"], &[by_statement, in_files]),
         (&["ALTER SYSTEM RESET ALL"], &[]),
     ];
     for (statements, expected) in cases {
@@ -495,16 +391,9 @@ async fn tampering_is_recorded(audited: &mut Audited) {
     assert_eq!(audited.problems().await, [format!("{unlogged} role sneaky")]);
 
     let path = audited.bench.settings.data_dir.join("postgresql.conf");
-    fs::write(
-        &path,
-        fs::read_to_string(&path).unwrap() + "log_statement = none\n",
-    )
-    .unwrap();
+    fs::write(&path, fs::read_to_string(&path).unwrap() + "log_statement = none\n").unwrap();
     audited.bench.reload().await;
-    let expected = [
-        "LOGGING_CHANGED: a reload of the configuration changed log_statement",
-        in_files,
-    ];
+    let expected = ["LOGGING_CHANGED: a reload of the configuration changed log_statement", in_files];
     assert_eq!(audited.problems().await, expected);
 
     let removed = audited.log_files();
@@ -515,31 +404,15 @@ async fn tampering_is_recorded(audited: &mut Audited) {
         audited.bench.host.auditing(),
     );
     audited.watcher.check_settings().await.unwrap();
-    while !audited
-        .log_files()
-        .iter()
-        .any(|path| path.extension().unwrap() == "json")
-    {
+    while !audited.log_files().iter().any(|path| path.extension().unwrap() == "json") {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let found = audited.problems().await;
-    assert!(
-        found
-            .iter()
-            .any(|one| one.contains("was removed before all of it was read")),
-        "{found:?}"
-    );
+    assert!(found.iter().any(|one| one.contains("was removed before all of it was read")), "{found:?}");
 
     // Old and not the current file, but not read either.
-    let unread = audited
-        .bench
-        .settings
-        .data_dir
-        .join("log/postgresql-2020-01-01_000000.json");
-    fs::File::create(&unread)
-        .unwrap()
-        .set_modified(std::time::UNIX_EPOCH)
-        .unwrap();
+    let unread = audited.bench.settings.data_dir.join("log/postgresql-2020-01-01_000000.json");
+    fs::File::create(&unread).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     audited.bench.host.prune_logs();
     assert!(unread.exists());
     audited.records().await;

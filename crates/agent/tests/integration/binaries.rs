@@ -22,11 +22,7 @@ fn config(program: &Path, verb: &str, text: &str, env: &[(&str, &str)]) -> Resul
     fs::write(folder.path().join("server.toml"), text).unwrap();
     let mut command = Command::new(program);
     command.args(["--config", "server.toml", "config", verb]);
-    let output = command
-        .current_dir(&folder)
-        .envs(env.iter().copied())
-        .output()
-        .unwrap();
+    let output = command.current_dir(&folder).envs(env.iter().copied()).output().unwrap();
     match output.status.code() {
         Some(0) => Ok(String::from_utf8(output.stdout).unwrap()),
         Some(1) => Err(String::from_utf8(output.stderr).unwrap()),
@@ -38,31 +34,19 @@ fn config(program: &Path, verb: &str, text: &str, env: &[(&str, &str)]) -> Resul
 fn config_check_names_the_file_the_key_and_the_allowed_values() {
     let Binaries { agent, registry } = Binaries::find().unwrap();
     for (program, valid) in [(&agent, AGENT), (&registry, REGISTRY)] {
-        assert_eq!(
-            config(program, "check", valid, &[]).unwrap(),
-            "server.toml is valid\n"
-        );
+        assert_eq!(config(program, "check", valid, &[]).unwrap(), "server.toml is valid\n");
         for (line, expected) in [
-            (
-                "logs.formt = 'json'",
-                "logs.formt: unknown key; the keys here are format, filter",
-            ),
+            ("logs.formt = 'json'", "logs.formt: unknown key; the keys here are format, filter"),
             ("logs.format = 'xml'", "logs.format: must be one of: text, json"),
             ("logs.filter = 'a=loud'", "logs.filter: must be a filter such as"),
         ] {
             let error = config(program, "check", &format!("{valid}{line}"), &[]).unwrap_err();
-            assert!(
-                error.contains(expected) && error.contains("(set in server.toml)"),
-                "{error}"
-            );
+            assert!(error.contains(expected) && error.contains("(set in server.toml)"), "{error}");
             assert!(!error.contains(".rs:") && !error.contains("figment"), "{error}");
         }
     }
     let error = config(&agent, "check", &format!("{AGENT}health.every = '2m'"), &[]).unwrap_err();
-    assert!(
-        error.contains("must be 1s to 60s (set as health.every in server.toml)"),
-        "{error}"
-    );
+    assert!(error.contains("must be 1s to 60s (set as health.every in server.toml)"), "{error}");
 }
 
 #[test]
@@ -70,26 +54,12 @@ fn both_servers_accept_units_in_the_file_and_in_the_environment() {
     let Binaries { agent, registry } = Binaries::find().unwrap();
     let text = format!("{AGENT}health.every_s = 5\npostgres.logs = {{ max_size = '2GB', max_age = '7d' }}");
     let page = config(&agent, "print", &text, &[("REEVE_AGENT_HEALTH__EVERY", "1m")]).unwrap();
-    for line in [
-        "health.every_s = 60\n",
-        "max_size_mb = 2048\n",
-        "max_age_s = 604800\n",
-    ] {
+    for line in ["health.every_s = 60\n", "max_size_mb = 2048\n", "max_age_s = 604800\n"] {
         assert!(page.contains(line), "{page}");
     }
     let text = format!("{REGISTRY}rotation.every = '90d'\ndisk.ballast = '128MB'");
-    let page = config(
-        &registry,
-        "print",
-        &text,
-        &[("REEVE_REGISTRY_ROTATION__GRACE", "1h")],
-    )
-    .unwrap();
-    for line in [
-        "rotation.every_ms = 7776000000\n",
-        "ballast_mb = 128\n",
-        "grace_ms = 3600000\n",
-    ] {
+    let page = config(&registry, "print", &text, &[("REEVE_REGISTRY_ROTATION__GRACE", "1h")]).unwrap();
+    for line in ["rotation.every_ms = 7776000000\n", "ballast_mb = 128\n", "grace_ms = 3600000\n"] {
         assert!(page.contains(line), "{page}");
     }
 }
@@ -99,9 +69,7 @@ async fn logs(agent: &Agent, texts: &[&str]) -> Result<()> {
     until(&format!("the log lines {texts:?}"), TIMEOUT, async || {
         let log = fs::read_to_string(agent.log())?;
         let mut texts = texts.iter();
-        Ok(texts
-            .try_fold(log.as_str(), |rest, text| Some(rest.split_once(text)?.1))
-            .map(drop))
+        Ok(texts.try_fold(log.as_str(), |rest, text| Some(rest.split_once(text)?.1)).map(drop))
     })
     .await
 }
@@ -130,15 +98,7 @@ async fn the_agent_logs_its_life_and_backs_off_without_a_quorum() -> Result<()> 
     let port_in_use = port_in_use?;
     let crash = ["PostgreSQL exited unexpectedly; restarting it", "SIGKILL"];
     logs(agent, &crash).await?;
-    logs(
-        agent,
-        &[
-            "PostgreSQL failed to start",
-            "Address already in use",
-            "retry_in=",
-        ],
-    )
-    .await?;
+    logs(agent, &["PostgreSQL failed to start", "Address already in use", "retry_in="]).await?;
     drop(port_in_use);
     logs(agent, &[crash[0], started]).await?;
 
@@ -155,30 +115,15 @@ async fn the_agent_logs_its_life_and_backs_off_without_a_quorum() -> Result<()> 
     .await?;
 
     agent.stop().await?;
-    logs(
-        agent,
-        &[
-            "stopping PostgreSQL",
-            "PostgreSQL has stopped",
-            "the agent has stopped",
-        ],
-    )
-    .await?;
+    logs(agent, &["stopping PostgreSQL", "PostgreSQL has stopped", "the agent has stopped"]).await?;
 
     // An export replaces an earlier export, and no other file.
     let file = fleet.dir().join("vn-1.records");
     let mut export = Command::new(Binaries::find()?.agent);
-    export
-        .arg("--config")
-        .arg(agent.config())
-        .args(["records", "export"])
-        .arg(&file);
+    export.arg("--config").arg(agent.config()).args(["records", "export"]).arg(&file);
     ensure!(export.output()?.status.success() && export.output()?.status.success());
     fs::write(&file, "notes")?;
     let refused = String::from_utf8(export.output()?.stderr)?;
-    ensure!(
-        refused.contains("is not an export") && fs::read(&file)? == b"notes",
-        "{refused}"
-    );
+    ensure!(refused.contains("is not an export") && fs::read(&file)? == b"notes", "{refused}");
     fleet.shutdown().await
 }

@@ -55,10 +55,7 @@ impl<'a> Rig<'a> {
     async fn as_superuser(&self, sql: &str) {
         let server = self.case.host.server();
         let statements = [sql.to_owned()];
-        server
-            .in_one_transaction(self.database(), &statements)
-            .await
-            .unwrap();
+        server.in_one_transaction(self.database(), &statements).await.unwrap();
     }
 
     async fn count(&self, sql: &'static str) -> i64 {
@@ -73,9 +70,7 @@ impl<'a> Rig<'a> {
         let sql = AssertSqlSafe(format!("BEGIN READ WRITE; {sql}; COMMIT"));
         let error = sqlx::raw_sql(sql).execute(&mut session).await.err();
         sqlx::Connection::close(session).await.unwrap();
-        error
-            .map(|error| sqlstate_of(&error).unwrap())
-            .unwrap_or_default()
+        error.map(|error| sqlstate_of(&error).unwrap()).unwrap_or_default()
     }
 
     async fn expect_inserts(&self, code: &str) {
@@ -104,9 +99,7 @@ impl<'a> Rig<'a> {
         let server = self.case.host.server();
         let mut session = dump_session(server, self.database()).await.unwrap();
         let hashes = definitions::read(&mut session, false).await.unwrap();
-        let hashes = hashes
-            .iter()
-            .map(|one| format!("{} {} {}", one.name, one.structure, one.text));
+        let hashes = hashes.iter().map(|one| format!("{} {} {}", one.name, one.structure, one.text));
 
         let (pg_dump, stdout) = dump::start(server, self.database(), &[dump::QUOTE_ALL]).unwrap();
         let (mut archive, mut file) = (Vec::new(), tempfile::tempfile().unwrap());
@@ -137,12 +130,7 @@ async fn a_freeze_stops_writes_and_can_be_undone() {
 async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     let before = rig.copy().await;
-    assert!(
-        before
-            .1
-            .iter()
-            .any(|line| line.starts_with("CREATE TRIGGER \"own\""))
-    );
+    assert!(before.1.iter().any(|line| line.starts_with("CREATE TRIGGER \"own\"")));
     rig.limit(Change::Block).await;
     rig.case.forward("freeze_writes").await.unwrap();
     assert_eq!((rig.count(TRIGGERS).await, rig.count(IN_CATALOG).await), (6, 0));
@@ -163,8 +151,7 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
         rig.case.forward("freeze_writes").await.unwrap();
         rig.expect_inserts(READ_ONLY).await;
         assert_eq!(rig.write(change).await, "");
-        rig.expect_failed_move("sequence public.note_id_seq changed")
-            .await;
+        rig.expect_failed_move("sequence public.note_id_seq changed").await;
         rig.unfreeze().await;
     }
 
@@ -184,10 +171,8 @@ async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_ch
 
 async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
-    for (freeze, refused, late) in [
-        (FREEZE_0_2, NEXTVAL, "late"),
-        (FREEZE_0_3, "DELETE FROM note", "later"),
-    ] {
+    for (freeze, refused, late) in [(FREEZE_0_2, NEXTVAL, "late"), (FREEZE_0_3, "DELETE FROM note", "later")]
+    {
         rig.as_superuser(freeze).await;
         assert_eq!(rig.write(refused).await, READ_ONLY);
         rig.unfreeze().await;
@@ -204,8 +189,7 @@ async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance
         // The list of tables from before the upgrade still counts.
         rig.as_superuser(freeze).await;
         rig.case.as_owner(&format!("CREATE TABLE {late} ()")).await;
-        rig.expect_failed_move(&format!("a function created public.{late}"))
-            .await;
+        rig.expect_failed_move(&format!("a function created public.{late}")).await;
         rig.unfreeze().await;
         rig.expect_inserts("").await;
     }
@@ -216,10 +200,7 @@ async fn a_move_that_a_release_began_is_confirmed_or_undone(bench: &TestInstance
 async fn a_block_stops_growth_through_upgrades_and_migrations() {
     let bench = TestInstance::new().await;
     Box::pin(a_block_of_a_release_is_converted_or_removed(&bench)).await;
-    Box::pin(a_block_is_repaired_after_a_migration_has_changed_its_triggers(
-        &bench,
-    ))
-    .await;
+    Box::pin(a_block_is_repaired_after_a_migration_has_changed_its_triggers(&bench)).await;
     Box::pin(a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(&bench)).await;
 }
 

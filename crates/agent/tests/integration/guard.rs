@@ -16,11 +16,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(agent_dir: &Path, instance: &TestInstance) -> Result<Guard> {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_reeve-agent"));
-    Ok(Guard::start_with(
-        program,
-        agent_dir,
-        &instance.settings.data_dir,
-    )?)
+    Ok(Guard::start_with(program, agent_dir, &instance.settings.data_dir)?)
 }
 
 /// The guards that were started for this folder.
@@ -46,8 +42,7 @@ fn signal(pid: i32, signal: Signal) -> Result<()> {
 /// Does not use the guard's own way of finding processes.
 fn is_dead(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-    stat.ok()
-        .is_none_or(|stat| stat.contains(") Z ") || stat.contains(") X "))
+    stat.ok().is_none_or(|stat| stat.contains(") Z ") || stat.contains(") X "))
 }
 
 async fn wait_until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
@@ -75,16 +70,11 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     let running = guards(folder.path());
     drop(first);
     let second = start(folder.path(), &instance)?;
-    assert_eq!(
-        (second.deadline(), guards(folder.path())),
-        (Some(deadline), running)
-    );
+    assert_eq!((second.deadline(), guards(folder.path())), (Some(deadline), running));
     assert!(instance.host.is_up().await);
 
     let mut session = instance.host.server().control("postgres").await?;
-    let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(&mut session)
-        .await?;
+    let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
     let mut processes = instance.host.postmaster().processes()?;
     processes.push(postmaster(&instance)?);
     signal(postmaster(&instance)?, Signal::STOP)?;
@@ -92,10 +82,7 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     // As after a reuse of the number: the file names another instance's postmaster.
     let pid_file = instance.settings.data_dir.join("postmaster.pid");
     std::fs::write(&pid_file, format!("{}\n", postmaster(&neighbour)?))?;
-    let mut bystander = Command::new("sleep")
-        .arg("600")
-        .current_dir(&instance.settings.data_dir)
-        .spawn()?;
+    let mut bystander = Command::new("sleep").arg("600").current_dir(&instance.settings.data_dir).spawn()?;
 
     second.arm(guard::now() + Duration::from_secs(1))?;
     drop(second);
@@ -136,9 +123,7 @@ async fn a_disarmed_guard_stops_nothing_and_an_expired_one_stops_a_running_postg
 async fn kill_postgres_finds_a_stopped_backend_whose_postmaster_is_dead() -> Result<()> {
     let instance = TestInstance::new().await;
     let mut session = instance.host.server().control("postgres").await?;
-    let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(&mut session)
-        .await?;
+    let backend: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
     signal(backend, Signal::STOP)?;
     signal(postmaster(&instance)?, Signal::KILL)?;
     assert!(is_postgres_alive(&instance.settings.data_dir)?);

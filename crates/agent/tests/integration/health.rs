@@ -41,10 +41,7 @@ impl CredentialSource for FakeRegistry {
     async fn fetch(&self, tenant: &TenantId, _: CredentialSelector) -> Result<Login, String> {
         self.fetches.fetch_add(1, Ordering::Relaxed);
         let held = self.passwords.lock().get(tenant).cloned();
-        Ok(Login {
-            slot: Slot::A,
-            password: Zeroizing::new(held.ok_or("the registry is away")?),
-        })
+        Ok(Login { slot: Slot::A, password: Zeroizing::new(held.ok_or("the registry is away")?) })
     }
 }
 
@@ -94,14 +91,7 @@ impl Fixture {
             registry.passwords.lock().insert(case.tenant.id.clone(), password);
         }
         let checker = HealthChecker::new(bench.host.clone(), plan, registry.clone(), registry.clone());
-        Fixture {
-            bench,
-            a,
-            b,
-            registry,
-            checker,
-            schedule: HealthSchedule::default(),
-        }
+        Fixture { bench, a, b, registry, checker, schedule: HealthSchedule::default() }
     }
 
     async fn round(&mut self) -> [DatabaseHealth; 2] {
@@ -127,10 +117,7 @@ impl Fixture {
 
     async fn run(&self, database: &str, sql: String) {
         let mut session = self.bench.host.server().control(database).await.unwrap();
-        sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
-            .execute(&mut session)
-            .await
-            .unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut session).await.unwrap();
     }
 }
 
@@ -138,17 +125,9 @@ impl Fixture {
 async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     let mut fixture = Fixture::new(8).await;
     let [a, _] = fixture.round().await;
-    assert_eq!(
-        a.verdict,
-        Some(Ok(Some(6))),
-        "in over TLS, and it sees its version"
-    );
+    assert_eq!(a.verdict, Some(Ok(Some(6))), "in over TLS, and it sees its version");
     assert!(a.stats.tried_ms.is_some() && a.stats.size_bytes.is_some_and(|bytes| bytes > 1 << 20));
-    assert!(
-        a.stats.live_rows.is_some() && a.stats.xid_age > 0,
-        "{:?}",
-        a.stats
-    );
+    assert!(a.stats.live_rows.is_some() && a.stats.xid_age > 0, "{:?}", a.stats);
     // Updates six rows, too few for autovacuum. PostgreSQL counts the dead ones a moment later.
     let database = fixture.a.tenant.id.to_string();
     let again = "UPDATE _reeve.schema_migrations SET number = number";
@@ -164,74 +143,40 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     }
     let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
     fixture.round().await;
-    assert_eq!(
-        fixture.registry.fetches.load(Ordering::Relaxed),
-        fetches,
-        "a password is asked for once"
-    );
+    assert_eq!(fixture.registry.fetches.load(Ordering::Relaxed), fetches, "a password is asked for once");
 
     let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
     // The login is disabled.
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
-        .await;
-    assert!(
-        matches!(fixture.verdict(1).await, Some(Ok(_))),
-        "one failure is no verdict"
-    );
-    assert!(matches!(
-        fixture.verdict(1).await,
-        Some(Err((Cause::TurnedAway, _)))
-    ));
+    fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
+    assert!(matches!(fixture.verdict(1).await, Some(Ok(_))), "one failure is no verdict");
+    assert!(matches!(fixture.verdict(1).await, Some(Err((Cause::TurnedAway, _)))));
     fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "it is back at once");
 
     // The connection limit is reached.
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0"))
-        .await;
+    fixture.run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 0")).await;
     assert_eq!(fixture.cause().await, Some(Cause::Full));
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 5"))
-        .await;
+    fixture.run("postgres", format!("ALTER ROLE {role} CONNECTION LIMIT 5")).await;
     assert_eq!(fixture.cause().await, None);
 
     // CONNECT is revoked.
     let database = Ident::of(&id).quoted();
-    fixture
-        .run(
-            "postgres",
-            format!("REVOKE CONNECT ON DATABASE {database} FROM {database}"),
-        )
-        .await;
+    fixture.run("postgres", format!("REVOKE CONNECT ON DATABASE {database} FROM {database}")).await;
     assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
-    fixture
-        .run(
-            "postgres",
-            format!("GRANT CONNECT ON DATABASE {database} TO {database}"),
-        )
-        .await;
+    fixture.run("postgres", format!("GRANT CONNECT ON DATABASE {database} TO {database}")).await;
     assert_eq!(fixture.cause().await, None);
 
     // The password changes and the registry has the new one, so the probe fetches it again.
     let next = random_password();
     let sum = literal(&verifier(&next));
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
-        .await;
-    fixture
-        .registry
-        .passwords
-        .lock()
-        .insert(id.clone(), next.to_string());
+    fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
+    fixture.registry.passwords.lock().insert(id.clone(), next.to_string());
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "no failure at all");
     // The password changes and the registry does not have it, so the tenant's services cannot log in.
     let forgotten = random_password();
     let sum = literal(&verifier(&forgotten));
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}"))
-        .await;
+    fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
     let fetches = fixture.registry.fetches.load(Ordering::Relaxed);
     for _ in 0..3 {
         assert_eq!(fixture.cause().await, Some(Cause::TurnedAway));
@@ -239,11 +184,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     let again = fixture.registry.fetches.load(Ordering::Relaxed);
     assert_eq!(again, fetches + 1, "it is not asked for with each try");
     // A new credential version is fetched at once.
-    fixture
-        .registry
-        .passwords
-        .lock()
-        .insert(id, forgotten.to_string());
+    fixture.registry.passwords.lock().insert(id, forgotten.to_string());
     fixture.registry.version.fetch_add(1, Ordering::Relaxed);
     assert_eq!(fixture.cause().await, None);
 }
@@ -255,9 +196,7 @@ async fn an_inconclusive_check_changes_no_verdict() {
     let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
     // A step is running on the tenant.
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
-        .await;
+    fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     fixture.registry.touched.lock().insert(id.clone());
     assert!(matches!(fixture.verdict(3).await, Some(Ok(_))));
     fixture.registry.touched.lock().clear();
@@ -268,21 +207,11 @@ async fn an_inconclusive_check_changes_no_verdict() {
     // A locked or edited ledger changes only the reported version.
     let database = id.to_string();
     let mut holder = fixture.bench.host.server().control(&database).await.unwrap();
-    sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
-        .execute(&mut holder)
-        .await
-        .unwrap();
-    assert_eq!(
-        fixture.verdict(1).await,
-        Some(Ok(None)),
-        "the login works, but the ledger is locked"
-    );
+    sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations").execute(&mut holder).await.unwrap();
+    assert_eq!(fixture.verdict(1).await, Some(Ok(None)), "the login works, but the ledger is locked");
     holder.close().await.unwrap();
     fixture
-        .run(
-            &database,
-            "UPDATE _reeve.schema_migrations SET number = -7 WHERE number = 6".to_owned(),
-        )
+        .run(&database, "UPDATE _reeve.schema_migrations SET number = -7 WHERE number = 6".to_owned())
         .await;
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(5))));
     // During a migration the version is unknown.
@@ -309,9 +238,7 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
     let [a, b] = fixture.round().await;
     assert!(a.verdict.is_some() && b.verdict.is_some(), "one a round, in turn");
     let role = Ident::role(&fixture.a.tenant.id, RoleSuffix::A).quoted();
-    fixture
-        .run("postgres", format!("ALTER ROLE {role} NOLOGIN"))
-        .await;
+    fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     // The tenant is probed by the second round, and after that failure in every round.
     for _ in 0..3 {
         fixture.round().await;
@@ -337,12 +264,8 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
 async fn load_is_measured_for_each_tenant_separately() {
     let mut fixture = Fixture::new(8).await;
     let held = &fixture.a;
-    let mut slow = fixture
-        .bench
-        .host
-        .as_tenant(&held.tenant.id, RoleSuffix::A, &held.login.password)
-        .await
-        .unwrap();
+    let mut slow =
+        fixture.bench.host.as_tenant(&held.tenant.id, RoleSuffix::A, &held.login.password).await.unwrap();
     let sleeping = tokio::spawn(async move {
         // Sleeps until the check has seen it. The session ends with the test.
         let _ = sqlx::query("SET statement_timeout = 0").execute(&mut slow).await;
@@ -351,12 +274,7 @@ async fn load_is_measured_for_each_tenant_separately() {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
         let [a, b] = fixture.round().await;
-        assert_eq!(
-            (b.stats.connections, b.stats.slow_statements),
-            (0, 0),
-            "{:?}",
-            b.stats
-        );
+        assert_eq!((b.stats.connections, b.stats.slow_statements), (0, 0), "{:?}", b.stats);
         if a.stats.slow_statements == 1 && a.stats.oldest_transaction_s >= 5 {
             assert_eq!(a.stats.connections, 1);
             break;
@@ -383,10 +301,7 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
     }
     let before_last_round = Instant::now();
     let last = fixture.round().await;
-    assert!(
-        last.iter()
-            .all(|health| health.proved() >= Some(before_last_round))
-    );
+    assert!(last.iter().all(|health| health.proved() >= Some(before_last_round)));
     assert_eq!(fixture.bench.logged_logins(&login).await - probes, 2);
     assert!(fixture.bench.logged_logins("ctl_agent").await - own <= 1);
     // A real client is still logged.
@@ -396,24 +311,13 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
 
     for (change, undo) in [
         ("ALTER ROLE T_a NOLOGIN", "ALTER ROLE T_a LOGIN"),
-        (
-            "ALTER ROLE T_a VALID UNTIL '2000-01-01'",
-            "ALTER ROLE T_a VALID UNTIL 'infinity'",
-        ),
-        (
-            "REVOKE CONNECT ON DATABASE T FROM T",
-            "GRANT CONNECT ON DATABASE T TO T",
-        ),
+        ("ALTER ROLE T_a VALID UNTIL '2000-01-01'", "ALTER ROLE T_a VALID UNTIL 'infinity'"),
+        ("REVOKE CONNECT ON DATABASE T FROM T", "GRANT CONNECT ON DATABASE T TO T"),
         ("REVOKE T FROM T_a", "GRANT T TO T_a"),
-        (
-            "ALTER DATABASE T ALLOW_CONNECTIONS false",
-            "ALTER DATABASE T ALLOW_CONNECTIONS true",
-        ),
+        ("ALTER DATABASE T ALLOW_CONNECTIONS false", "ALTER DATABASE T ALLOW_CONNECTIONS true"),
     ] {
         let sql = |text: &str| {
-            format!("{text} ")
-                .replace(" T_a ", &format!(" {login} "))
-                .replace(" T ", &format!(" {id} "))
+            format!("{text} ").replace(" T_a ", &format!(" {login} ")).replace(" T ", &format!(" {id} "))
         };
         fixture.run("postgres", sql(change)).await;
         assert_eq!(fixture.cause().await, Some(Cause::TurnedAway), "{change}");
@@ -435,8 +339,5 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
         fixture.round().await;
     }
     let all = fixture.round().await;
-    assert!(
-        all.iter().all(|health| matches!(health.verdict, Some(Err(_)))),
-        "{all:?}"
-    );
+    assert!(all.iter().all(|health| matches!(health.verdict, Some(Err(_)))), "{all:?}");
 }

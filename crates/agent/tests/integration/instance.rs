@@ -59,10 +59,7 @@ async fn assert_refused(settings: &HostSettings, expected: &str) {
     let folder = settings.data_dir.parent().unwrap();
     let before = snapshot(folder);
     let error = Host::start(settings.clone(), Tasks::default()).await.unwrap_err();
-    assert!(
-        error.is_permanent() && error.to_string().contains(expected),
-        "{error}"
-    );
+    assert!(error.is_permanent() && error.to_string().contains(expected), "{error}");
     assert!(snapshot(folder) == before, "something changed after: {error}");
 }
 
@@ -122,13 +119,8 @@ async fn the_leftovers_of_a_power_cut_do_not_keep_postgres_from_starting() {
     fs::write(settings.state_dir.join("initdb-running"), data.to_str().unwrap()).unwrap();
 
     let taken = fs::read_to_string(neighbour.settings.data_dir.join("postmaster.pid")).unwrap();
-    let reused = taken.replace(
-        neighbour.settings.data_dir.to_str().unwrap(),
-        data.to_str().unwrap(),
-    );
-    let socket_lock = settings
-        .socket_dir
-        .join(format!(".s.PGSQL.{}.lock", settings.port));
+    let reused = taken.replace(neighbour.settings.data_dir.to_str().unwrap(), data.to_str().unwrap());
+    let socket_lock = settings.socket_dir.join(format!(".s.PGSQL.{}.lock", settings.port));
     for text in [None, Some(String::new()), Some("\0".repeat(90)), Some(reused)] {
         if let Some(text) = &text {
             fs::write(data.join("postmaster.pid"), text).unwrap();
@@ -160,27 +152,15 @@ async fn programs_of_another_version_are_never_started() {
     let (programs, _) = folder_and_settings();
     for name in ["postgres", "initdb"] {
         let path = programs.path().join(name);
-        fs::write(
-            &path,
-            "#!/bin/sh\necho 'postgres (PostgreSQL) 99.1 (Debian 99.1-1)'\n",
-        )
-        .unwrap();
+        fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 99.1 (Debian 99.1-1)'\n").unwrap();
         fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
     }
     settings.bin_dir = Some(programs.path().to_owned());
-    assert_refused(
-        &settings,
-        "holds PostgreSQL 99, but the data directory is of version 1",
-    )
-    .await;
+    assert_refused(&settings, "holds PostgreSQL 99, but the data directory is of version 1").await;
 
     settings.bin_dir = None;
     fs::write(settings.data_dir.join("PG_VERSION"), "99\n").unwrap();
-    assert_refused(
-        &settings,
-        "PostgreSQL 99, the version of the data directory, was not found",
-    )
-    .await;
+    assert_refused(&settings, "PostgreSQL 99, the version of the data directory, was not found").await;
     fs::write(settings.data_dir.join("PG_VERSION"), "").unwrap();
     assert_refused(&settings, "cp -p base/1/PG_VERSION").await;
 }
@@ -230,24 +210,15 @@ async fn failed_starts_back_off_and_the_startup_log_is_rotated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_log_files_are_deleted_by_age_and_total_size() {
-    let retention = LogRetention {
-        max_size_mb: 25,
-        max_age_s: 7 * 86_400,
-    };
+    let retention = LogRetention { max_size_mb: 25, max_age_s: 7 * 86_400 };
     let bench = TestInstance::set(|settings| settings.logs = retention).await;
     let folder = bench.settings.data_dir.join("log");
     let age = |file: File, days: u64| {
         let then = SystemTime::now() - Duration::from_secs(days * 86_400);
         file.set_modified(then).unwrap();
     };
-    let current: Vec<PathBuf> = fs::read_dir(&folder)
-        .unwrap()
-        .map(|e| e.unwrap().path())
-        .collect();
-    let current = current
-        .iter()
-        .find(|path| path.extension().unwrap() == "json")
-        .unwrap();
+    let current: Vec<PathBuf> = fs::read_dir(&folder).unwrap().map(|e| e.unwrap().path()).collect();
+    let current = current.iter().find(|path| path.extension().unwrap() == "json").unwrap();
     let remains_after_pruning = |files: &[(&str, u64, u64)]| {
         for (name, megabytes, days) in files {
             let file = File::create(folder.join(name)).unwrap();
@@ -311,9 +282,6 @@ async fn listening_on_all_ipv6_addresses_works() {
     })
     .await;
     let case = TestTenant::onboarded(&bench).await;
-    let over_ipv6 = HbaProbe {
-        host: "::1".to_owned(),
-        ..HbaProbe::at(&bench.settings, &case.tenant.id)
-    };
+    let over_ipv6 = HbaProbe { host: "::1".to_owned(), ..HbaProbe::at(&bench.settings, &case.tenant.id) };
     assert_eq!(over_ipv6.go().await.unwrap(), HbaProbeResult::AsksForPassword);
 }

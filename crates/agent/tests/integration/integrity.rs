@@ -66,9 +66,7 @@ impl Fixture {
     }
 
     async fn file(&self, relation: &str) -> PathBuf {
-        let path = self
-            .text(&format!("SELECT pg_relation_filepath('{relation}')"))
-            .await;
+        let path = self.text(&format!("SELECT pg_relation_filepath('{relation}')")).await;
         self.bench.settings.data_dir.join(path)
     }
 
@@ -139,12 +137,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     assert_eq!(one.check().await.damage(), None);
 
     // A file has lost its end, with and without statistics. Statistics alone, which may be old, are no damage.
-    for (analyze, pages) in [
-        ("ANALYZE public.cut", 10),
-        ("ANALYZE public.cut", 0),
-        ("", 10),
-        ("", 0),
-    ] {
+    for (analyze, pages) in [("ANALYZE public.cut", 10), ("ANALYZE public.cut", 0), ("", 10), ("", 0)] {
         one.run(&format!(
             "CREATE TABLE public.cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); \
              INSERT INTO public.cut SELECT generate_series(1, 5000); {analyze}; \
@@ -152,10 +145,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
         ))
         .await;
         one.run("CHECKPOINT").await;
-        let file = File::options()
-            .write(true)
-            .open(one.file("public.cut").await)
-            .unwrap();
+        let file = File::options().write(true).open(one.file("public.cut").await).unwrap();
         file.set_len(pages * PAGE).unwrap();
         assert_eq!(
             one.check().await.damage().as_deref(),
@@ -166,11 +156,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     }
 
     // It reads everything twice: the files, and with amcheck.
-    let size: u64 = one
-        .text("SELECT pg_database_size(current_database())::text")
-        .await
-        .parse()
-        .unwrap();
+    let size: u64 = one.text("SELECT pg_database_size(current_database())::text").await.parse().unwrap();
     let began = Instant::now();
     check(&one.bench.host, &one.database, size / 2).await;
     assert!(began.elapsed() > Duration::from_secs(3), "{:?}", began.elapsed());

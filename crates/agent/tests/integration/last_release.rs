@@ -46,10 +46,7 @@ fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
 
     let applied = migration_of("op_59edffe8ddedf208");
     assert_eq!((applied.outcome(), applied.schema_version), (Outcome::Done, 6));
-    assert_eq!(
-        applied.schema_checksum,
-        "86f84126f895f5631f3146109f15c63b57c0be505e754bbf3cefa0ba40a5bf33"
-    );
+    assert_eq!(applied.schema_checksum, "86f84126f895f5631f3146109f15c63b57c0be505e754bbf3cefa0ba40a5bf33");
     assert_eq!(migration_of("op_60c0c742fdbebde1").code, "42P01");
     assert!(journal.has_begun_undo("op_60c0c742fdbebde1", 1));
 

@@ -10,10 +10,7 @@ use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
 type Files<'a> = &'a [(&'a str, &'a str)];
 
-const WARD: (&str, &str) = (
-    "001_ward.sql",
-    "CREATE TABLE ward (id serial PRIMARY KEY, name text NOT NULL);",
-);
+const WARD: (&str, &str) = ("001_ward.sql", "CREATE TABLE ward (id serial PRIMARY KEY, name text NOT NULL);");
 
 /// Runs every onboarding step and returns what they reported.
 async fn onboard(case: &TestTenant) -> Result<Vec<String>, Error> {
@@ -28,9 +25,7 @@ async fn onboard(case: &TestTenant) -> Result<Vec<String>, Error> {
 /// Runs SQL as the tenant's login and returns the first column of the last row, or the error.
 async fn as_login(bench: &TestInstance, case: &TestTenant, sql: &str) -> Result<String, String> {
     let mut session = bench.enter(case, &case.login, case.tenant.id.as_str()).await?;
-    let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .fetch_all(&mut session)
-        .await;
+    let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(&mut session).await;
     let rows = rows.map_err(|error| error.to_string())?;
     Ok(rows.last().map_or_else(String::new, |row| row.get_unchecked(0)))
 }
@@ -46,9 +41,7 @@ async fn check_all(cases: &[(Files<'_>, &str, &str)]) {
             Err(error) => Err(format!("not onboarded: {error}")),
         };
         if result.as_deref() != Ok(expected) {
-            failures.push(format!(
-                "{files:?}\n  {sql}\n  expected {expected:?}, got {result:?}"
-            ));
+            failures.push(format!("{files:?}\n  {sql}\n  expected {expected:?}, got {result:?}"));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -63,10 +56,7 @@ async fn files_run_as_psql_runs_them() {
             "BEGIN;\nINSERT INTO ward (name) VALUES ('east');\nCOMMIT;\n\
              BEGIN;\nINSERT INTO ward (id, name) VALUES (90, 'never');\nROLLBACK;",
         ),
-        (
-            "003_index.sql",
-            "CREATE INDEX CONCURRENTLY ward_name ON ward (name);",
-        ),
+        ("003_index.sql", "CREATE INDEX CONCURRENTLY ward_name ON ward (name);"),
         (
             "004_serializable.sql",
             "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE;\n\
@@ -90,14 +80,8 @@ async fn files_run_as_psql_runs_them() {
             "CREATE TABLE bed (ward int REFERENCES ward DEFERRABLE INITIALLY DEFERRED);\n\
              INSERT INTO bed VALUES (1);\nALTER TABLE bed ADD COLUMN label text;",
         ),
-        (
-            "009_commit_in_block.sql",
-            "DO $$ BEGIN UPDATE bed SET label = 'a'; COMMIT; END $$;",
-        ),
-        (
-            "010_savepoint.sql",
-            "BEGIN;\nSAVEPOINT s;\nDELETE FROM bed;\nROLLBACK TO s;\nCOMMIT;",
-        ),
+        ("009_commit_in_block.sql", "DO $$ BEGIN UPDATE bed SET label = 'a'; COMMIT; END $$;"),
+        ("010_savepoint.sql", "BEGIN;\nSAVEPOINT s;\nDELETE FROM bed;\nROLLBACK TO s;\nCOMMIT;"),
         ("011_empty.sql", "-- nothing\n"),
     ];
     let leaves_state =
@@ -235,11 +219,7 @@ async fn a_failure_names_file_line_and_reason_but_no_row_data() {
             "22P02",
             "002_x.sql:3: invalid input",
         ),
-        (
-            "INSERT INTO ward VALUES (1 'Secret');".to_owned(),
-            "42601",
-            "002_x.sql:1: syntax error at or near",
-        ),
+        ("INSERT INTO ward VALUES (1 'Secret');".to_owned(), "42601", "002_x.sql:1: syntax error at or near"),
         (
             format!("{insert}DO $$ BEGIN RAISE 'ward is taken by %', (SELECT name FROM ward); END $$;"),
             "P0001",
@@ -267,31 +247,16 @@ async fn a_failure_names_file_line_and_reason_but_no_row_data() {
             "EXTENSION",
             "002_x.sql:2: extension floor_plans is not installed",
         ),
-        (
-            "CREATE EXTENSION dblink;".to_owned(),
-            "EXTENSION",
-            "002_x.sql:1: extension dblink is not allowed",
-        ),
-        (
-            "ALTER TABLE ward ENABLE ROW LEVEL SECURITY;".to_owned(),
-            "UNUSABLE",
-            "on public.ward",
-        ),
-        (
-            "SET ROLE NONE; CREATE SCHEMA own; CREATE TABLE own.t ();".to_owned(),
-            "UNUSABLE",
-            "login lacks",
-        ),
+        ("CREATE EXTENSION dblink;".to_owned(), "EXTENSION", "002_x.sql:1: extension dblink is not allowed"),
+        ("ALTER TABLE ward ENABLE ROW LEVEL SECURITY;".to_owned(), "UNUSABLE", "on public.ward"),
+        ("SET ROLE NONE; CREATE SCHEMA own; CREATE TABLE own.t ();".to_owned(), "UNUSABLE", "login lacks"),
     ];
     for (sql, code, expected) in cases {
         let case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", &sql)]);
         let error = onboard(&case).await.expect_err(&sql);
         let message = error.to_string();
         assert!(error.is_permanent() && error.code() == code, "{sql}: {error:?}");
-        assert!(
-            message.contains(expected) && !message.contains("Secret"),
-            "{sql}: {message}"
-        );
+        assert!(message.contains(expected) && !message.contains("Secret"), "{sql}: {message}");
     }
 }
 
@@ -317,21 +282,12 @@ async fn an_earlier_version_gets_the_seeds_that_fit_it() {
     let files = [WARD, ("002_diet.sql", "CREATE TABLE diet (code text);")];
     let seed = "INSERT INTO ward (name) VALUES ('east');\nINSERT INTO diet VALUES ('soft');";
     for (version, wards, is_skipped) in [(1, "0", true), (2, "1", false)] {
-        let mut case = TestTenant::new(&bench, "own")
-            .with_files(&bench, "own", &files)
-            .with_seed(seed);
+        let mut case = TestTenant::new(&bench, "own").with_files(&bench, "own", &files).with_seed(seed);
         case.tenant.target_version = version;
         let lines = onboard(&case).await.unwrap();
-        let skipped = lines
-            .iter()
-            .any(|line| line.contains("needs a later version: S001__x.sql:2"));
+        let skipped = lines.iter().any(|line| line.contains("needs a later version: S001__x.sql:2"));
         assert_eq!(skipped, is_skipped, "{lines:?}");
-        assert_eq!(
-            as_login(&bench, &case, "SELECT count(*) FROM ward")
-                .await
-                .unwrap(),
-            wards
-        );
+        assert_eq!(as_login(&bench, &case, "SELECT count(*) FROM ward").await.unwrap(), wards);
     }
 }
 
@@ -342,21 +298,12 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
                SELECT pg_sleep(600) FROM pg_roles WHERE rolname = 'slow';";
     let case = TestTenant::new(&bench, "own").with_folder(&bench, &[WARD, ("002_x.sql", sql)]);
     case.forward("create_roles").await.unwrap();
-    bench
-        .host
-        .server()
-        .execute_outside_transaction("CREATE ROLE slow".to_owned())
-        .await
-        .unwrap();
+    bench.host.server().execute_outside_transaction("CREATE ROLE slow".to_owned()).await.unwrap();
     case.forward("create_database").await.unwrap();
     case.forward("open_doors").await.unwrap();
     let is_sleeping = async {
         let sleeping = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')";
-        while !sqlx::query_scalar::<_, bool>(sleeping)
-            .fetch_one(bench.host.server())
-            .await
-            .unwrap()
-        {
+        while !sqlx::query_scalar::<_, bool>(sleeping).fetch_one(bench.host.server()).await.unwrap() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -364,18 +311,8 @@ async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
         result = case.forward("migrate") => panic!("the file did not wait: {result:?}"),
         () = is_sleeping => {}
     }
-    bench
-        .host
-        .server()
-        .execute_outside_transaction("DROP ROLE slow".to_owned())
-        .await
-        .unwrap();
+    bench.host.server().execute_outside_transaction("DROP ROLE slow".to_owned()).await.unwrap();
 
     onboard(&case).await.unwrap();
-    assert_eq!(
-        as_login(&bench, &case, "SELECT count(*) FROM ward")
-            .await
-            .unwrap(),
-        "1"
-    );
+    assert_eq!(as_login(&bench, &case, "SELECT count(*) FROM ward").await.unwrap(), "1");
 }

@@ -35,10 +35,7 @@ async fn run(session: &mut PgConnection, sql: &str) {
 }
 
 async fn step(case: &TestTenant, name: &str, input: &Input) -> Result<Outcome, Error> {
-    let context = Context {
-        input: Some(input),
-        ..case.context()
-    };
+    let context = Context { input: Some(input), ..case.context() };
     fixture::forward(name, &context).await
 }
 
@@ -74,27 +71,19 @@ async fn a_copy_is_written_with_a_certificate_and_swapped_with_the_sources_views
         .database(&name)
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert(&tls.ca);
-    let options = without_certificate
-        .clone()
-        .ssl_client_cert(&tls.agent_cert)
-        .ssl_client_key(&tls.agent_key);
+    let options = without_certificate.clone().ssl_client_cert(&tls.agent_cert).ssl_client_key(&tls.agent_key);
     for refused in [without_certificate, options.clone().database(tenant.as_str())] {
         assert_eq!(Error::from(refused.connect().await.unwrap_err()).code(), "28000");
     }
     let mut applier = Applier::open(options.clone()).await.unwrap();
     assert_eq!(findings(&case).await, [""; 0]);
     let repaired = BTreeSet::from([Rule::Login, Rule::Session, Rule::RoleSetting, Rule::Grant]);
-    repair::tenant(&case.hosting, &case.allowed, tenant, &repaired, None)
-        .await
-        .unwrap();
+    repair::tenant(&case.hosting, &case.allowed, tenant, &repaired, None).await.unwrap();
     assert_eq!(applier.flush(8).await.unwrap(), 8);
     let mut admin = server.control("postgres").await.unwrap();
     for (grant, undo) in [
         ("ALTER ROLE {} CREATEDB", "ALTER ROLE {} NOCREATEDB"),
-        (
-            "ALTER ROLE {} SET work_mem = 1024",
-            "ALTER ROLE {} RESET work_mem",
-        ),
+        ("ALTER ROLE {} SET work_mem = 1024", "ALTER ROLE {} RESET work_mem"),
         ("GRANT pg_monitor TO ctl_move", "REVOKE pg_monitor FROM ctl_move"),
     ] {
         run(&mut admin, &grant.replace("{}", &name)).await;

@@ -45,10 +45,9 @@ async fn without_catalog_edits_values_are_computed_again_and_differences_are_nam
         "table public.price has rows that differ from the backup's",
         "materialized view public.stale has rows that differ from the backup's",
     ];
-    for (catalog_edits, values, lines) in [
-        (Some(&catalog_edits::FOR_RESTORE), "11 6 0 1", &[][..]),
-        (None, "12 6 1 1", &recomputed[..]),
-    ] {
+    for (catalog_edits, values, lines) in
+        [(Some(&catalog_edits::FOR_RESTORE), "11 6 0 1", &[][..]), (None, "12 6 1 1", &recomputed[..])]
+    {
         let loader = side.create(&case.tenant).await.unwrap();
         let restore = Restore {
             server,
@@ -66,11 +65,7 @@ async fn without_catalog_edits_values_are_computed_again_and_differences_are_nam
         let chunks = stream::iter([Ok(bytes.clone().into())]).boxed();
         let (archive, mut differences) = (Archive::open(chunks).await.unwrap(), Differences::default());
         restore.run(archive, None, &mut differences).await.unwrap();
-        let source = compare::Source {
-            manifest: None,
-            recorded: Some(&contents),
-            masked_rows: None,
-        };
+        let source = compare::Source { manifest: None, recorded: Some(&contents), masked_rows: None };
         let compared = source.compare_rows(server, &progress, &name, &mut differences);
         compared.await.unwrap();
         assert_eq!(differences.all(), lines);
@@ -93,10 +88,7 @@ async fn back_up(case: &TestTenant) -> (Vec<u8>, Contents) {
     let (mut out, mut stored) = tokio::io::duplex(1 << 20);
     let recorded = record::pass_on(stdout, &mut out, &relations).await.unwrap();
     pg_dump.wait().await.map_err(dump::dump_failed).unwrap();
-    let contents = recorded
-        .finish(&mut snapshot, &mut out, &relations)
-        .await
-        .unwrap();
+    let contents = recorded.finish(&mut snapshot, &mut out, &relations).await.unwrap();
     drop(out);
     let mut bytes = Vec::new();
     tokio::io::copy(&mut stored, &mut bytes).await.unwrap();

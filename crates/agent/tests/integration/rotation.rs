@@ -21,10 +21,7 @@ use crate::fixture::{TestInstance, TestTenant, forward, undo};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn next(case: &TestTenant) -> Login {
-    Login {
-        slot: case.tenant.active_slot.other(),
-        password: random_password(),
-    }
+    Login { slot: case.tenant.active_slot.other(), password: random_password() }
 }
 
 /// Prepares the other login and makes it the tenant's. Returns the former one.
@@ -42,9 +39,7 @@ fn publish(case: &mut TestTenant) {
 }
 
 async fn log_in(case: &TestTenant, login: &Login) -> Result<PgConnection, Error> {
-    case.host
-        .as_tenant(&case.tenant.id, login.slot.ending(), &login.password)
-        .await
+    case.host.as_tenant(&case.tenant.id, login.slot.ending(), &login.password).await
 }
 
 async fn lets_in(case: &TestTenant, login: &Login) -> bool {
@@ -72,10 +67,7 @@ async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
 #[tokio::test(flavor = "multi_thread")]
 async fn rotations_can_be_repeated_repaired_and_undone() {
     let bench = TestInstance::new().await;
-    Box::pin(the_logins_alternate_and_both_work_until_the_former_is_retired(
-        &bench,
-    ))
-    .await;
+    Box::pin(the_logins_alternate_and_both_work_until_the_former_is_retired(&bench)).await;
     Box::pin(a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(&bench)).await;
     Box::pin(a_changed_password_is_reset_and_only_the_blocking_session_is_ended(&bench)).await;
     Box::pin(a_logins_own_settings_are_reset_before_it_is_used_again(&bench)).await;
@@ -202,16 +194,12 @@ async fn a_tenant_cannot_block_a_rotation_by_locking_its_role() {
     publish(&mut case);
     let mut sleeper = log_in(&case, &former).await.unwrap();
     let mut transaction = sleeper.begin().await.unwrap();
-    sqlx::query("ALTER ROLE CURRENT_USER PASSWORD 'mine'")
-        .execute(&mut *transaction)
-        .await
-        .unwrap();
+    sqlx::query("ALTER ROLE CURRENT_USER PASSWORD 'mine'").execute(&mut *transaction).await.unwrap();
 
     let (stop, held) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let shared = Arc::new((case, former));
-    let holders: Vec<_> = (0..3)
-        .map(|_| tokio::spawn(hold_on(shared.clone(), stop.clone(), held.clone())))
-        .collect();
+    let holders: Vec<_> =
+        (0..3).map(|_| tokio::spawn(hold_on(shared.clone(), stop.clone(), held.clone()))).collect();
     assert_retires(&bench, &shared, &stop, holders).await;
 }
 
@@ -250,11 +238,8 @@ async fn paused_after_authentication(
     let starting = "SELECT count(*) FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass \
                     AND objid = (SELECT oid FROM pg_database WHERE datname = $1)";
     loop {
-        let there: i64 = sqlx::query_scalar(starting)
-            .bind(case.tenant.id.as_str())
-            .fetch_one(&mut control)
-            .await
-            .unwrap();
+        let there: i64 =
+            sqlx::query_scalar(starting).bind(case.tenant.id.as_str()).fetch_one(&mut control).await.unwrap();
         if there > 0 {
             return waiting;
         }
@@ -274,10 +259,7 @@ async fn a_client_that_pauses_after_authentication_is_ended_too() {
         case.forward(step).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, waiting).await;
         let answers = ended.expect("it is inside, or waits still").unwrap();
-        assert!(
-            step != "retire_login" || answers == 0,
-            "its password was good still"
-        );
+        assert!(step != "retire_login" || answers == 0, "its password was good still");
     }
     case.undo_all().await;
 }
@@ -305,11 +287,7 @@ async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() 
     let connecting: Vec<_> = [0, 400, 800]
         .map(|after| {
             let options = slow_login(&bench, &case, &case.login, 1);
-            tokio::spawn(keep_connecting(
-                options,
-                Duration::from_millis(after),
-                stop.clone(),
-            ))
+            tokio::spawn(keep_connecting(options, Duration::from_millis(after), stop.clone()))
         })
         .into();
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -333,12 +311,7 @@ async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
     let database = Ident::of(&case.tenant.id).quoted();
     let let_in = async |is_allowed: bool| {
         let set = format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {is_allowed}");
-        bench
-            .host
-            .server()
-            .execute_outside_transaction(set)
-            .await
-            .unwrap();
+        bench.host.server().execute_outside_transaction(set).await.unwrap();
     };
     let mut inside = log_in(&case, &former).await.unwrap();
     let_in(false).await;
@@ -346,17 +319,10 @@ async fn only_a_leaked_login_is_retired_before_the_new_one_is_verified() {
     let given = bench.host.desired_logins().checksums();
     case.forward("retire_login").await.unwrap_err();
     assert_eq!(usable(&bench.host, &case).await, [Slot::A, Slot::B]);
-    assert_eq!(
-        bench.host.desired_logins().checksums(),
-        given,
-        "it got another password for nothing"
-    );
+    assert_eq!(bench.host.desired_logins().checksums(), given, "it got another password for nothing");
     sqlx::query("SELECT 1").execute(&mut inside).await.unwrap();
 
-    let leaked = Context {
-        leaked: true,
-        ..case.context()
-    };
+    let leaked = Context { leaked: true, ..case.context() };
     forward("retire_login", &leaked).await.unwrap_err();
     assert_eq!(usable(&bench.host, &case).await, [Slot::B]);
     assert!(sqlx::query("SELECT 1").execute(&mut inside).await.is_err());
@@ -409,11 +375,7 @@ async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(benc
     for step in ["prepare_login", "retire_login"] {
         // As if the agent was killed after saving the checksum and before setting the password.
         let (slot, password) = (case.login.slot, &case.login.password);
-        bench
-            .host
-            .desired_logins()
-            .allow(&case.tenant.id, slot.ending(), &verifier(password))
-            .unwrap();
+        bench.host.desired_logins().allow(&case.tenant.id, slot.ending(), &verifier(password)).unwrap();
         let found = case.forward("audit").await.unwrap_err();
         assert!(found.to_string().starts_with("F11"), "{found}");
         case.forward(step).await.unwrap();
@@ -435,14 +397,8 @@ async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<Atomic
             continue;
         };
         while goes_on()
-            && sqlx::query("ALTER ROLE CURRENT_USER SET work_mem = '5MB'")
-                .execute(&mut session)
-                .await
-                .is_ok()
-            && sqlx::raw_sql(AssertSqlSafe(set.clone()))
-                .execute(&mut session)
-                .await
-                .is_ok()
+            && sqlx::query("ALTER ROLE CURRENT_USER SET work_mem = '5MB'").execute(&mut session).await.is_ok()
+            && sqlx::raw_sql(AssertSqlSafe(set.clone())).execute(&mut session).await.is_ok()
         {}
     }
 }
@@ -456,9 +412,8 @@ async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     // As psql's `\password` sends it. PostgreSQL's raw log keeps the statement.
     let same = postgres_protocol::password::scram_sha_256(former.password.as_bytes());
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
-    let alterers: Vec<_> = (0..3)
-        .map(|_| tokio::spawn(alter_on(shared.clone(), same.clone(), stop.clone())))
-        .collect();
+    let alterers: Vec<_> =
+        (0..3).map(|_| tokio::spawn(alter_on(shared.clone(), same.clone(), stop.clone()))).collect();
     assert_retires(&bench, &shared, &stop, alterers).await;
 }
 
@@ -468,10 +423,7 @@ async fn the_former_login_is_retired_while_the_active_one_keeps_changing_its_pas
     let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    let in_use = Login {
-        slot: case.login.slot,
-        password: case.login.password.clone(),
-    };
+    let in_use = Login { slot: case.login.slot, password: case.login.password.clone() };
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, in_use)));
     let alters = tokio::spawn(alter_on(shared.clone(), "mine".to_owned(), stop.clone()));
     let (case, in_use) = &*shared;

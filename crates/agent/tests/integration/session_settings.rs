@@ -42,17 +42,11 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
         // Before the migrations. Only a superuser could make a database load a library.
         if step == "migrate" {
             for (target, skipped) in [
-                (
-                    format!("DATABASE {id}"),
-                    "^local_preload|^default_table|^row_security",
-                ),
+                (format!("DATABASE {id}"), "^local_preload|^default_table|^row_security"),
                 (format!("ROLE {id}_a"), "^$"),
             ] {
                 let spoil = SPOIL.replace("TARGET", &target).replace("SKIPPED", skipped);
-                sqlx::raw_sql(AssertSqlSafe(spoil))
-                    .execute(host.server())
-                    .await
-                    .unwrap();
+                sqlx::raw_sql(AssertSqlSafe(spoil)).execute(host.server()).await.unwrap();
             }
         }
         let outcome = case.forward(step).await;

@@ -42,11 +42,7 @@ impl Standby {
     async fn of(bench: &TestInstance, name: &str) -> Standby {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let mut standby = Standby {
-            folder,
-            port: free_port(),
-            process: None,
-        };
+        let mut standby = Standby { folder, port: free_port(), process: None };
         let owner = std::fs::metadata(&bench.settings.data_dir).unwrap();
         for path in [standby.data(), standby.sockets()] {
             std::fs::create_dir(&path).unwrap();
@@ -55,12 +51,7 @@ impl Standby {
         }
         let password = random_password();
         let given = format!("ALTER ROLE {STANDBY} PASSWORD '{}'", verifier(&password));
-        bench
-            .host
-            .server()
-            .in_one_transaction("postgres", &[given])
-            .await
-            .unwrap();
+        bench.host.server().in_one_transaction("postgres", &[given]).await.unwrap();
 
         // Use the programs of the running instance.
         let pid = std::fs::read_to_string(bench.settings.data_dir.join("postmaster.pid")).unwrap();
@@ -86,11 +77,7 @@ impl Standby {
             .env("PGPASSWORD", password.as_str())
             .output()
             .unwrap();
-        assert!(
-            copied.status.success(),
-            "{}",
-            String::from_utf8_lossy(&copied.stderr)
-        );
+        assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
         let process = program("postgres")
             .arg("-k")
             .arg(standby.sockets())
@@ -103,10 +90,7 @@ impl Standby {
         standby.process = Some(process);
         let until = Instant::now() + TIMEOUT;
         while let Err(error) = standby.control().await {
-            assert!(
-                Instant::now() < until,
-                "standby {name} accepts no connection: {error}"
-            );
+            assert!(Instant::now() < until, "standby {name} accepts no connection: {error}");
             tokio::task::yield_now().await;
         }
         standby
@@ -137,10 +121,7 @@ impl Standby {
             false => ("SELECT pg_wal_replay_pause()", "paused"),
         };
         let mut session = self.control().await.unwrap();
-        sqlx::raw_sql(AssertSqlSafe(sql))
-            .execute(&mut session)
-            .await
-            .unwrap();
+        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut session).await.unwrap();
         let until = Instant::now() + TIMEOUT;
         loop {
             let is: String = sqlx::query_scalar("SELECT pg_get_wal_replay_pause_state()")
@@ -186,24 +167,17 @@ impl Fixture {
     /// Connects to the standby over TLS. The error is the SQLSTATE.
     async fn enters_standby(&self, login: &Login) -> Result<(), String> {
         let database = self.case.tenant.id.as_str();
-        let entered = self
-            .bench
-            .enter_at(self.standby.port, &self.case, login, database);
+        let entered = self.bench.enter_at(self.standby.port, &self.case, login, database);
         let mut session = entered.await?;
-        let follows: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
-            .fetch_one(&mut session)
-            .await
-            .unwrap();
+        let follows: bool =
+            sqlx::query_scalar("SELECT pg_is_in_recovery()").fetch_one(&mut session).await.unwrap();
         assert!(follows, "that is no standby");
         Ok(())
     }
 
     /// Switches to a new login with a random password, and returns the former one.
     fn next_login(&mut self) -> Login {
-        let next = Login {
-            slot: self.case.tenant.active_slot.other(),
-            password: random_password(),
-        };
+        let next = Login { slot: self.case.tenant.active_slot.other(), password: random_password() };
         std::mem::replace(&mut self.case.login, next)
     }
 
@@ -225,23 +199,11 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     fixture.standby.replay(false).await;
     let former = fixture.next_login();
     let behind = fixture.case.forward("prepare_login").await.unwrap_err();
-    assert!(
-        !behind.is_permanent() && behind.code() == "STANDBY_BEHIND",
-        "{behind}"
-    );
-    assert_eq!(
-        behind.to_string(),
-        "1 of 1 standbys are behind: ward at 127.0.0.1"
-    );
+    assert!(!behind.is_permanent() && behind.code() == "STANDBY_BEHIND", "{behind}");
+    assert_eq!(behind.to_string(), "1 of 1 standbys are behind: ward at 127.0.0.1");
     let lags = fixture.bench.host.standby_lags().await.unwrap();
-    assert!(
-        matches!(&lags[..], [lag] if lag.name == "ward" && lag.bytes > 0),
-        "{lags:?}"
-    );
-    assert_eq!(
-        fixture.enters_standby(&fixture.case.login).await,
-        Err(WRONG_PASSWORD.to_owned())
-    );
+    assert!(matches!(&lags[..], [lag] if lag.name == "ward" && lag.bytes > 0), "{lags:?}");
+    assert_eq!(fixture.enters_standby(&fixture.case.login).await, Err(WRONG_PASSWORD.to_owned()));
     fixture.enters_standby(&former).await.unwrap();
     // Undoing an unpublished password does not wait for the paused standby.
     undo("prepare_login", &fixture.case.context()).await.unwrap();
@@ -250,10 +212,7 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     fixture.standby.replay(true).await;
     fixture.case.timeout = Duration::from_secs(60);
     let proof = lines(fixture.case.forward("prepare_login").await.unwrap());
-    assert!(
-        proof.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"),
-        "{proof}"
-    );
+    assert!(proof.ends_with("standbys: 1 of 1 have replayed the change: ward at 127.0.0.1"), "{proof}");
     fixture.enters_standby(&fixture.case.login).await.unwrap();
     fixture.publish();
 
@@ -267,14 +226,8 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     let proof = lines(fixture.case.forward("retire_login").await.unwrap());
     let id = &fixture.case.tenant.id;
     let inside = format!("standbys: open sessions of {id}_a are not terminated on unmanaged standbys");
-    assert!(
-        proof.contains("1 of 1 have replayed the change") && proof.ends_with(&inside),
-        "{proof}"
-    );
-    assert_eq!(
-        fixture.enters_standby(&former).await,
-        Err(WRONG_PASSWORD.to_owned())
-    );
+    assert!(proof.contains("1 of 1 have replayed the change") && proof.ends_with(&inside), "{proof}");
+    assert_eq!(fixture.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
     fixture.enters_standby(&fixture.case.login).await.unwrap();
     // A standby that the settings allow is not an isolation finding.
     fixture.case.forward("audit").await.unwrap();
@@ -286,11 +239,7 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     let data = fixture.standby.data();
     let leaves = async {
         let (case, until) = (&fixture.case, Instant::now() + TIMEOUT);
-        while let Err(code) = fixture
-            .bench
-            .enter(case, &case.login, case.tenant.id.as_str())
-            .await
-        {
+        while let Err(code) = fixture.bench.enter(case, &case.login, case.tenant.id.as_str()).await {
             assert!(Instant::now() < until, "the next login does not work: {code}");
         }
         fixture::quit(&data);
@@ -323,11 +272,7 @@ async fn standbys_are_not_awaited_after_a_leak_or_if_intentionally_delayed() {
     let step = (0, "prepare_login");
     let mut request = order(&fixture.case, step, 1, Duration::from_secs(6));
     let behind = perform(&executor, &request).await.unwrap();
-    assert_eq!(
-        (behind.outcome(), behind.code.as_str()),
-        (Reported::Retry, "STANDBY_BEHIND"),
-        "{behind:?}"
-    );
+    assert_eq!((behind.outcome(), behind.code.as_str()), (Reported::Retry, "STANDBY_BEHIND"), "{behind:?}");
     request = order(&fixture.case, step, 2, Duration::from_secs(6));
     request.leaked = true;
     let report = perform(&executor, &request).await.unwrap();

@@ -14,18 +14,12 @@ use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
 #[tokio::test(flavor = "multi_thread")]
 async fn steps_succeed_or_fail_cleanly_and_leave_nothing() {
     let bench = TestInstance::new().await;
-    Box::pin(onboarding_and_offboarding_can_be_repeated_and_leave_nothing(
-        &bench,
-    ))
-    .await;
+    Box::pin(onboarding_and_offboarding_can_be_repeated_and_leave_nothing(&bench)).await;
     Box::pin(a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed(&bench)).await;
     Box::pin(a_broken_migration_is_final_and_its_undoing_leaves_nothing(&bench)).await;
     Box::pin(anything_left_over_is_named(&bench)).await;
     Box::pin(hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(&bench)).await;
-    Box::pin(a_version_changed_missing_or_twice_is_refused_and_nothing_runs(
-        &bench,
-    ))
-    .await;
+    Box::pin(a_version_changed_missing_or_twice_is_refused_and_nothing_runs(&bench)).await;
     Box::pin(a_tenant_that_locks_its_own_role_is_still_disconnected(&bench)).await;
     Box::pin(hba_rules_that_cannot_be_written_are_rolled_back(&bench)).await;
 }
@@ -33,16 +27,10 @@ async fn steps_succeed_or_fail_cleanly_and_leave_nothing() {
 async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing(bench: &TestInstance) {
     let case = TestTenant::new(bench, "ehr");
     for step in FORWARD {
-        assert!(
-            matches!(case.forward(step).await.unwrap(), Outcome::Done(_)),
-            "{step}"
-        );
+        assert!(matches!(case.forward(step).await.unwrap(), Outcome::Done(_)), "{step}");
     }
     for step in ["create_roles", "create_database", "open_doors", "migrate", "seed"] {
-        assert!(
-            matches!(case.forward(step).await.unwrap(), Outcome::AlreadyTrue(_)),
-            "{step} was not true"
-        );
+        assert!(matches!(case.forward(step).await.unwrap(), Outcome::AlreadyTrue(_)), "{step} was not true");
     }
     let Outcome::Done(proof) = case.forward("probe").await.unwrap() else {
         panic!("a probe always runs again")
@@ -52,10 +40,7 @@ async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing(bench: &Te
         "refused (28000): without TLS",
         "refused (28000): physical replication",
     ] {
-        assert!(
-            proof.lines.iter().any(|line| line == expected),
-            "{expected}: {proof:?}"
-        );
+        assert!(proof.lines.iter().any(|line| line == expected), "{expected}: {proof:?}");
     }
     let tables = case
         .query("SELECT count(*)::text FROM information_schema.tables WHERE table_schema = 'public'")
@@ -75,10 +60,7 @@ async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing(bench: &Test
     }
     let error = case.forward("migrate").await.unwrap_err();
     assert!(error.is_permanent(), "{error}");
-    assert!(
-        error.to_string().contains("V003") && error.code() == "42P01",
-        "{error}"
-    );
+    assert!(error.to_string().contains("V003") && error.code() == "42P01", "{error}");
     let login: Vec<String> = case
         .query("SELECT rolcanlogin::text FROM pg_roles WHERE rolname = current_database() || '_mig'")
         .await;
@@ -116,43 +98,14 @@ async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(benc
         }
     }
     let own = HbaProbe::at(&bench.settings, &a.tenant.id);
-    assert_eq!(
-        own.go().await.unwrap(),
-        HbaProbeResult::AsksForPassword,
-        "the positive control"
-    );
+    assert_eq!(own.go().await.unwrap(), HbaProbeResult::AsksForPassword, "the positive control");
     let refused = |probe: HbaProbe| async move { probe.go().await.unwrap() };
     let rejected = HbaProbeResult::Refused("28000".into());
-    assert_eq!(
-        refused(HbaProbe {
-            database: b.tenant.id.to_string(),
-            ..own.clone()
-        })
-        .await,
-        rejected
-    );
-    assert_eq!(
-        refused(HbaProbe {
-            database: "postgres".into(),
-            ..own.clone()
-        })
-        .await,
-        rejected
-    );
-    assert_eq!(
-        refused(HbaProbe {
-            tls: false,
-            ..own.clone()
-        })
-        .await,
-        rejected
-    );
+    assert_eq!(refused(HbaProbe { database: b.tenant.id.to_string(), ..own.clone() }).await, rejected);
+    assert_eq!(refused(HbaProbe { database: "postgres".into(), ..own.clone() }).await, rejected);
+    assert_eq!(refused(HbaProbe { tls: false, ..own.clone() }).await, rejected);
     for kind in ["true", "database"] {
-        let response = refused(HbaProbe {
-            replication: Some(kind),
-            ..own.clone()
-        })
-        .await;
+        let response = refused(HbaProbe { replication: Some(kind), ..own.clone() }).await;
         // A walsender for its own database passes the rules and fails at the missing attribute, after the password.
         assert!(response == rejected || kind == "database", "{kind}: {response:?}");
     }
@@ -165,11 +118,7 @@ async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(benc
         .await
         .unwrap();
     assert!(!may);
-    assert_eq!(
-        own.go().await.unwrap(),
-        HbaProbeResult::AsksForPassword,
-        "the positive control"
-    );
+    assert_eq!(own.go().await.unwrap(), HbaProbeResult::AsksForPassword, "the positive control");
     a.undo_all().await;
     b.undo_all().await;
 }
@@ -254,9 +203,7 @@ const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM 
 async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     let bench = TestInstance::new().await;
     let files = [("V001__traps.sql", TRAPS), ("V002__bait.sql", BITE)];
-    let case = TestTenant::new(&bench, "ehr")
-        .with_files(&bench, "traps", &files)
-        .with_seed(BITE);
+    let case = TestTenant::new(&bench, "ehr").with_files(&bench, "traps", &files).with_seed(BITE);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         case.forward(step).await.unwrap();
     }
@@ -267,20 +214,11 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     };
     let migrator = format!("{}_mig", case.tenant.id);
     let by_migrator = ["bait", "default", "rule", "schema_migrations", "view"];
-    let expected: Vec<_> = by_migrator
-        .map(|statement| (migrator.clone(), statement.to_owned()))
-        .into();
-    assert_eq!(
-        sprung().await,
-        expected,
-        "the traps work, and spring for the tenant's own role"
-    );
+    let expected: Vec<_> = by_migrator.map(|statement| (migrator.clone(), statement.to_owned())).into();
+    assert_eq!(sprung().await, expected, "the traps work, and spring for the tenant's own role");
     // The same for a seed file.
     let mut again = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
-    sqlx::raw_sql("TRUNCATE traps.sprung")
-        .execute(&mut again)
-        .await
-        .unwrap();
+    sqlx::raw_sql("TRUNCATE traps.sprung").execute(&mut again).await.unwrap();
     case.forward("seed").await.unwrap();
     assert_eq!(sprung().await, expected, "they spring in a seed");
     // The probe and the isolation check set off none of them.
@@ -302,10 +240,8 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
 }
 
 async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs(bench: &TestInstance) {
-    let good: &[(&str, &str)] = &[
-        ("V001__a.sql", "CREATE TABLE a ();"),
-        ("V002__b.sql", "CREATE TABLE b ();"),
-    ];
+    let good: &[(&str, &str)] =
+        &[("V001__a.sql", "CREATE TABLE a ();"), ("V002__b.sql", "CREATE TABLE b ();")];
     let case = TestTenant::new(bench, "ehr").with_files(bench, "own", good);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         case.forward(step).await.unwrap();
@@ -316,10 +252,7 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs(bench: &
         let case = &case;
         async move {
             let error = case.forward("migrate").await.unwrap_err();
-            assert!(
-                error.is_permanent() && error.to_string().contains(why),
-                "{why}: {error}"
-            );
+            assert!(error.is_permanent() && error.to_string().contains(why), "{why}: {error}");
         }
     };
     std::fs::write(folder.join("V002__b.sql"), "CREATE TABLE c ();").unwrap();
@@ -328,23 +261,11 @@ async fn a_version_changed_missing_or_twice_is_refused_and_nothing_runs(bench: &
     let old = hex::encode(Sha256::digest("CREATE TABLE b ();"));
     std::fs::write(folder.join("versions.toml"), manifest.replace(&old, &sum)).unwrap();
     refused("has changed since it was applied").await;
-    std::fs::write(
-        folder.join("versions.toml"),
-        manifest.replace("number = 2", "number = 3"),
-    )
-    .unwrap();
+    std::fs::write(folder.join("versions.toml"), manifest.replace("number = 2", "number = 3")).unwrap();
     refused("version 2 is missing").await;
-    std::fs::write(
-        folder.join("versions.toml"),
-        manifest.replace("number = 2", "number = 1"),
-    )
-    .unwrap();
+    std::fs::write(folder.join("versions.toml"), manifest.replace("number = 2", "number = 1")).unwrap();
     refused("version 1 is listed twice").await;
-    std::fs::write(
-        folder.join("versions.toml"),
-        manifest.replace("V002__b.sql", "../V002__b.sql"),
-    )
-    .unwrap();
+    std::fs::write(folder.join("versions.toml"), manifest.replace("V002__b.sql", "../V002__b.sql")).unwrap();
     refused("is outside the folder").await;
     case.undo_all().await;
 }
@@ -367,10 +288,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     let before = pid();
     // The second agent has to replace rules that refuse it.
     std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
-    sqlx::query("SELECT pg_reload_conf()")
-        .execute(first.server())
-        .await
-        .unwrap();
+    sqlx::query("SELECT pg_reload_conf()").execute(first.server()).await.unwrap();
     drop(first);
     let second = Host::start(settings.clone(), Tasks::default()).await.unwrap();
     assert_eq!(pid(), before, "it was started twice");
@@ -386,11 +304,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
             && !health.system_identifier.is_empty(),
         "{health:?}"
     );
-    assert_eq!(
-        (second.postmaster().starts(), health.connections_limit),
-        (0, 500),
-        "{health:?}"
-    );
+    assert_eq!((second.postmaster().starts(), health.connections_limit), (0, 500), "{health:?}");
     // Creating the agent's databases has used some transaction ids.
     assert!((1..1_000_000).contains(&health.xid_age), "{health:?}");
 
@@ -409,10 +323,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     assert_eq!(second.health().await.check, CheckResult::Answered);
     // This stopped child holds the shared memory, so a new postmaster cannot start until it exits.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
-    let straggler: i32 = sqlx::query_scalar(straggler)
-        .fetch_one(second.server())
-        .await
-        .unwrap();
+    let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(second.server()).await.unwrap();
     let straggler = rustix::process::Pid::from_raw(straggler).unwrap();
     rustix::process::kill_process(straggler, rustix::process::Signal::STOP).unwrap();
     signal(rustix::process::Signal::KILL);
@@ -452,11 +363,7 @@ async fn hba_rules_that_cannot_be_written_are_rolled_back(bench: &TestInstance) 
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
     let other = TestTenant::new(bench, "ehr");
-    let error = other
-        .host
-        .hba()
-        .set_allowlist(&other.tenant.id, Some(vec![]))
-        .await;
+    let error = other.host.hba().set_allowlist(&other.tenant.id, Some(vec![])).await;
     std::fs::remove_dir(&draft).unwrap();
     assert!(error.is_err());
     assert_eq!(other.host.hba().allowlist_of(&other.tenant.id), None);
@@ -476,29 +383,16 @@ async fn hba_rules_that_postgresql_rejects_are_rolled_back() {
     let hba = bench.settings.data_dir.join("pg_hba.conf");
     let before = std::fs::read_to_string(&hba).unwrap();
     // With TLS off, PostgreSQL reports every `hostssl` line as an error.
-    bench
-        .host
-        .server()
-        .execute_outside_transaction("ALTER SYSTEM SET ssl = off".into())
-        .await
-        .unwrap();
+    bench.host.server().execute_outside_transaction("ALTER SYSTEM SET ssl = off".into()).await.unwrap();
     bench.reload().await;
     case.tenant.allowlist = vec![Cidr::parse("10.2.0.0/16").unwrap()];
     let refused = case.forward("change_doors").await.unwrap_err();
     assert!(refused.is_permanent() && refused.code() == "HBA", "{refused}");
-    assert!(
-        refused.to_string().contains("the HBA rules are unchanged"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("the HBA rules are unchanged"), "{refused}");
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
     assert_eq!(bench.host.hba().allowlist_of(&case.tenant.id), Some(vec![]));
 
-    bench
-        .host
-        .server()
-        .execute_outside_transaction("ALTER SYSTEM RESET ssl".into())
-        .await
-        .unwrap();
+    bench.host.server().execute_outside_transaction("ALTER SYSTEM RESET ssl".into()).await.unwrap();
     bench.reload().await;
     let own = HbaProbe::at(&bench.settings, &case.tenant.id);
     assert_eq!(own.go().await.unwrap(), HbaProbeResult::AsksForPassword);
@@ -512,25 +406,16 @@ async fn a_tenant_that_locks_its_own_role_is_still_disconnected(bench: &TestInst
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
-    let mut session = case
-        .host
-        .as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password)
-        .await
-        .unwrap();
+    let mut session =
+        case.host.as_tenant(&case.tenant.id, RoleSuffix::A, &case.login.password).await.unwrap();
     sqlx::raw_sql(
         "SET idle_in_transaction_session_timeout = 0; BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'mine'",
     )
     .execute(&mut session)
     .await
     .unwrap();
-    assert!(matches!(
-        case.forward("close_doors").await.unwrap(),
-        Outcome::Done(_)
-    ));
-    assert!(
-        sqlx::query("SELECT 1").execute(&mut session).await.is_err(),
-        "its session goes on"
-    );
+    assert!(matches!(case.forward("close_doors").await.unwrap(), Outcome::Done(_)));
+    assert!(sqlx::query("SELECT 1").execute(&mut session).await.is_err(), "its session goes on");
     case.undo_all().await;
 }
 
@@ -561,10 +446,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
         let holder = bench.host.as_tenant(&neighbour.tenant.id, RoleSuffix::A, login);
         let mut holder = holder.await.unwrap();
         let hold = format!("SET idle_in_transaction_session_timeout = 0; BEGIN; {names}");
-        sqlx::raw_sql(sqlx::AssertSqlSafe(hold))
-            .execute(&mut holder)
-            .await
-            .unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(hold)).execute(&mut holder).await.unwrap();
         holders.push(holder);
     }
     gone.undo_all().await;

@@ -102,23 +102,17 @@ async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     let holder = hold_up(&bench, &case).await;
     let limit = Duration::from_secs(2);
     let began = Instant::now();
-    let hung: StepReport = perform(&executor, &order(&case, (3, "migrate"), 1, limit))
-        .await
-        .unwrap();
+    let hung: StepReport = perform(&executor, &order(&case, (3, "migrate"), 1, limit)).await.unwrap();
     assert!(began.elapsed() >= limit, "it had its time");
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
     // A repeated order is answered from the journal.
-    let again = perform(&executor, &order(&case, (3, "migrate"), 1, limit))
-        .await
-        .unwrap();
+    let again = perform(&executor, &order(&case, (3, "migrate"), 1, limit)).await.unwrap();
     assert_eq!(again, hung);
 
     holder.close().await.unwrap();
-    let done = perform(&executor, &order(&case, (3, "migrate"), 2, limit * 30))
-        .await
-        .unwrap();
+    let done = perform(&executor, &order(&case, (3, "migrate"), 2, limit * 30)).await.unwrap();
     assert_eq!(done.outcome(), Reported::AlreadyTrue, "{done:?}");
     assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
 }
@@ -142,11 +136,7 @@ async fn a_hung_step_is_abandoned_when_its_operation_rolls_back() {
     let both = tokio::time::timeout(Duration::from_secs(60), both).await;
     let (hung, undone) = both.expect("what hung was waited for");
     let hung = hung.unwrap();
-    assert_eq!(
-        (hung.outcome(), hung.code.as_str()),
-        (Reported::Retry, "OVERTAKEN"),
-        "{hung:?}"
-    );
+    assert_eq!((hung.outcome(), hung.code.as_str()), (Reported::Retry, "OVERTAKEN"), "{hung:?}");
     assert_eq!(undone.outcome(), Reported::Done, "{undone:?}");
     assert_eq!(migrating(&bench).await, 0, "the session of the try that hung");
 }
@@ -183,10 +173,8 @@ async fn sleeping(bench: &TestInstance) -> i64 {
 
 /// An executor with its journal and fence in this folder.
 fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
-    let given = FixedCredential(Login {
-        slot: Slot::A,
-        password: Zeroizing::new(case.login.password.to_string()),
-    });
+    let given =
+        FixedCredential(Login { slot: Slot::A, password: Zeroizing::new(case.login.password.to_string()) });
     Arc::new(StepExecutor::new(
         bench.host.clone(),
         Journal::open(folder).unwrap(),
@@ -199,16 +187,8 @@ fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepE
 
 /// Blocks the tenant's migrations until the returned session ends.
 async fn hold_up(bench: &TestInstance, case: &TestTenant) -> PgConnection {
-    let mut holder = bench
-        .host
-        .server()
-        .control(case.tenant.id.as_str())
-        .await
-        .unwrap();
-    sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations")
-        .execute(&mut holder)
-        .await
-        .unwrap();
+    let mut holder = bench.host.server().control(case.tenant.id.as_str()).await.unwrap();
+    sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations").execute(&mut holder).await.unwrap();
     holder
 }
 
@@ -236,20 +216,9 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     // The new epoch cannot be saved, so the step does not run.
     disk.fill();
     let refused = ask((0, "create_roles"), 1).await;
-    assert_eq!(
-        (refused.outcome(), refused.code.as_str()),
-        (Reported::Retry, "AGENT_DISK"),
-        "{refused:?}"
-    );
-    assert!(
-        refused.error.contains("the new epoch") && refused.error.contains("No space"),
-        "{refused:?}"
-    );
-    assert_eq!(
-        roles_of(&bench, &case).await,
-        0,
-        "an order was obeyed before its epoch was kept"
-    );
+    assert_eq!((refused.outcome(), refused.code.as_str()), (Reported::Retry, "AGENT_DISK"), "{refused:?}");
+    assert!(refused.error.contains("the new epoch") && refused.error.contains("No space"), "{refused:?}");
+    assert_eq!(roles_of(&bench, &case).await, 0, "an order was obeyed before its epoch was kept");
 
     disk.clear();
     let done = ask((0, "create_roles"), 2).await;
@@ -257,11 +226,7 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     assert!(roles_of(&bench, &case).await > 0);
     disk.fill();
     let lost = ask((1, "create_database"), 1).await;
-    assert_eq!(
-        (lost.outcome(), lost.code.as_str()),
-        (Reported::Retry, "AGENT_DISK"),
-        "{lost:?}"
-    );
+    assert_eq!((lost.outcome(), lost.code.as_str()), (Reported::Retry, "AGENT_DISK"), "{lost:?}");
     assert!(lost.error.contains("the outcome"), "{lost:?}");
     let report = ask((0, "create_roles"), 2).await;
     assert_eq!(report, done, "what was kept before is known");
@@ -272,11 +237,7 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     let found = waits.await.unwrap();
     assert_eq!(found.outcome(), Reported::AlreadyTrue, "{found:?}");
     let reopened = Journal::open(&disk.0).unwrap();
-    assert_eq!(
-        reopened.recall(found.key.as_ref().unwrap()),
-        Some(found),
-        "the reported outcome is on disk"
-    );
+    assert_eq!(reopened.recall(found.key.as_ref().unwrap()), Some(found), "the reported outcome is on disk");
 }
 
 async fn roles_of(bench: &TestInstance, case: &TestTenant) -> i64 {
@@ -312,10 +273,7 @@ async fn a_step_waits_within_its_timeout_for_a_server_that_is_down_or_full() {
     let mut watchdogs = 0_i64;
     while sessions.len() as i64 + watchdogs < 20 {
         sessions.extend(bench.host.server().control("postgres").await);
-        watchdogs = sqlx::query_scalar(kept)
-            .fetch_one(&mut sessions[0])
-            .await
-            .unwrap();
+        watchdogs = sqlx::query_scalar(kept).fetch_one(&mut sessions[0]).await.unwrap();
     }
     let full = "PostgreSQL has no free connection: close some, or raise the limit (SQLSTATE 53300)";
     assert_waits_and_fails(&executor, &case, database, ("53300", full)).await;
@@ -346,8 +304,5 @@ async fn assert_waits_and_fails(
         (Reported::Retry, why.0, why.1)
     );
     let took = began.elapsed();
-    assert!(
-        limit / 2 < took && took < limit,
-        "{took:?}: it has the step's time, and no more"
-    );
+    assert!(limit / 2 < took && took < limit, "{took:?}: it has the step's time, and no more");
 }

@@ -35,9 +35,7 @@ impl Group {
         self.revision = self.revision.next();
         for (name, value) in settings {
             let (value, revision) = ((*value).to_owned(), self.revision);
-            self.config
-                .settings
-                .insert((*name).to_owned(), Setting { value, revision });
+            self.config.settings.insert((*name).to_owned(), Setting { value, revision });
         }
         self.config.revision = self.revision;
         self.send().await;
@@ -59,27 +57,19 @@ impl Group {
     }
 
     async fn send(&self) {
-        apply_config(&self.bench.host, &self.config, self.revision)
-            .await
-            .unwrap();
+        apply_config(&self.bench.host, &self.config, self.revision).await.unwrap();
     }
 
     /// Stops PostgreSQL and the agent, and starts both without a registry.
     async fn reboot(&mut self) {
         self.bench.host.supervisor().stop().await.unwrap();
-        self.bench.host = Host::start(self.bench.settings.clone(), Tasks::default())
-            .await
-            .unwrap();
+        self.bench.host = Host::start(self.bench.settings.clone(), Tasks::default()).await.unwrap();
     }
 
     async fn expect(&self, name: &str, state: SettingState, running: &str, message: &str) {
         let status = settings_status(&self.bench.host).await.unwrap();
         let setting = &status.settings[name];
-        assert_eq!(
-            (setting.state, setting.running.as_str()),
-            (state, running),
-            "{name}: {setting:?}"
-        );
+        assert_eq!((setting.state, setting.running.as_str()), (state, running), "{name}: {setting:?}");
         assert!(setting.message.contains(message), "{name}: {setting:?}");
     }
 
@@ -93,10 +83,7 @@ impl Group {
         let found = reeve_host::isolation::check(&self.bench.host, &allowed, CheckTarget::All(&tenants))
             .await
             .unwrap();
-        found
-            .into_iter()
-            .map(|found| (found.rule, found.subject))
-            .collect()
+        found.into_iter().map(|found| (found.rule, found.subject)).collect()
     }
 }
 
@@ -104,9 +91,7 @@ impl Group {
 async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
     let mut group = Group::new().await;
     group.expect("shared_buffers", Applied, "64MB", "").await;
-    group
-        .set(&[("work_mem", "8MB"), ("timezone", "Asia/Ho_Chi_Minh")])
-        .await;
+    group.set(&[("work_mem", "8MB"), ("timezone", "Asia/Ho_Chi_Minh")]).await;
     let text = r"a\' fsync = off # \";
     group
         .set(&[
@@ -120,42 +105,22 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
             ("temp_buffers", "8MB'\nfsync = 'off"),
         ])
         .await;
-    group
-        .expect(
-            "work_mem",
-            Rejected,
-            "8MB",
-            "\"8mb\". Valid units for this parameter are",
-        )
-        .await;
-    group
-        .expect("wrok_mem", Rejected, "", "unrecognized configuration parameter")
-        .await;
+    group.expect("work_mem", Rejected, "8MB", "\"8mb\". Valid units for this parameter are").await;
+    group.expect("wrok_mem", Rejected, "", "unrecognized configuration parameter").await;
     group.expect("random_page_cost", Applied, "1.1", "").await;
     group.expect("timezone", Applied, "Asia/Ho_Chi_Minh", "").await;
-    group
-        .expect(
-            "default_text_search_config",
-            Rejected,
-            "pg_catalog.simple",
-            "invalid",
-        )
-        .await;
+    group.expect("default_text_search_config", Rejected, "pg_catalog.simple", "invalid").await;
     let in_file = sqlx::query_scalar("SELECT setting FROM pg_file_settings WHERE name = 'application_name'");
     let in_file: String = in_file.fetch_one(group.bench.host.server()).await.unwrap();
     assert_eq!(in_file, text);
-    group
-        .expect("fsync", Rejected, "on", "fsync cannot be changed")
-        .await;
+    group.expect("fsync", Rejected, "on", "fsync cannot be changed").await;
     group.expect("temp_buffers", Rejected, "8MB", "one line").await;
     assert_eq!(group.findings().await, []);
 
     group.unset("work_mem").await;
     group.expect("work_mem", Applied, "4MB", "").await;
     // A copy from a node that is behind changes nothing.
-    apply_config(&group.bench.host, &Config::default(), Revision(1))
-        .await
-        .unwrap();
+    apply_config(&group.bench.host, &Config::default(), Revision(1)).await.unwrap();
     group.reboot().await;
     group.expect("random_page_cost", Applied, "1.1", "").await;
     group.expect("wrok_mem", Rejected, "", "unrecognized").await;
@@ -165,49 +130,29 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
 async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     let mut group = Group::new().await;
     group.set(&[("max_pred_locks_per_transaction", "100")]).await;
-    group
-        .expect("max_pred_locks_per_transaction", PendingRestart, "64", "")
-        .await;
+    group.expect("max_pred_locks_per_transaction", PendingRestart, "64", "").await;
     group.unset("max_pred_locks_per_transaction").await;
     let status = settings_status(&group.bench.host).await.unwrap();
-    assert!(
-        !status.settings.contains_key("max_pred_locks_per_transaction"),
-        "{status:?}"
-    );
+    assert!(!status.settings.contains_key("max_pred_locks_per_transaction"), "{status:?}");
 
-    group
-        .set(&[
-            ("shared_buffers", "32MB"),
-            ("shared_preload_libraries", "pg_stat_statements"),
-        ])
-        .await;
+    group.set(&[("shared_buffers", "32MB"), ("shared_preload_libraries", "pg_stat_statements")]).await;
     group.expect("shared_buffers", PendingRestart, "64MB", "").await;
     group.restart().await;
     group.expect("shared_buffers", Applied, "32MB", "").await;
-    group
-        .expect("shared_preload_libraries", Applied, "pg_stat_statements", "")
-        .await;
+    group.expect("shared_preload_libraries", Applied, "pg_stat_statements", "").await;
 
     group.set(&[("shared_buffers", "7TB"), ("work_mem", "8MB")]).await;
     group.restart().await;
-    group
-        .expect("shared_buffers", Rejected, "32MB", "shared memory")
-        .await;
+    group.expect("shared_buffers", Rejected, "32MB", "shared memory").await;
     group.expect("work_mem", Applied, "8MB", "").await;
 
     // A reload accepts this value, and the next start does not, whatever the reason for that start.
-    group
-        .set(&[("min_wal_size", "2MB"), ("max_connections", "50")])
-        .await;
+    group.set(&[("min_wal_size", "2MB"), ("max_connections", "50")]).await;
     group.expect("min_wal_size", Applied, "2MB", "").await;
     group.reboot().await;
-    group
-        .expect("min_wal_size", Rejected, "80MB", "must be at least twice")
-        .await;
+    group.expect("min_wal_size", Rejected, "80MB", "must be at least twice").await;
     group.expect("max_connections", Applied, "50", "").await;
-    group
-        .expect("shared_buffers", Rejected, "32MB", "shared memory")
-        .await;
+    group.expect("shared_buffers", Rejected, "32MB", "shared memory").await;
     assert_eq!(group.findings().await, []);
 
     group.unset("shared_preload_libraries").await;
@@ -243,9 +188,7 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
         } => {}
         () = group.send() => panic!("the restart was not interrupted"),
     }
-    group.bench.host = Host::start(group.bench.settings.clone(), Tasks::default())
-        .await
-        .unwrap();
+    group.bench.host = Host::start(group.bench.settings.clone(), Tasks::default()).await.unwrap();
     let third = group.postmaster();
     assert_ne!(third, second);
     group.send().await;
@@ -258,49 +201,26 @@ async fn a_request_restarts_postgres_once_also_if_the_agent_crashes_half_way() {
 async fn only_a_protected_alter_system_blocks_onboarding() {
     let mut group = Group::new().await;
     let host = group.bench.host.clone();
-    host.server()
-        .execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into())
-        .await
-        .unwrap();
+    host.server().execute_outside_transaction("ALTER SYSTEM SET work_mem = '16MB'".into()).await.unwrap();
     // Limits that are meant for tenants must not end the agent's own sessions.
-    group
-        .set(&[
-            ("work_mem", "8MB"),
-            ("statement_timeout", "1ms"),
-            ("lock_timeout", "1ms"),
-        ])
-        .await;
-    group
-        .expect("work_mem", Overridden, "16MB", "ALTER SYSTEM RESET work_mem")
-        .await;
-    let warning = (
-        Rule::RoleSetting,
-        "setting work_mem: set by ALTER SYSTEM or another file".to_owned(),
-    );
+    group.set(&[("work_mem", "8MB"), ("statement_timeout", "1ms"), ("lock_timeout", "1ms")]).await;
+    group.expect("work_mem", Overridden, "16MB", "ALTER SYSTEM RESET work_mem").await;
+    let warning = (Rule::RoleSetting, "setting work_mem: set by ALTER SYSTEM or another file".to_owned());
     assert_eq!(group.findings().await, [warning]);
     let case = TestTenant::onboarded(&group.bench).await;
 
-    for (name, value) in [
-        ("synchronous_commit", "off"),
-        ("shared_preload_libraries", "auto_explain"),
-    ] {
+    for (name, value) in [("synchronous_commit", "off"), ("shared_preload_libraries", "auto_explain")] {
         host.server()
             .execute_outside_transaction(format!("ALTER SYSTEM SET {name} = {value}"))
             .await
             .unwrap();
         let refused = case.forward("audit").await.unwrap_err().to_string();
         assert!(refused.starts_with(&format!("F12: setting {name}")), "{refused}");
-        host.server()
-            .execute_outside_transaction(format!("ALTER SYSTEM RESET {name}"))
-            .await
-            .unwrap();
+        host.server().execute_outside_transaction(format!("ALTER SYSTEM RESET {name}")).await.unwrap();
     }
     // No setting that the isolation check insists on can be changed through the registry.
     for (name, _) in host.config_files().wanted_settings() {
-        assert!(
-            reeve_domain::group::protected::protection(name, "x").is_some(),
-            "{name}"
-        );
+        assert!(reeve_domain::group::protected::protection(name, "x").is_some(), "{name}");
     }
 }
 
@@ -314,10 +234,9 @@ async fn a_locale_sorts_vietnamese_names_and_an_unknown_one_is_refused() {
     };
     // Vietnamese has Ă and Â as letters of their own after A; ICU's root locale would put Ăn before Anh.
     let sorted = "SELECT name FROM unnest(ARRAY['Vũ', 'Đặng', 'Ăn', 'Ánh', 'anh', 'Dũng', 'An', 'Ân']) name ORDER BY name";
-    for (locale, expected) in [
-        ("vi-VN", "An anh Ánh Ăn Ân Dũng Đặng Vũ"),
-        ("", "An Dũng Vũ anh Ánh Ân Ăn Đặng"),
-    ] {
+    for (locale, expected) in
+        [("vi-VN", "An anh Ánh Ăn Ân Dũng Đặng Vũ"), ("", "An Dũng Vũ anh Ánh Ân Ăn Đặng")]
+    {
         let case = case(locale);
         case.onboard().await;
         assert_eq!(case.query(sorted).await.join(" "), expected);
@@ -327,10 +246,9 @@ async fn a_locale_sorts_vietnamese_names_and_an_unknown_one_is_refused() {
         case.forward("create_roles").await.unwrap();
         match (case.forward("create_database").await, unknown_part) {
             (Ok(_), None) => {}
-            (Err(error), Some(part)) => assert!(
-                error.is_permanent() && error.to_string().contains(&format!("\"{part}\"")),
-                "{error}"
-            ),
+            (Err(error), Some(part)) => {
+                assert!(error.is_permanent() && error.to_string().contains(&format!("\"{part}\"")), "{error}")
+            }
             (outcome, _) => panic!("{locale}: {outcome:?}"),
         }
     }

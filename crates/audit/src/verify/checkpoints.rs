@@ -55,10 +55,8 @@ pub(super) async fn verify(
         match Signed::parse(&bytes) {
             Err(why) => report.add(Kind::Altered, number, format!("checkpoint {number}: {why}")),
             Ok(signed) if signed.checkpoint.number != number => {
-                let detail = format!(
-                    "checkpoint {number} is a copy of checkpoint {}",
-                    signed.checkpoint.number
-                );
+                let detail =
+                    format!("checkpoint {number} is a copy of checkpoint {}", signed.checkpoint.number);
                 report.add(Kind::Altered, number, detail);
             }
             Ok(signed) => {
@@ -90,10 +88,7 @@ impl History {
         let before = report.newest.take().map(|before| before.checkpoint);
         let (key_before, id_before) = before.map(|before| (before.key, before.cluster_id)).unzip();
         if key_before != Some(checkpoint.key) && !trust.allows(checkpoint.key) {
-            let detail = format!(
-                "from checkpoint {number} on, another key signs: {}",
-                checkpoint.key
-            );
+            let detail = format!("from checkpoint {number} on, another key signs: {}", checkpoint.key);
             report.add(Kind::UnknownKey, number, detail);
         }
         if id_before.is_some_and(|id| id != checkpoint.cluster_id) {
@@ -132,26 +127,17 @@ impl History {
 
     /// Whoever controls the registry can shorten the retention, so the auditor's own figure counts.
     fn check_expiry(&self, trust: &Trust, now: Stamp, report: &mut Report) {
-        let through = self
-            .expiry
-            .held
-            .values()
-            .copied()
-            .fold(self.expiry.through, u64::max);
+        let through = self.expiry.held.values().copied().fold(self.expiry.through, u64::max);
         if through == 0 {
             return;
         }
         let signed = self.times.range(through..).next();
         let signed = signed.map_or(now, |(_, time)| Stamp(*time));
-        let expired = format!(
-            "the records up to checkpoint {through} of {} have expired",
-            layout::day(signed)
-        );
+        let expired =
+            format!("the records up to checkpoint {through} of {} have expired", layout::day(signed));
         let days = trust.retention_days;
         match now.millis_since(signed) >= u64::from(days) * DAY_MS {
-            true => report
-                .notes
-                .push(format!("{expired}, unless a legal hold protected them")),
+            true => report.notes.push(format!("{expired}, unless a legal hold protected them")),
             false => {
                 let detail = format!("{expired} before they were {days} days old (--retention-days)");
                 report.add(Kind::ExpiredEarly, through, detail);

@@ -39,23 +39,13 @@ pub(super) async fn verify(
             parts.entry(name.id.clone()).or_default().push((name, object));
         }
     }
-    let unknown = trust
-        .members
-        .iter()
-        .flatten()
-        .filter(|member| !history.members.contains_key(*member));
+    let unknown = trust.members.iter().flatten().filter(|member| !history.members.contains_key(*member));
     for member in unknown {
-        report
-            .not_checked
-            .push(format!("member {member}, which no checkpoint names"));
+        report.not_checked.push(format!("member {member}, which no checkpoint names"));
     }
     let mut unsigned = 0;
     for (member, heads) in &history.members {
-        if trust
-            .members
-            .as_ref()
-            .is_some_and(|wanted| !wanted.contains(member))
-        {
+        if trust.members.as_ref().is_some_and(|wanted| !wanted.contains(member)) {
             entries.remove(member);
             report.not_checked.push(format!("the records of member {member}"));
             continue;
@@ -197,10 +187,7 @@ impl<'a> Chain<'a> {
             }
             if copies.is_empty() {
                 let owner = if tenant.is_empty() { "the server" } else { tenant };
-                let detail = format!(
-                    "the store lacks the records of {owner} that {} lists",
-                    object.name
-                );
+                let detail = format!("the store lacks the records of {owner} that {} lists", object.name);
                 report.add(Kind::Missing, number, detail);
                 continue;
             }
@@ -209,11 +196,7 @@ impl<'a> Chain<'a> {
                 let is_intact = part.is_ok_and(|part| part.hash == hash && part.records.contains_key(tenant));
                 // A search finds a part by its name.
                 if !is_intact || !objects::is_name_of(name, summary) {
-                    report.add(
-                        Kind::Altered,
-                        number,
-                        format!("{} was altered or renamed", copy.name),
-                    );
+                    report.add(Kind::Altered, number, format!("{} was altered or renamed", copy.name));
                 }
             }
             report.database_records += u64::from(summary.records);
@@ -228,14 +211,8 @@ impl<'a> Chain<'a> {
             Some(before) if segment.follows(before) => {}
             None if starts || entry > 1 => {}
             Some(before) if starts && before.chain_id != segment.header.chain_id => {
-                report.notes.push(format!(
-                    "member {member} started a new chain with segment {entry}"
-                ));
-                let signed = self
-                    .heads
-                    .range(..entry)
-                    .next_back()
-                    .map_or(0, |(signed, _)| *signed);
+                report.notes.push(format!("member {member} started a new chain with segment {entry}"));
+                let signed = self.heads.range(..entry).next_back().map_or(0, |(signed, _)| *signed);
                 if signed + 1 < entry {
                     let segments = range("segment", signed + 1, entry - 1);
                     let text =
@@ -255,27 +232,16 @@ impl<'a> Chain<'a> {
     }
 
     fn missing(&self, first: u64, last: u64, report: &mut Report) {
-        let detail = format!(
-            "the store lacks {} of member {}",
-            range("segment", first, last),
-            self.member
-        );
+        let detail = format!("the store lacks {} of member {}", range("segment", first, last), self.member);
         report.add(Kind::Missing, self.checkpoint_of(first), detail);
     }
 
     fn signed_head(&self, entry: u64) -> Option<Head> {
         let (_, head) = self.heads.get(&entry)?.first()?;
-        Some(Head {
-            chain_id: head.chain_id.clone(),
-            sequence: head.sequence,
-            hash: head.hash.0.to_vec(),
-        })
+        Some(Head { chain_id: head.chain_id.clone(), sequence: head.sequence, hash: head.hash.0.to_vec() })
     }
 
     fn checkpoint_of(&self, entry: u64) -> u64 {
-        self.covered
-            .range(entry..)
-            .next()
-            .map_or(0, |(_, number)| *number)
+        self.covered.range(entry..).next().map_or(0, |(_, number)| *number)
     }
 }

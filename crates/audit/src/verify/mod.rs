@@ -82,10 +82,7 @@ impl Trust {
 
     /// What cannot be checked for lack of a key or a checkpoint.
     pub fn not_checked(&self) -> Vec<String> {
-        let key = self
-            .keys
-            .is_empty()
-            .then(|| "that the fleet's key signed it (no --public-key)".to_owned());
+        let key = self.keys.is_empty().then(|| "that the fleet's key signed it (no --public-key)".to_owned());
         let history = match &self.checkpoint {
             None => {
                 "that it was not rewritten from its start, forked or cut off (no --checkpoint)".to_owned()
@@ -101,20 +98,13 @@ impl Trust {
 
 impl Report {
     fn add(&mut self, kind: Kind, checkpoint: u64, detail: String) {
-        self.problems.push(Problem {
-            kind,
-            checkpoint,
-            detail,
-        });
+        self.problems.push(Problem { kind, checkpoint, detail });
     }
 }
 
 /// Reads several stores as one, for a fleet that has regional stores or has changed its own. An error means that reading failed.
 pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Report, StoreError> {
-    let mut report = Report {
-        not_checked: trust.not_checked(),
-        ..Report::default()
-    };
+    let mut report = Report { not_checked: trust.not_checked(), ..Report::default() };
     let history = checkpoints::verify(stores, trust, now, &mut report).await?;
     shards::verify(stores, &history, &mut report).await?;
     members::verify(stores, &history, trust, &mut report).await?;
@@ -122,15 +112,12 @@ pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Repor
     for store in stores {
         store.check_in_place().await?;
     }
-    report
-        .problems
-        .sort_by_key(|problem| (problem.kind, problem.checkpoint));
+    report.problems.sort_by_key(|problem| (problem.kind, problem.checkpoint));
     let is_accepted = |problem: &Problem| {
         matches!(problem.kind, Kind::Fork | Kind::Gap) && trust.accepted.contains(&problem.checkpoint)
     };
-    (report.accepted, report.problems) = std::mem::take(&mut report.problems)
-        .into_iter()
-        .partition(is_accepted);
+    (report.accepted, report.problems) =
+        std::mem::take(&mut report.problems).into_iter().partition(is_accepted);
     Ok(report)
 }
 
@@ -154,10 +141,7 @@ async fn list<'a>(stores: &'a [Store], folder: &str) -> Result<Vec<Object<'a>>, 
         let names = objects::list(store, folder).await?;
         found.extend(names.into_iter().map(|name| (name, store)));
     }
-    Ok(found
-        .into_iter()
-        .map(|(name, store)| Object { store, name })
-        .collect())
+    Ok(found.into_iter().map(|(name, store)| Object { store, name }).collect())
 }
 
 /// "checkpoint 3", or "checkpoints 3 to 5".

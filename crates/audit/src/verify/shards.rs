@@ -35,9 +35,7 @@ pub(super) async fn verify(
     }
     let mut unsigned = 0;
     for (shard, objects) in by_shard {
-        let reads = objects
-            .into_iter()
-            .map(|object| async move { (object, object.read().await) });
+        let reads = objects.into_iter().map(|object| async move { (object, object.read().await) });
         let mut reads = stream::iter(reads).buffered(PARALLEL);
         let mut links = HashMap::new();
         while let Some((object, bytes)) = reads.next().await {
@@ -77,10 +75,7 @@ fn read_links(shard: &str, bytes: &[u8], links: &mut HashMap<Hash, Link>) -> Res
 }
 
 fn head_before(record: &Record) -> Head {
-    Head {
-        sequence: record.sequence.saturating_sub(1),
-        chain: record.previous,
-    }
+    Head { sequence: record.sequence.saturating_sub(1), chain: record.previous }
 }
 
 /// Walks back from each head until it meets an earlier one. Unless that is the last, the shard has forked.

@@ -34,29 +34,15 @@ async fn records_expire_after_six_years_unless_they_are_held() {
     assert_eq!(expire(&mut registry, &[]).await, 3);
     assert_eq!((registry.files(&[A]).len(), registry.files(&[B]).len()), (6, 3));
     let report = registry.verify(&trust).await;
-    assert_eq!(
-        (kinds(&report), report.records, report.database_records),
-        (Vec::new(), 10, 10)
-    );
+    assert_eq!((kinds(&report), report.records, report.database_records), (Vec::new(), 10, 10));
     assert!(report.notes[0].contains("up to checkpoint 1"));
 
     // An expiry is no excuse for a held record, or for a younger one.
-    for file in [
-        ["registry/", A],
-        ["postgres/", A],
-        ["registry/", B],
-        ["postgres/", B],
-        ["members/", ""],
-    ] {
+    for file in [["registry/", A], ["postgres/", A], ["registry/", B], ["postgres/", B], ["members/", ""]] {
         let file = registry.files(&file).remove(0);
         let content = fs::read(&file).unwrap();
         fs::remove_file(&file).unwrap();
-        assert_eq!(
-            kinds(&registry.verify(&trust).await),
-            [Kind::Missing],
-            "{}",
-            file.display()
-        );
+        assert_eq!(kinds(&registry.verify(&trust).await), [Kind::Missing], "{}", file.display());
         fs::write(&file, content).unwrap();
     }
 
@@ -70,10 +56,7 @@ async fn records_expire_after_six_years_unless_they_are_held() {
     assert_eq!(expire(&mut registry, &[]).await, 3 + 6 + 2);
     registry.day("ann").await;
     let report = registry.verify(&trust).await;
-    assert_eq!(
-        (kinds(&report), report.records, report.segments),
-        (Vec::new(), 6, 2)
-    );
+    assert_eq!((kinds(&report), report.records, report.segments), (Vec::new(), 6, 2));
 }
 
 #[tokio::test]
@@ -81,10 +64,7 @@ async fn a_retention_shorter_than_the_auditors_is_reported() {
     let mut registry = Registry::new();
     let own = registry.day("ann").await;
     registry.day("ann").await;
-    registry.state.checkpoints.settings = Some(Settings {
-        retention_days: 1,
-        every_ms: 1_000,
-    });
+    registry.state.checkpoints.settings = Some(Settings { retention_days: 1, every_ms: 1_000 });
     assert_eq!(expire(&mut registry, &[]).await, 11);
     let mut trust = registry.trust(Some(&own));
     assert_eq!(kinds(&registry.verify(&trust).await), [Kind::ExpiredEarly]);
@@ -96,10 +76,7 @@ async fn a_retention_shorter_than_the_auditors_is_reported() {
 async fn segments_in_a_regions_store_verify_and_expire_by_the_fleets_checkpoints() {
     let mut registry = Registry::new();
     let own = registry.day("ann").await;
-    let (fleet, folder) = (
-        registry.store.folder().unwrap().to_owned(),
-        tempfile::tempdir().unwrap(),
-    );
+    let (fleet, folder) = (registry.store.folder().unwrap().to_owned(), tempfile::tempdir().unwrap());
     fs::create_dir(folder.path().join("audit")).unwrap();
     for name in ["audit/members", "audit/postgres"] {
         fs::rename(fleet.join(name), folder.path().join(name)).unwrap();

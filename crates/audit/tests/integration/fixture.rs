@@ -45,17 +45,9 @@ fn agent() -> Credentials {
     let root = ca::root("hospital", now).unwrap();
     let issuing = ca::issuing(&root, "hospital", now).unwrap();
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
-    let (request, id) = (
-        KeyRequest::generate().unwrap(),
-        SpiffeId::parse("spiffe://hospital/agent/vn-1"),
-    );
-    let issued = issuer.issue(
-        &request.csr_pem,
-        &id.unwrap(),
-        &Usage::Client,
-        Duration::from_secs(3_600),
-        now,
-    );
+    let (request, id) = (KeyRequest::generate().unwrap(), SpiffeId::parse("spiffe://hospital/agent/vn-1"));
+    let issued =
+        issuer.issue(&request.csr_pem, &id.unwrap(), &Usage::Client, Duration::from_secs(3_600), now);
     Credentials::from_pem(&issued.unwrap().chain_pem, &request.key_pem, &root.cert_pem).unwrap()
 }
 
@@ -72,10 +64,7 @@ impl Registry {
             seed: 1,
             now: Stamp(now.as_millis() as u64),
             held: BTreeSet::new(),
-            member_head: audit_segment::Head {
-                chain_id: "a".repeat(32),
-                ..Default::default()
-            },
+            member_head: audit_segment::Head { chain_id: "a".repeat(32), ..Default::default() },
             agent: agent(),
             folder: Arc::new(folder),
         }
@@ -132,10 +121,7 @@ impl Registry {
         let (mut segment, head) =
             audit_segment::seal("vn-1", &self.member_head, self.now, records, || [5; 16]);
         audit_segment::sign(&mut segment, &self.agent, self.now).unwrap();
-        let (member, hash) = (
-            Name::parse("vn-1").unwrap(),
-            head.hash.as_slice().try_into().unwrap(),
-        );
+        let (member, hash) = (Name::parse("vn-1").unwrap(), head.hash.as_slice().try_into().unwrap());
         for (index, part) in std::mem::take(&mut segment.parts).into_iter().enumerate() {
             let name = PartName {
                 last: self.now,
@@ -143,26 +129,12 @@ impl Registry {
                 id: PartName::id(&member, head.sequence, index, &hash),
                 tenant: TenantId::parse(&part.tenant_id).ok(),
             };
-            let object = v1::AuditSegment {
-                parts: vec![part],
-                ..segment.clone()
-            };
+            let object = v1::AuditSegment { parts: vec![part], ..segment.clone() };
             self.put(&name.object(), &object).await;
         }
-        let entry = self
-            .state
-            .audit_store
-            .members
-            .get(&member)
-            .map_or(0, |head| head.entry)
-            + 1;
+        let entry = self.state.audit_store.members.get(&member).map_or(0, |head| head.entry) + 1;
         self.put(&layout::entry(&member, entry), &segment).await;
-        let stored = MemberHead {
-            entry,
-            chain_id: head.chain_id.clone(),
-            sequence: head.sequence,
-            hash,
-        };
+        let stored = MemberHead { entry, chain_id: head.chain_id.clone(), sequence: head.sequence, hash };
         self.state.audit_store.members.insert(member, stored);
         self.member_head = head;
     }

@@ -10,9 +10,7 @@ use crate::fixture::{Registry, kinds};
 
 fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
     let mut headers = response.lines().filter_map(|line| line.split_once(": "));
-    headers
-        .find(|(key, _)| key.eq_ignore_ascii_case(name))
-        .map(|(_, value)| value)
+    headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 #[tokio::test]
@@ -29,23 +27,14 @@ async fn a_bucket_with_object_lock_keeps_checkpoints_for_the_retention() {
     let s3 = |method: &str, path: &str, headers: &str| moto.s3(method, path, headers).unwrap();
     for (bucket, headers, lock) in [
         ("plain", "", ObjectLock::NotLocked),
-        (
-            "locked",
-            "x-amz-bucket-object-lock-enabled: true\r\n",
-            ObjectLock::Locked,
-        ),
+        ("locked", "x-amz-bucket-object-lock-enabled: true\r\n", ObjectLock::Locked),
     ] {
         let mut registry = Registry::new();
         let location = Location::parse(&format!("s3://{bucket}/reeve")).unwrap();
         registry.store = Store::open(&location, &settings).unwrap();
-        assert!(
-            registry.store.object_lock().await.is_err(),
-            "there is no bucket yet"
-        );
+        assert!(registry.store.object_lock().await.is_err(), "there is no bucket yet");
         s3("PUT", &format!("/{bucket}"), headers);
-        let until = registry
-            .now
-            .plus_millis(registry.state.checkpoints.retention_ms());
+        let until = registry.now.plus_millis(registry.state.checkpoints.retention_ms());
         let own = registry.day("ann").await;
         registry.day("ann").await;
         assert_eq!(registry.store.object_lock().await, Ok(lock));
@@ -60,11 +49,7 @@ async fn a_bucket_with_object_lock_keeps_checkpoints_for_the_retention() {
         let path = format!("/{bucket}/reeve/{name}");
         let head = s3("HEAD", &path, "");
         let mode = header(&head, "x-amz-object-lock-mode");
-        assert_eq!(
-            mode,
-            (lock == ObjectLock::Locked).then_some("COMPLIANCE"),
-            "{head}"
-        );
+        assert_eq!(mode, (lock == ObjectLock::Locked).then_some("COMPLIANCE"), "{head}");
         if lock == ObjectLock::Locked {
             let date = header(&head, "x-amz-object-lock-retain-until-date").unwrap();
             assert!(date.starts_with(&layout::day(until)), "{head}");

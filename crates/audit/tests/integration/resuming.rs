@@ -20,12 +20,7 @@ async fn a_new_leader_continues_after_a_checkpoint_that_was_not_recorded_or_not_
     fs::remove_file(&registry.files(&["checkpoints/000000000003"])[0]).unwrap();
     let report = registry.verify(&registry.trust(Some(&first))).await;
     assert_eq!(kinds(&report), []);
-    assert!(
-        report
-            .not_checked
-            .iter()
-            .any(|text| text.starts_with("1 records"))
-    );
+    assert!(report.not_checked.iter().any(|text| text.starts_with("1 records")));
 
     assert_eq!(registry.day("ann").await.checkpoint.number, 3);
     let report = registry.verify(&registry.trust(Some(&first))).await;
@@ -37,16 +32,10 @@ async fn nothing_is_signed_unless_its_records_are_stored_and_nothing_is_overwrit
     let mut registry = Registry::new();
     registry.record(A, "ann");
     registry.record(A, "ann");
-    for (kept, why) in [
-        (None, "cannot be read"),
-        (Some(0), "lacks record 1"),
-        (Some(1), "lacks record 2"),
-    ] {
+    for (kept, why) in [(None, "cannot be read"), (Some(0), "lacks record 1"), (Some(1), "lacks record 2")] {
         let mut damaged = registry.clone();
         let records = damaged.records.remove(A).unwrap();
-        damaged
-            .records
-            .extend(kept.map(|kept| (A.to_owned(), records[..kept].to_vec())));
+        damaged.records.extend(kept.map(|kept| (A.to_owned(), records[..kept].to_vec())));
         let error = damaged.write().await.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
@@ -67,18 +56,12 @@ async fn a_checkpoint_that_was_removed_or_planted_stays_visible() {
     let second = registry.files(&["checkpoints/000000000002"]).remove(0);
     fs::remove_file(&second).unwrap();
     assert_eq!(registry.day("ann").await.checkpoint.number, 3);
-    assert_eq!(
-        kinds(&registry.verify(&registry.trust(None)).await),
-        [Kind::Missing]
-    );
+    assert_eq!(kinds(&registry.verify(&registry.trust(None)).await), [Kind::Missing]);
 
     fs::write(second.with_file_name("000000000004.v1"), "planted").unwrap();
     assert_eq!(registry.day("ann").await.checkpoint.number, 5);
     let report = registry.verify(&registry.trust(None)).await;
-    assert_eq!(
-        (kinds(&report), report.records),
-        (vec![Kind::Altered, Kind::Missing], 24)
-    );
+    assert_eq!((kinds(&report), report.records), (vec![Kind::Altered, Kind::Missing], 24));
 }
 
 #[tokio::test]
@@ -108,11 +91,7 @@ async fn a_restore_is_reported_as_a_fork_and_the_fleet_goes_on() {
         trust.keys.push(restored.signer().public());
         let report = restored.verify(&trust).await;
         assert_eq!((kinds(&report), report.problems.len()), (vec![Kind::Fork], 3));
-        assert!(
-            report.problems[0]
-                .detail
-                .contains("because the registry was restored")
-        );
+        assert!(report.problems[0].detail.contains("because the registry was restored"));
 
         trust.accepted.insert(fork);
         let report = restored.verify(&trust).await;
@@ -128,15 +107,9 @@ async fn a_restore_is_reported_as_a_fork_and_the_fleet_goes_on() {
 async fn a_new_store_continues_the_old_one() {
     let (mut registry, later) = (Registry::new(), Registry::new());
     let own = registry.day("ann").await;
-    let stores = [
-        std::mem::replace(&mut registry.store, later.store.clone()),
-        later.store.clone(),
-    ];
+    let stores = [std::mem::replace(&mut registry.store, later.store.clone()), later.store.clone()];
     registry.day("ann").await;
     let trust = registry.trust(Some(&own));
     assert_eq!(kinds(&registry.verify(&trust).await), [Kind::Missing]);
-    assert_eq!(
-        kinds(&verify::stores(&stores, &trust, registry.now).await.unwrap()),
-        []
-    );
+    assert_eq!(kinds(&verify::stores(&stores, &trust, registry.now).await.unwrap()), []);
 }

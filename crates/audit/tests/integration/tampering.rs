@@ -24,12 +24,7 @@ async fn an_untouched_store_verifies_and_says_what_was_not_checked() {
     let (mut registry, checkpoints) = three_days("ann", 1).await;
     let report = registry.verify(&registry.trust(Some(&checkpoints[1]))).await;
     assert_eq!(kinds(&report), []);
-    let counts = (
-        report.checkpoints,
-        report.records,
-        report.segments,
-        report.database_records,
-    );
+    let counts = (report.checkpoints, report.records, report.segments, report.database_records);
     assert_eq!(counts, (3, 18, 6, 18));
     assert_eq!(report.not_checked.len(), 2);
     assert!(report.not_checked[1].starts_with("the last 32 bytes"));
@@ -41,10 +36,7 @@ async fn an_untouched_store_verifies_and_says_what_was_not_checked() {
     for text in ["no --public-key", "no --checkpoint", "1 segments that are newer"] {
         assert!(not_checked.contains(text), "{not_checked}");
     }
-    assert_eq!(
-        kinds(&Registry::new().verify(&Trust::default()).await),
-        [Kind::Missing]
-    );
+    assert_eq!(kinds(&Registry::new().verify(&Trust::default()).await), [Kind::Missing]);
 }
 
 #[tokio::test]
@@ -136,34 +128,14 @@ async fn a_store_that_is_unmounted_during_a_verification_is_not_called_damaged()
 #[tokio::test]
 async fn a_removed_shard_member_or_end_is_named() {
     for (texts, kind, detail) in [
-        (
-            &["registry/", A][..],
-            Kind::Missing,
-            "shard t_00000000000a lacks record 2",
-        ),
-        (
-            &["members/"],
-            Kind::Missing,
-            "lacks segments 1 to 6 of member vn-1",
-        ),
-        (
-            &["postgres/", A],
-            Kind::Missing,
-            "lacks the records of t_00000000000a",
-        ),
+        (&["registry/", A][..], Kind::Missing, "shard t_00000000000a lacks record 2"),
+        (&["members/"], Kind::Missing, "lacks segments 1 to 6 of member vn-1"),
+        (&["postgres/", A], Kind::Missing, "lacks the records of t_00000000000a"),
         (&["checkpoints/000000000002"], Kind::Missing, "lacks checkpoint 2"),
-        (
-            &["checkpoints/000000000003"],
-            Kind::CutOff,
-            "ends at checkpoint 2",
-        ),
+        (&["checkpoints/000000000003"], Kind::CutOff, "ends at checkpoint 2"),
     ] {
         let (registry, checkpoints) = three_days("ann", 1).await;
-        registry
-            .files(texts)
-            .iter()
-            .try_for_each(fs::remove_file)
-            .unwrap();
+        registry.files(texts).iter().try_for_each(fs::remove_file).unwrap();
         let report = registry.verify(&registry.trust(checkpoints.last())).await;
         assert_eq!(kinds(&report), [kind]);
         assert!(report.problems[0].detail.contains(detail), "{detail}");
@@ -174,18 +146,12 @@ async fn a_removed_shard_member_or_end_is_named() {
 async fn a_history_that_was_written_and_signed_again_is_found() {
     let (honest, checkpoints) = three_days("ann", 1).await;
     let (other_key, _) = three_days("bob", 2).await;
-    assert_eq!(
-        kinds(&other_key.verify(&honest.trust(None)).await),
-        [Kind::UnknownKey]
-    );
+    assert_eq!(kinds(&other_key.verify(&honest.trust(None)).await), [Kind::UnknownKey]);
 
     // Whoever controls the registry has its key. Only the auditor's own checkpoint helps then.
     let (same_key, _) = three_days("bob", 1).await;
     assert_eq!(kinds(&same_key.verify(&honest.trust(None)).await), []);
-    assert_eq!(
-        kinds(&same_key.verify(&honest.trust(checkpoints.first())).await),
-        [Kind::Rewritten]
-    );
+    assert_eq!(kinds(&same_key.verify(&honest.trust(checkpoints.first())).await), [Kind::Rewritten]);
 }
 
 #[tokio::test]
@@ -207,31 +173,21 @@ async fn a_part_that_is_moved_out_of_sight_of_a_search_is_found() {
     let (registry, _) = three_days("ann", 1).await;
     let part = registry.files(&["postgres/", A]).remove(0);
     fs::rename(&part, part.to_string_lossy().replace(A, crate::fixture::B)).unwrap();
-    assert_eq!(
-        kinds(&registry.verify(&registry.trust(None)).await),
-        [Kind::Altered]
-    );
+    assert_eq!(kinds(&registry.verify(&registry.trust(None)).await), [Kind::Altered]);
 }
 
 #[tokio::test]
 async fn a_members_lost_segments_are_a_gap_and_its_new_chain_is_noted() {
     let (mut registry, _) = three_days("ann", 1).await;
     registry.segment().await;
-    registry.member_head = reeve_proto::audit_segment::Head {
-        chain_id: "b".repeat(32),
-        ..Default::default()
-    };
+    registry.member_head =
+        reeve_proto::audit_segment::Head { chain_id: "b".repeat(32), ..Default::default() };
     registry.day("ann").await;
     let mut trust = registry.trust(None);
     let report = registry.verify(&trust).await;
     assert_eq!(kinds(&report), []);
     assert_eq!(report.notes, ["member vn-1 started a new chain with segment 8"]);
-    assert!(
-        report
-            .not_checked
-            .iter()
-            .any(|text| text.starts_with("segment 7 of member vn-1"))
-    );
+    assert!(report.not_checked.iter().any(|text| text.starts_with("segment 7 of member vn-1")));
 
     registry.member_head.sequence += 3;
     registry.day("ann").await;

@@ -52,20 +52,12 @@ async fn main() -> Result<()> {
 
 /// Returns a fleet with one tenant, and the name of that tenant's database.
 async fn start(schema: &Path, members: usize) -> Result<(Fleet, String)> {
-    let fleet = Fleet::builder()
-        .members(members)
-        .schema("app", schema)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().members(members).schema("app", schema).direct().start().await?;
     fleet.add_backup_stores(0).await?;
     // The scheduled backup after each restore would run during the next measurement.
     let no_schedule = v1::UpdatePolicyRequest {
         request_id: request_id(),
-        policy: Some(v1::BackupPolicy {
-            every: Some(Default::default()),
-            ..Default::default()
-        }),
+        policy: Some(v1::BackupPolicy { every: Some(Default::default()), ..Default::default() }),
         ..Default::default()
     };
     fleet.api().backups().update_policy(no_schedule).await?;
@@ -95,9 +87,7 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
             postgres.ask("plain", "ANALYZE").await.map(drop)
         };
         loads.push(seconds(postgres, load).await?);
-        postgres
-            .ask("postgres", "DROP DATABASE plain WITH (FORCE)")
-            .await?;
+        postgres.ask("postgres", "DROP DATABASE plain WITH (FORCE)").await?;
         restores.push(seconds(postgres, restore(fleet)).await?);
         discard(fleet).await?;
     }
@@ -106,16 +96,10 @@ async fn measure_speed(fleet: &Fleet, database: &str, megabytes: u64, rounds: u8
         ("restore", restores, "pg_restore -j2 and ANALYZE", loads),
     ] {
         let (ours, peer) = (median(&ours), median(&peer));
-        println!(
-            "{megabytes} MB: {what} {ours:.1} s, {program} {peer:.1} s, speed ratio {:.2}",
-            peer / ours
-        );
+        println!("{megabytes} MB: {what} {ours:.1} s, {program} {peer:.1} s, speed ratio {:.2}", peer / ours);
     }
     let peak = process_stats::peak_resident(agent.pid().context("the agent has stopped")?)?;
-    println!(
-        "{megabytes} MB: the agent's peak memory so far is {} MiB",
-        peak >> 20
-    );
+    println!("{megabytes} MB: the agent's peak memory so far is {} MiB", peak >> 20);
     Ok(())
 }
 
@@ -142,9 +126,7 @@ async fn write_gap(service: &reeve_client::Fleet, action: impl Future<Output = R
     let write = async || {
         let resolution = service.resolve(&Selector::domain(DOMAIN)?).await?;
         let pool = service.pool(&resolution, Access::Write).await?;
-        sqlx::query("INSERT INTO note DEFAULT VALUES")
-            .execute(&pool)
-            .await?;
+        sqlx::query("INSERT INTO note DEFAULT VALUES").execute(&pool).await?;
         anyhow::Ok(())
     };
     write().await?;
@@ -167,11 +149,8 @@ async fn write_gap(service: &reeve_client::Fleet, action: impl Future<Output = R
 }
 
 async fn back_up(fleet: &Fleet) -> Result<()> {
-    let request = v1::CreateBackupRequest {
-        request_id: request_id(),
-        tenant: SLUG.to_owned(),
-        ..Default::default()
-    };
+    let request =
+        v1::CreateBackupRequest { request_id: request_id(), tenant: SLUG.to_owned(), ..Default::default() };
     let response = fleet.api().backups().create_backup(request).await?;
     finish(fleet, response.into_inner().operation).await
 }
@@ -180,9 +159,7 @@ async fn restore(fleet: &Fleet) -> Result<()> {
     let request = v1::RestoreTenantRequest {
         request_id: request_id(),
         tenant: SLUG.to_owned(),
-        source: Some(v1::RestoreSource {
-            source: Some(restore_source::Source::Backup("latest".to_owned())),
-        }),
+        source: Some(v1::RestoreSource { source: Some(restore_source::Source::Backup("latest".to_owned())) }),
         confirm: SLUG.to_owned(),
         ..Default::default()
     };
@@ -226,13 +203,8 @@ async fn finish(fleet: &Fleet, operation: Option<Operation>) -> Result<()> {
 async fn dump_with_zstd(postgres: &Postgres, database: &str, file: &str) -> Result<()> {
     let script = r#"pg_dump -Fc -Z0 -U ctl_agent -h "$1" -p "$2" "$3" | zstd -qf -o "$4" && sync "$4""#;
     let mut command = Command::new("bash");
-    command
-        .args(["-o", "pipefail", "-c", script, "dump"])
-        .arg(postgres.socket_dir());
-    let status = command
-        .args([&postgres.port().to_string(), database, file])
-        .status()
-        .await?;
+    command.args(["-o", "pipefail", "-c", script, "dump"]).arg(postgres.socket_dir());
+    let status = command.args([&postgres.port().to_string(), database, file]).status().await?;
     ensure!(status.success(), "pg_dump or zstd failed");
     Ok(())
 }

@@ -46,14 +46,8 @@ async fn main() -> Result<()> {
         Console::sign_in(many.node(1)?, many.admin()).await?,
     ];
     let first = time(&consoles[1], PAGES[0]).await?;
-    println!(
-        "The first request builds the index of {} tenants: {first:.1?}\n",
-        args.tenants
-    );
-    println!(
-        "{:<44}{FEW:>12}{:>12}{:>8}",
-        "median time of", args.tenants, "ratio"
-    );
+    println!("The first request builds the index of {} tenants: {first:.1?}\n", args.tenants);
+    println!("{:<44}{FEW:>12}{:>12}{:>8}", "median time of", args.tenants, "ratio");
     for page in PAGES {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..args.requests {
@@ -65,10 +59,7 @@ async fn main() -> Result<()> {
             times.sort();
             times[times.len() / 2].as_secs_f64() * 1e3
         });
-        println!(
-            "{page:<44}{with_few:>9.2} ms{with_many:>9.2} ms{:>8.2}",
-            with_many / with_few
-        );
+        println!("{page:<44}{with_few:>9.2} ms{with_many:>9.2} ms{:>8.2}", with_many / with_few);
     }
     few.shutdown().await?;
     many.shutdown().await
@@ -76,18 +67,9 @@ async fn main() -> Result<()> {
 
 /// One node without PostgreSQL. Its first tenant is created through the API, and the others are copies.
 async fn fleet(count: usize) -> Result<Fleet> {
-    let binaries = Binaries {
-        registry: registry_program()?,
-        agent: Default::default(),
-    };
+    let binaries = Binaries { registry: registry_program()?, agent: Default::default() };
     let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(no_regions)
-        .binaries(binaries)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(no_regions).binaries(binaries).direct().start().await?;
     let agents = fake_agent::region(&fleet, REGION, GROUPS).await?;
     let order = tenants::order(&tenant_copies::slug(0), &tenant_copies::domain(0), REGION, "ehr");
     let operation = tenants::create(fleet.api(), order).await?;
@@ -102,9 +84,6 @@ async fn time(console: &Console, page: &str) -> Result<Duration> {
     let began = Instant::now();
     let response = console.get(page).await?;
     let took = began.elapsed();
-    ensure!(
-        response.body().contains("href=\"/tenants/clinic-"),
-        "{page} lists no tenant: {response:?}"
-    );
+    ensure!(response.body().contains("href=\"/tenants/clinic-"), "{page} lists no tenant: {response:?}");
     Ok(took)
 }

@@ -64,29 +64,19 @@ async fn measure_new_tenant(files: usize) -> Result<()> {
         let (database, script) = (format!("by_psql_{round}"), scripts.path().join("all.sql"));
         std::fs::write(&script, format!("\\connect {database}\n{all}"))?;
         let mut psql = Command::new("sh");
-        psql.arg("-c")
-            .arg(format!("{} -Xq -v ON_ERROR_STOP=1", postgres.psql_hint()));
+        psql.arg("-c").arg(format!("{} -Xq -v ON_ERROR_STOP=1", postgres.psql_hint()));
         psql.stdin(std::fs::File::open(&script)?).current_dir("/");
         let began = Instant::now();
-        postgres
-            .ask("postgres", &format!("CREATE DATABASE {database}"))
-            .await?;
+        postgres.ask("postgres", &format!("CREATE DATABASE {database}")).await?;
         ensure!(psql.status().await?.success(), "psql failed");
         peers.push(began.elapsed());
 
         let relations = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
-        let (ours, theirs) = (
-            postgres.ask(&tenant, relations).await?,
-            postgres.ask(&database, relations).await?,
-        );
-        ensure!(
-            ours == theirs,
-            "the tenant has {ours} relations, and psql made {theirs}"
-        );
+        let (ours, theirs) =
+            (postgres.ask(&tenant, relations).await?, postgres.ask(&database, relations).await?);
+        ensure!(ours == theirs, "the tenant has {ours} relations, and psql made {theirs}");
         // It would be an isolation finding, and keep the next tenant out.
-        postgres
-            .ask("postgres", &format!("DROP DATABASE {database}"))
-            .await?;
+        postgres.ask("postgres", &format!("DROP DATABASE {database}")).await?;
     }
     let (ours, peer) = (median_seconds(tenants), median_seconds(peers));
     println!(
@@ -171,10 +161,7 @@ async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let rollout = reeve(&fleet, ["rollout", "start", CHANNEL, "--wait"]).await?;
     let took = began.elapsed().as_secs_f64();
     ensure!(rollout["total"] == 0, "{rollout}");
-    ensure!(
-        before.is_string() && newest_operation().await? == before,
-        "the rollout opened an operation"
-    );
+    ensure!(before.is_string() && newest_operation().await? == before, "the rollout opened an operation");
     println!("{count} tenants that are up to date: rollout {took:.2} s, no operation opened");
     drop(agents);
     fleet.shutdown().await
@@ -196,11 +183,7 @@ async fn onboard(fleet: &Fleet, numbers: Range<usize>, at_once: usize) -> Result
 
 async fn push(fleet: &Fleet, dir: &Path) -> Result<Value> {
     // Fake agents cannot run a trial.
-    reeve(
-        fleet,
-        ["schema", "push", "--no-trial", CHANNEL, &dir.to_string_lossy()],
-    )
-    .await
+    reeve(fleet, ["schema", "push", "--no-trial", CHANNEL, &dir.to_string_lossy()]).await
 }
 
 /// Runs the command line as the fleet's admin, and returns its JSON output.

@@ -73,9 +73,7 @@ impl Chart {
     }
 
     fn points(&self) -> impl Iterator<Item = (f64, ValueWithRange)> {
-        self.series
-            .iter()
-            .flat_map(|series| series.points.iter().copied())
+        self.series.iter().flat_map(|series| series.points.iter().copied())
     }
 
     fn draw<Y>(&self, area: &DrawingArea<SVGBackend, Shift>, y_axis: Y) -> Result<()>
@@ -90,12 +88,7 @@ impl Chart {
             }
             count => (-0.5..count as f64 - 0.5, count, SeriesLabelPosition::UpperLeft),
         };
-        let x_tick = |x: &f64| {
-            self.categories
-                .get(x.round() as usize)
-                .cloned()
-                .unwrap_or_else(|| number(*x))
-        };
+        let x_tick = |x: &f64| self.categories.get(x.round() as usize).cloned().unwrap_or_else(|| number(*x));
         let mut chart = ChartBuilder::on(area)
             .margin_top(10)
             .x_label_area_size(46)
@@ -113,13 +106,7 @@ impl Chart {
             .y_desc(self.y_label)
             .draw()?;
 
-        for Series {
-            name,
-            colour,
-            mark,
-            points,
-        } in &self.series
-        {
+        for Series { name, colour, mark, points } in &self.series {
             let values = || points.iter().map(|(x, y)| (*x, y.value));
             let style = match mark {
                 Mark::LineWithRings => colour.stroke_width(2),
@@ -135,9 +122,7 @@ impl Chart {
                 _ => chart.draw_series(values().map(|at| Circle::new(at, 5, style)))?,
             };
             if !name.is_empty() {
-                drawn
-                    .label(name)
-                    .legend(move |(x, y)| Circle::new((x + 8, y), 5, style));
+                drawn.label(name).legend(move |(x, y)| Circle::new((x + 8, y), 5, style));
             }
             let whisker = if *mark == Mark::Bars { BLACK } else { *colour };
             chart.draw_series(points.iter().filter_map(|(x, y)| {

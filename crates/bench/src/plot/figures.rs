@@ -49,19 +49,9 @@ pub(super) fn write_latency(seen: &StoredResults) -> Result<Chart> {
 pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
     // The key, the category, the legend entry and the colour.
     const ROWS: [(&str, &str, &str, RGBColor); 4] = [
-        (
-            "resolve_bounded_vs_empty",
-            "bounded / empty",
-            "against an empty call",
-            GREY,
-        ),
+        ("resolve_bounded_vs_empty", "bounded / empty", "against an empty call", GREY),
         ("resolve_linearizable_vs_empty", "linearizable / empty", "", GREY),
-        (
-            "resolve_bounded_vs_etcd",
-            "bounded / etcd",
-            "against etcd",
-            ORANGE,
-        ),
+        ("resolve_bounded_vs_etcd", "bounded / etcd", "against etcd", ORANGE),
         ("resolve_linearizable_vs_etcd", "linearizable / etcd", "", ORANGE),
     ];
     let mut series = vec![plain("", GREY, Mark::Line, [(-0.5, 1.0), (3.5, 1.0)])];
@@ -72,12 +62,7 @@ pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
         let median = median(&ratios);
         let step = 0.6 / ratios.len() as f64;
         let positions = (0u32..).map(|round| x - 0.3 + step * (f64::from(round) + 0.5));
-        series.push(plain(
-            "",
-            colour,
-            Mark::Line,
-            [(x - 0.3, median), (x + 0.3, median)],
-        ));
+        series.push(plain("", colour, Mark::Line, [(x - 0.3, median), (x + 0.3, median)]));
         series.push(plain(name, colour, Mark::Dots, positions.zip(ratios)));
         categories.push(format!("{category}: {median:.2}"));
     }
@@ -127,9 +112,7 @@ pub(super) fn leader_kills(seen: &StoredResults) -> Result<Chart> {
         let [p50, longest] = [0.5, 1.0].map(|part| quantile(&gaps, part).unwrap_or_default());
         let name = format!("{name}: p50 {p50:.2} s, longest {longest:.2} s");
         let step = 100.0 / gaps.len() as f64;
-        let dots = gaps
-            .into_iter()
-            .zip((1u32..).map(|kills| f64::from(kills) * step));
+        let dots = gaps.into_iter().zip((1u32..).map(|kills| f64::from(kills) * step));
         let steps = dots.clone().flat_map(|(x, y)| [(x, y - step), (x, y)]);
         series.push(plain("", colour, Mark::Line, steps));
         series.push(plain(&name, colour, Mark::Dots, dots));
@@ -163,10 +146,5 @@ fn compare(seen: &StoredResults, keys: &[String], suffix: &str, mark: Mark, gap:
 /// A series without error bars.
 fn plain(name: &str, colour: RGBColor, mark: Mark, points: impl IntoIterator<Item = (f64, f64)>) -> Series {
     let point = |(x, value)| (x, ValueWithRange { value, range: None });
-    Series {
-        name: name.to_owned(),
-        colour,
-        mark,
-        points: points.into_iter().map(point).collect(),
-    }
+    Series { name: name.to_owned(), colour, mark, points: points.into_iter().map(point).collect() }
 }

@@ -28,16 +28,8 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
         drawn: chart(seen).and_then(|chart| chart.svg(title)),
     };
     [
-        plot(
-            "writes",
-            "Write throughput by concurrency",
-            figures::write_throughput,
-        ),
-        plot(
-            "write-latency",
-            "Write latency by concurrency",
-            figures::write_latency,
-        ),
+        plot("writes", "Write throughput by concurrency", figures::write_throughput),
+        plot("write-latency", "Write latency by concurrency", figures::write_latency),
         plot(
             "resolve-ratios",
             "Resolve throughput relative to an empty call and to etcd",
@@ -59,7 +51,5 @@ pub fn all(seen: &StoredResults) -> [Plot; 5] {
 /// How docs/performance.md shows those that were drawn.
 pub fn markdown(plots: &[Plot]) -> String {
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok());
-    drawn
-        .map(|plot| format!("![{}](benchmarks/{}.svg)\n\n", plot.title, plot.name))
-        .collect()
+    drawn.map(|plot| format!("![{}](benchmarks/{}.svg)\n\n", plot.title, plot.name)).collect()
 }

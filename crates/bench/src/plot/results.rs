@@ -56,15 +56,11 @@ impl StoredResults {
     }
 
     pub(super) fn row(&self, key: &str) -> Result<&StoredRow> {
-        self.rows
-            .get(key)
-            .with_context(|| format!("the row {key} is missing"))
+        self.rows.get(key).with_context(|| format!("the row {key} is missing"))
     }
 
     pub(super) fn rounds(&self, key: &str) -> Result<&Rounds> {
-        self.rounds
-            .get(key)
-            .with_context(|| format!("the rounds of {key} are missing"))
+        self.rounds.get(key).with_context(|| format!("the rounds of {key} are missing"))
     }
 
     /// Ours, and the peer's.
@@ -76,10 +72,7 @@ impl StoredResults {
             value,
             range: rounds.and_then(|rounds| range(side(rounds))),
         };
-        Ok([
-            spread(row.ours, |rounds| &rounds.ours),
-            spread(peer, |rounds| &rounds.peer),
-        ])
+        Ok([spread(row.ours, |rounds| &rounds.ours), spread(peer, |rounds| &rounds.peer)])
     }
 }
 
@@ -94,11 +87,8 @@ impl RunSettings {
     /// A line that stands under a title.
     pub fn line(&self) -> String {
         let parts = [
-            self.quick
-                .then(|| "SMOKE TEST, NOT A VALID MEASUREMENT".to_owned()),
-            self.rounds
-                .zip(self.seconds)
-                .map(|(rounds, seconds)| format!("{rounds} rounds of {seconds} s")),
+            self.quick.then(|| "SMOKE TEST, NOT A VALID MEASUREMENT".to_owned()),
+            self.rounds.zip(self.seconds).map(|(rounds, seconds)| format!("{rounds} rounds of {seconds} s")),
             self.kills.map(|kills| format!("{kills} leader kills each")),
             Some(format!("{} nodes each, on {} cores", self.nodes, self.cores)),
             Some(format!("commit {}", self.commit)),
@@ -153,10 +143,7 @@ mod tests {
         let seen = StoredResults::parse(SUMMARY, None).unwrap();
         let line = |key: &str| seen.row(key).unwrap().settings.line();
         let quick = line("write_1_vs_etcd");
-        assert!(
-            quick.starts_with("SMOKE TEST") && quick.contains("4 rounds of 5 s"),
-            "{quick}"
-        );
+        assert!(quick.starts_with("SMOKE TEST") && quick.contains("4 rounds of 5 s"), "{quick}");
         assert!(line("leader_kill_read_gap_max_s").starts_with("20 leader kills"));
     }
 }

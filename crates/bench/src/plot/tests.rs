@@ -12,16 +12,10 @@ fn seen(without: &str) -> StoredResults {
     let keys = KEYS.iter().filter(|key| **key != without);
     let rows: Map<String, Value> = keys
         .clone()
-        .map(|key| {
-            (
-                (*key).to_owned(),
-                json!({"ours": 3.5, "peer": 2.0, "settings": settings}),
-            )
-        })
+        .map(|key| ((*key).to_owned(), json!({"ours": 3.5, "peer": 2.0, "settings": settings})))
         .collect();
-    let rounds: Map<String, Value> = keys
-        .map(|key| ((*key).to_owned(), json!({"ours": [3.0, 4.0], "peer": [2.0, 1.0]})))
-        .collect();
+    let rounds: Map<String, Value> =
+        keys.map(|key| ((*key).to_owned(), json!({"ours": [3.0, 4.0], "peer": [2.0, 1.0]}))).collect();
     let text = |map: Map<String, Value>| Value::from(map).to_string();
     StoredResults::parse(&text(rows), Some(&text(rounds))).unwrap()
 }
@@ -31,11 +25,7 @@ fn a_whole_run_gives_every_picture_and_each_says_what_it_is() {
     let plots = all(&seen("nothing"));
     for plot in &plots {
         let svg = plot.drawn.as_ref().unwrap();
-        assert!(
-            svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"),
-            "{}",
-            plot.name
-        );
+        assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"), "{}", plot.name);
         for part in [plot.title, "etcd", "commit abc", "on 2 cores", "fill=\"#FFFFFF\""] {
             assert!(svg.contains(part), "{part} is missing in {}: {svg}", plot.name);
         }
@@ -81,8 +71,5 @@ fn a_summary_without_rounds_gives_what_needs_none() {
     let plots = all(&StoredResults::parse(rows, None).unwrap());
     let reasons = plots.map(|plot| plot.drawn.unwrap_err().to_string());
     assert!(reasons[0].contains("write_16_vs_etcd"), "{reasons:?}");
-    assert!(
-        reasons[4].contains("rounds of leader_kill_gap_p50_s"),
-        "{reasons:?}"
-    );
+    assert!(reasons[4].contains("rounds of leader_kill_gap_p50_s"), "{reasons:?}");
 }

@@ -17,10 +17,7 @@ const MODULES: [(&str, &[&str]); 17] = [
     ("`reeve_registry`, other", &["reeve_registry", "reeve_storage"]),
     ("`reeve_domain`", &["reeve_domain"]),
     ("Protobuf (`prost`, `reeve_proto`)", &["prost", "reeve_proto"]),
-    (
-        "MessagePack (`rmp`, `serde`)",
-        &["rmp", "rmp_serde", "serde", "serde_core", "serde_bytes"],
-    ),
+    ("MessagePack (`rmp`, `serde`)", &["rmp", "rmp_serde", "serde", "serde_core", "serde_bytes"]),
     ("`openraft`", &["openraft", "openraft_rt", "openraft_rt_tokio"]),
     ("log on disk (`raft_log`)", &["raft_log", "codeq"]),
     (
@@ -41,42 +38,14 @@ const MODULES: [(&str, &[&str]); 17] = [
     ),
     (
         "TLS (`rustls`, `aws_lc`)",
-        &[
-            "reeve_pki",
-            "rustls",
-            "tokio_rustls",
-            "aws_lc_rs",
-            "aws_lc_sys",
-            "webpki",
-            "x509_parser",
-        ],
+        &["reeve_pki", "rustls", "tokio_rustls", "aws_lc_rs", "aws_lc_sys", "webpki", "x509_parser"],
     ),
     ("SHA-256 (`sha2`)", &["sha2", "digest", "block_buffer"]),
-    (
-        "maps (`imbl`, `hashbrown`)",
-        &["imbl", "imbl_sized_chunks", "hashbrown"],
-    ),
-    (
-        "`tokio`",
-        &[
-            "tokio",
-            "tokio_util",
-            "tokio_stream",
-            "mio",
-            "parking_lot",
-            "parking_lot_core",
-        ],
-    ),
+    ("maps (`imbl`, `hashbrown`)", &["imbl", "imbl_sized_chunks", "hashbrown"]),
+    ("`tokio`", &["tokio", "tokio_util", "tokio_stream", "mio", "parking_lot", "parking_lot_core"]),
     (
         "rates, metrics and logs",
-        &[
-            "governor",
-            "dashmap",
-            "prometheus_client",
-            "tracing",
-            "tracing_core",
-            "tracing_subscriber",
-        ],
+        &["governor", "dashmap", "prometheus_client", "tracing", "tracing_core", "tracing_subscriber"],
     ),
     ("memory allocation", &["mimalloc", "libmimalloc_sys"]),
 ];
@@ -108,62 +77,20 @@ const SYMBOLS: [(&str, &[&str]); 4] = [
     ),
     (
         "TLS (`rustls`, `aws_lc`)",
-        &[
-            "aws_lc_",
-            "AWS_LC_",
-            "aesni",
-            "_aesni",
-            "__aesni",
-            "gcm_",
-            "_vpaes",
-            "__ecp_nistz",
-        ],
+        &["aws_lc_", "AWS_LC_", "aesni", "_aesni", "__aesni", "gcm_", "_vpaes", "__ecp_nistz"],
     ),
-    (
-        "clock",
-        &["__vdso_", "[vdso]", "clock_gettime", "__clock_gettime"],
-    ),
+    ("clock", &["__vdso_", "[vdso]", "clock_gettime", "__clock_gettime"]),
 ];
 
 /// What the kernel does, by what a frame's name holds.
 const KERNEL: [(&str, &[&str]); 4] = [
     (
         "kernel: disk",
-        &[
-            "fsync",
-            "fdatasync",
-            "ext4",
-            "xfs_",
-            "btrfs",
-            "jbd2",
-            "blk_",
-            "bio",
-            "nvme",
-            "filemap",
-            "iomap",
-        ],
+        &["fsync", "fdatasync", "ext4", "xfs_", "btrfs", "jbd2", "blk_", "bio", "nvme", "filemap", "iomap"],
     ),
-    (
-        "kernel: network",
-        &["tcp_", "sock", "inet", "ip_", "skb", "net_", "unix_stream"],
-    ),
-    (
-        "kernel: memory",
-        &[
-            "page_fault",
-            "exc_page",
-            "madvise",
-            "mmap",
-            "munmap",
-            "do_anonymous_page",
-        ],
-    ),
-    (
-        "kernel: waiting and waking",
-        &[
-            "futex", "epoll", "schedule", "eventfd", "sleep", "poll", "wake_up",
-        ],
-    ),
+    ("kernel: network", &["tcp_", "sock", "inet", "ip_", "skb", "net_", "unix_stream"]),
+    ("kernel: memory", &["page_fault", "exc_page", "madvise", "mmap", "munmap", "do_anonymous_page"]),
+    ("kernel: waiting and waking", &["futex", "epoll", "schedule", "eventfd", "sleep", "poll", "wake_up"]),
 ];
 const KERNEL_REST: &str = "kernel: other";
 
@@ -179,11 +106,7 @@ pub(super) fn component_of(frames: &[&str]) -> &'static str {
 /// The outermost call that tells: a send that wakes somebody was a send.
 fn of_kernels(frames: &[&str]) -> &'static str {
     let names = frames.iter().filter_map(|frame| of_kernel(frame));
-    let classify = |name: &str| {
-        KERNEL
-            .iter()
-            .find(|(_, words)| words.iter().any(|word| says(name, word)))
-    };
+    let classify = |name: &str| KERNEL.iter().find(|(_, words)| words.iter().any(|word| says(name, word)));
     let mut found = names.filter_map(classify);
     found.next().map_or(KERNEL_REST, |(component, _)| component)
 }
@@ -226,39 +149,17 @@ mod tests {
     #[test]
     fn the_innermost_call_that_has_a_room_counts() {
         for (frames, wanted) in [
+            (&["reeve_registry::api::run", "reeve_domain::apply", "core::slice::sort"][..], "`reeve_domain`"),
             (
-                &[
-                    "reeve_registry::api::run",
-                    "reeve_domain::apply",
-                    "core::slice::sort",
-                ][..],
-                "`reeve_domain`",
-            ),
-            (
-                &[
-                    "openraft::core::run",
-                    "<reeve_consensus::log::Log as openraft::Storage>::append",
-                ],
+                &["openraft::core::run", "<reeve_consensus::log::Log as openraft::Storage>::append"],
                 "`reeve_consensus`",
             ),
             (&["h2::proto::poll", "_mi_page_malloc"], "memory allocation"),
-            (
-                &["reeve_domain::apply", "__memmove_avx_unaligned_erms"],
-                "copying and comparing memory",
-            ),
-            (
-                &["reeve_domain::apply", "sha2::sha256::compress256"],
-                "SHA-256 (`sha2`)",
-            ),
-            (
-                &["tonic::serve", "aws_lc_0_33_0_EVP_AEAD_CTX_seal"],
-                "TLS (`rustls`, `aws_lc`)",
-            ),
+            (&["reeve_domain::apply", "__memmove_avx_unaligned_erms"], "copying and comparing memory"),
+            (&["reeve_domain::apply", "sha2::sha256::compress256"], "SHA-256 (`sha2`)"),
+            (&["tonic::serve", "aws_lc_0_33_0_EVP_AEAD_CTX_seal"], "TLS (`rustls`, `aws_lc`)"),
             (&["reeve_registry::scrub::run"], "`reeve_registry`, other"),
-            (
-                &["sled::pagecache::gc", "core::ptr::drop_in_place<sled::Node>"],
-                "archive, `sled`",
-            ),
+            (&["sled::pagecache::gc", "core::ptr::drop_in_place<sled::Node>"], "archive, `sled`"),
             (&["std::thread::start", "[unknown]"], ELSEWHERE),
             (&[], ELSEWHERE),
         ] {
@@ -270,29 +171,17 @@ mod tests {
     fn a_room_is_a_whole_word() {
         assert_eq!(of_frame("h2o::run"), None);
         assert_eq!(of_frame("tokio_other::run"), None);
-        assert_eq!(
-            of_frame("<&mut tokio::net::TcpStream as Read>::poll"),
-            Some("`tokio`")
-        );
+        assert_eq!(of_frame("<&mut tokio::net::TcpStream as Read>::poll"), Some("`tokio`"));
         assert_eq!(of_frame("sled"), Some("archive, `sled`"));
     }
 
     #[test]
     fn the_kernel_is_told_by_what_it_was_asked_for() {
         for (frames, wanted) in [
-            (
-                &["raft_log::sync", "ext4_sync_file_[k]", "schedule_[k]"][..],
-                "kernel: disk",
-            ),
+            (&["raft_log::sync", "ext4_sync_file_[k]", "schedule_[k]"][..], "kernel: disk"),
             (&["h2::flush", "tcp_sendmsg_[k]", "memcpy_[k]"], "kernel: network"),
-            (
-                &["_mi_malloc", "asm_exc_page_fault_[k]", "clear_page_[k]"],
-                "kernel: memory",
-            ),
-            (
-                &["tokio::park", "do_epoll_wait_[k]", "tcp_poll_[k]"],
-                "kernel: waiting and waking",
-            ),
+            (&["_mi_malloc", "asm_exc_page_fault_[k]", "clear_page_[k]"], "kernel: memory"),
+            (&["tokio::park", "do_epoll_wait_[k]", "tcp_poll_[k]"], "kernel: waiting and waking"),
             (&["x", "do_skip_over_[k]"], KERNEL_REST),
             (&["x", "entry_SYSCALL_64_[k]"], KERNEL_REST),
         ] {

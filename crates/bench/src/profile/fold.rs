@@ -27,10 +27,8 @@ impl Stacks {
         options.annotate_kernel = true;
         let mut folded = Vec::new();
         Folder::from(options).collapse(script, &mut folded)?;
-        let folded: String = String::from_utf8_lossy(&folded)
-            .lines()
-            .map(|line| demangled(line) + "\n")
-            .collect();
+        let folded: String =
+            String::from_utf8_lossy(&folded).lines().map(|line| demangled(line) + "\n").collect();
         ensure!(!folded.is_empty(), "perf recorded no samples of the nodes");
         Ok(Stacks { folded })
     }
@@ -48,11 +46,7 @@ impl Stacks {
         self.folded.lines().filter_map(|line| {
             let (stack, count) = line.rsplit_once(' ')?;
             let mut frames = stack.split(';');
-            Some(Stack {
-                thread: frames.next()?,
-                frames: frames.collect(),
-                count: count.parse().ok()?,
-            })
+            Some(Stack { thread: frames.next()?, frames: frames.collect(), count: count.parse().ok()? })
         })
     }
 }
@@ -80,9 +74,7 @@ fn demangled(line: &str) -> String {
 #[cfg(test)]
 impl Stacks {
     pub(super) fn of_folded(folded: &str) -> Stacks {
-        Stacks {
-            folded: folded.to_owned(),
-        }
+        Stacks { folded: folded.to_owned() }
     }
 }
 
@@ -111,21 +103,9 @@ archive  100/102   12.000005: cycles:
         let stacks = Stacks::of_perf(SCRIPT.as_bytes()).unwrap();
         assert_eq!(stacks.count(), 3);
         let all: Vec<_> = stacks.all().collect();
-        assert_eq!(
-            (all[0].thread, &all[0].frames[..]),
-            ("archive", &["[libc.so.6]"][..])
-        );
-        let wanted = [
-            "core::ptr::copy",
-            "reeve_registry::consensus::propose::run",
-            "tcp_sendmsg_[k]",
-        ];
-        assert_eq!(
-            (&all[1].frames[..], all[1].count),
-            (&wanted[..], 2),
-            "{}",
-            stacks.folded()
-        );
+        assert_eq!((all[0].thread, &all[0].frames[..]), ("archive", &["[libc.so.6]"][..]));
+        let wanted = ["core::ptr::copy", "reeve_registry::consensus::propose::run", "tcp_sendmsg_[k]"];
+        assert_eq!((&all[1].frames[..], all[1].count), (&wanted[..], 2), "{}", stacks.folded());
         assert_eq!(of_kernel(all[1].frames[2]), Some("tcp_sendmsg"));
     }
 

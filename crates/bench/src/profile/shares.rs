@@ -11,23 +11,15 @@ const PERCENT_MIN: f64 = 0.5;
 
 /// Two tables, by room and by thread.
 pub fn markdown(profiles: &[Profile]) -> String {
-    let by_component = table("Component", profiles, |stack| {
-        component_of(&stack.frames).to_owned()
-    });
+    let by_component = table("Component", profiles, |stack| component_of(&stack.frames).to_owned());
     let threads = table("Thread", profiles, |stack| format!("`{}`", crew(stack.thread)));
     format!("{by_component}\n{threads}")
 }
 
 fn table(head: &str, profiles: &[Profile], of: impl Fn(&Stack) -> String) -> String {
     let loads: Vec<_> = profiles.iter().map(|profile| profile.load).collect();
-    let columns: Vec<_> = (profiles.iter())
-        .map(|profile| percents(&profile.stacks, &of))
-        .collect();
-    let mut text = format!(
-        "| {head} | {} |\n|---|{}\n",
-        loads.join(" | "),
-        "---|".repeat(loads.len())
-    );
+    let columns: Vec<_> = (profiles.iter()).map(|profile| percents(&profile.stacks, &of)).collect();
+    let mut text = format!("| {head} | {} |\n|---|{}\n", loads.join(" | "), "---|".repeat(loads.len()));
     for (name, shares) in rows(&columns) {
         let cells: Vec<_> = shares.iter().map(|share| format!("{share:.1} %")).collect();
         text += &format!("| {name} | {} |\n", cells.join(" | "));
@@ -58,15 +50,13 @@ fn rows(columns: &[BTreeMap<String, f64>]) -> Vec<(String, Vec<f64>)> {
     let mut rows = BTreeMap::new();
     for (nth, column) in columns.iter().enumerate() {
         for (name, share) in column {
-            rows.entry(name.clone())
-                .or_insert_with(|| vec![0.0; columns.len()])[nth] += share;
+            rows.entry(name.clone()).or_insert_with(|| vec![0.0; columns.len()])[nth] += share;
         }
     }
     let most = |shares: &[f64]| shares.iter().copied().fold(0.0, f64::max);
     let is_listed = |name: &str, shares: &[f64]| name != ELSEWHERE && most(shares) >= PERCENT_MIN;
-    let (mut listed, others): (Vec<_>, Vec<_>) = rows
-        .into_iter()
-        .partition(|(name, shares)| is_listed(name, shares));
+    let (mut listed, others): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|(name, shares)| is_listed(name, shares));
     listed.sort_by(|(_, a), (_, b)| most(b).total_cmp(&most(a)));
     if !others.is_empty() {
         let sum = |nth: usize| others.iter().map(|(_, shares)| shares[nth]).sum();
@@ -81,19 +71,13 @@ mod tests {
 
     #[test]
     fn shares_are_of_each_load_and_what_is_small_is_told_together() {
-        let profile = |load, folded| Profile {
-            load,
-            stacks: Stacks::of_folded(folded),
-        };
+        let profile = |load, folded| Profile { load, stacks: Stacks::of_folded(folded) };
         let text = markdown(&[
             profile(
                 "write",
                 "consensus;reeve_domain::apply 600\narchive;sled::flush 397\nx;sha2::f 2\nx;y 1\n",
             ),
-            profile(
-                "resolve",
-                "reeve-registry;h2::poll 3\nreeve-registry;reeve_domain::find 1\n",
-            ),
+            profile("resolve", "reeve-registry;h2::poll 3\nreeve-registry;reeve_domain::find 1\n"),
         ]);
         let wanted = "\
 | Component | write | resolve |

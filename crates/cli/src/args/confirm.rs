@@ -27,16 +27,9 @@ pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs)
 }
 
 fn typed(stake: &Confirmation) -> Result<String, Failure> {
-    let Confirmation {
-        expected,
-        stays,
-        warning,
-    } = stake;
+    let Confirmation { expected, stays, warning } = stake;
     if !io::stdin().is_terminal() {
-        let failure = Failure::usage(
-            stays,
-            format!("{warning}, and there is no terminal to confirm it on"),
-        );
+        let failure = Failure::usage(stays, format!("{warning}, and there is no terminal to confirm it on"));
         return Err(failure.fix(format!("add --confirm {expected}")));
     }
     let io_failure = |error: io::Error| Failure::error(stays, error.to_string());

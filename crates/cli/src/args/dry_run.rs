@@ -72,21 +72,12 @@ pub fn tell(session: &Session, would: String, result: impl Serialize) -> Result<
 }
 
 fn show(session: &Session, would: String, page: Page, result: impl Serialize) -> Result<(), Failure> {
-    session.print(&DryRunResult {
-        dry_run: true,
-        would,
-        result,
-        page,
-    })
+    session.print(&DryRunResult { dry_run: true, would, result, page })
 }
 
 /// An operation that was not begun: it has no id yet that anybody could ask for.
 pub fn unborn(operation: v1::Operation) -> Operation {
-    Operation::from(v1::Operation {
-        id: String::new(),
-        create_time: None,
-        ..operation
-    })
+    Operation::from(v1::Operation { id: String::new(), create_time: None, ..operation })
 }
 
 #[cfg(test)]
@@ -98,10 +89,7 @@ mod tests {
 
     #[test]
     fn every_form_says_that_nothing_was_changed() {
-        let region = Region {
-            name: "eu".into(),
-            display_name: "Europe".into(),
-        };
+        let region = Region { name: "eu".into(), display_name: "Europe".into() };
         let would = DryRunResult {
             dry_run: true,
             would: "region eu would be created".into(),

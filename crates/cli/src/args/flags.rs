@@ -108,17 +108,11 @@ pub fn name_in(failure: &mut Failure, root: &Command, matches: &ArgMatches) {
     let known = ARGUMENTS.iter().find(|(known, _)| is_within(known));
     let last = [path.rsplit('.').next().unwrap_or_default()];
     let ids = known.map_or(&last[..], |(_, ids)| ids);
-    let arguments = command
-        .get_arguments()
-        .chain(root.get_arguments().filter(|arg| arg.is_global_set()));
-    let mut candidates: Vec<&Arg> = arguments
-        .filter(|arg| ids.contains(&arg.get_id().as_str()))
-        .collect();
+    let arguments = command.get_arguments().chain(root.get_arguments().filter(|arg| arg.is_global_set()));
+    let mut candidates: Vec<&Arg> = arguments.filter(|arg| ids.contains(&arg.get_id().as_str())).collect();
     candidates.retain(|arg| matches.value_source(arg.get_id().as_str()).is_some());
-    let name = |arg: &&Arg| {
-        arg.get_long()
-            .map_or_else(|| arg.get_id().to_string(), |long| format!("--{long}"))
-    };
+    let name =
+        |arg: &&Arg| arg.get_long().map_or_else(|| arg.get_id().to_string(), |long| format!("--{long}"));
     let names = candidates.iter().map(name).collect::<Vec<_>>().join(" or ");
     if names.is_empty() {
         return;

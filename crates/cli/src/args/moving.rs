@@ -82,17 +82,9 @@ impl MoveArgs {
     pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
         let ignored = match self.switching {
             _ if self.online_only => "--online-only",
-            SwitchArgs {
-                max_pause: Some(_), ..
-            } => "--max-pause",
-            SwitchArgs {
-                transaction_wait: Some(_),
-                ..
-            } => "--transaction-wait",
-            SwitchArgs {
-                switch_mode: SwitchMode::Manual,
-                ..
-            } => "--switch manual",
+            SwitchArgs { max_pause: Some(_), .. } => "--max-pause",
+            SwitchArgs { transaction_wait: Some(_), .. } => "--transaction-wait",
+            SwitchArgs { switch_mode: SwitchMode::Manual, .. } => "--switch manual",
             _ => return Ok(()),
         };
         match session.cluster_version().await? >= RELEASE_0_3 {

@@ -57,13 +57,7 @@ pub fn add(command: Command, path: &str) -> Command {
         return command;
     }
     let help = "The reason, in one line, for the audit log and for approvers";
-    command.arg(
-        Arg::new(ID)
-            .long(ID)
-            .value_name("TEXT")
-            .help(help)
-            .help_heading(None),
-    )
+    command.arg(Arg::new(ID).long(ID).value_name("TEXT").help(help).help_heading(None))
 }
 
 /// The reason that one of those commands was given.

@@ -32,23 +32,14 @@ pub struct SchedulingArgs {
 
 impl PriorityArgs {
     pub fn wire(self) -> Option<v1::Turn> {
-        SchedulingArgs {
-            queue: false,
-            order: self,
-        }
-        .wire()
+        SchedulingArgs { queue: false, order: self }.wire()
     }
 }
 
 impl SchedulingArgs {
     /// Waits for the tenant, at a person's priority.
     pub fn queued() -> SchedulingArgs {
-        SchedulingArgs {
-            queue: true,
-            order: PriorityArgs {
-                priority: Priority::Normal,
-            },
-        }
+        SchedulingArgs { queue: true, order: PriorityArgs { priority: Priority::Normal } }
     }
 
     /// Nothing when nothing was said: a registry that knows no turns is asked as ever.
@@ -62,10 +53,7 @@ impl SchedulingArgs {
             true => turn::OnConflict::Queue,
             false => turn::OnConflict::Unspecified,
         };
-        let wire = v1::Turn {
-            on_conflict: on_conflict.into(),
-            priority: priority.into(),
-        };
+        let wire = v1::Turn { on_conflict: on_conflict.into(), priority: priority.into() };
         (wire != v1::Turn::default()).then_some(wire)
     }
 }

@@ -53,10 +53,7 @@ fn read(flag: &str, path: Option<&Path>) -> Result<String, Failure> {
         return Ok(String::new());
     };
     let unusable = |failure: Failure| {
-        Failure::usage(
-            format!("{flag} {} cannot be used", path.display()),
-            failure.why.to_string(),
-        )
+        Failure::usage(format!("{flag} {} cannot be used", path.display()), failure.why.to_string())
     };
     files::read_text(path).map_err(unusable)
 }

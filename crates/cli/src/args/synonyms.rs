@@ -15,10 +15,7 @@ pub fn add(mut noun: Command) -> Command {
         if noun.get_subcommands().filter(|verb| is_of_kind(verb)).count() != 1 {
             continue;
         }
-        let unused = words
-            .iter()
-            .copied()
-            .filter(|word| noun.find_subcommand(word).is_none());
+        let unused = words.iter().copied().filter(|word| noun.find_subcommand(word).is_none());
         let unused: Vec<&'static str> = unused.collect();
         noun = noun.mut_subcommands(|verb| match is_of_kind(&verb) {
             true => verb.visible_aliases(unused.clone()),
@@ -59,15 +56,8 @@ pub fn name_verbs(error: &mut clap::Error, root: &Command) {
         return;
     }
     let verbs = noun.get_subcommands().filter(|verb| !verb.is_hide_set());
-    let verbs: Vec<&str> = verbs
-        .map(Command::get_name)
-        .filter(|verb| *verb != "help")
-        .collect();
-    let tip = format!(
-        "'reeve {}' has these commands: {}",
-        path.join(" "),
-        verbs.join(", ")
-    );
+    let verbs: Vec<&str> = verbs.map(Command::get_name).filter(|verb| *verb != "help").collect();
+    let tip = format!("'reeve {}' has these commands: {}", path.join(" "), verbs.join(", "));
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
@@ -88,11 +78,7 @@ mod tests {
                     let found = noun.find_subcommand(word).map(Command::get_name);
                     assert_eq!(found, Some(verb), "{path} {word}");
                 }
-                assert_eq!(
-                    noun.get_positionals().count(),
-                    0,
-                    "an alias could hide an argument of {path}"
-                );
+                assert_eq!(noun.get_positionals().count(), 0, "an alias could hide an argument of {path}");
                 checked += 1;
             }
         });
@@ -116,18 +102,9 @@ mod tests {
     #[test]
     fn an_unknown_verb_gets_the_nouns_verbs() {
         for (words, expected) in [
-            (
-                "reeve token rm x",
-                "'reeve token' has these commands: create, ls, revoke",
-            ),
-            (
-                "reeve policy show x",
-                "'reeve policy' has these commands: apply, ls,",
-            ),
-            (
-                "reeve -o json group config list",
-                "'reeve group config' has these commands: get, set, unset",
-            ),
+            ("reeve token rm x", "'reeve token' has these commands: create, ls, revoke"),
+            ("reeve policy show x", "'reeve policy' has these commands: apply, ls,"),
+            ("reeve -o json group config list", "'reeve group config' has these commands: get, set, unset"),
         ] {
             let mut error = command().try_get_matches_from(words.split(' ')).unwrap_err();
             name_verbs(&mut error, &command());

@@ -101,16 +101,11 @@ impl Timestamp {
     fn new(instant: jiff::Timestamp) -> Result<Timestamp, String> {
         let instant = jiff::Timestamp::from_microsecond(instant.as_microsecond()).ok();
         let instant = instant.filter(|instant| instant.as_microsecond() >= 0);
-        instant
-            .map(Timestamp)
-            .ok_or_else(|| "it is before 1970".to_owned())
+        instant.map(Timestamp).ok_or_else(|| "it is before 1970".to_owned())
     }
 
     pub fn to_wire(self) -> prost_types::Timestamp {
-        prost_types::Timestamp {
-            seconds: self.0.as_second(),
-            nanos: self.0.subsec_nanosecond(),
-        }
+        prost_types::Timestamp { seconds: self.0.as_second(), nanos: self.0.subsec_nanosecond() }
     }
 }
 
@@ -138,9 +133,7 @@ impl FromStr for Timestamp {
             (None, Some(zone)) => zone,
             (None, None) => return Err(format!("it has no offset or time zone; {EXAMPLES}")),
         };
-        let instant = zone
-            .to_ambiguous_timestamp(DateTime::from_parts(pieces.date(), time))
-            .unambiguous();
+        let instant = zone.to_ambiguous_timestamp(DateTime::from_parts(pieces.date(), time)).unambiguous();
         let instant =
             instant.map_err(|_| "the clocks changed then, so it occurred twice or never; add its offset")?;
         Timestamp::new(instant)
@@ -153,10 +146,7 @@ fn to_rfc9557(text: &str) -> String {
     for word in text.split_whitespace() {
         let upper = word.to_ascii_uppercase();
         // "UTC+7" means east of Greenwich to people, and west to POSIX.
-        let offset = upper
-            .strip_prefix("UTC")
-            .or(upper.strip_prefix("GMT"))
-            .unwrap_or(&upper);
+        let offset = upper.strip_prefix("UTC").or(upper.strip_prefix("GMT")).unwrap_or(&upper);
         let has_offset = Pieces::parse(&joined).is_ok_and(|pieces| pieces.offset().is_some());
         joined += &match offset.as_bytes() {
             _ if joined.is_empty() => word.to_owned(),

@@ -71,10 +71,7 @@ pub async fn status(session: &Session) -> Result<(), Failure> {
 pub async fn key(session: &Session) -> Result<(), Failure> {
     let public_key = get(session).await?.public_key;
     if public_key.is_empty() {
-        let failure = Failure::error(
-            "there is no signing key yet",
-            "it is created for the first checkpoint",
-        );
+        let failure = Failure::error("there is no signing key yet", "it is created for the first checkpoint");
         return Err(failure.fix("an admin can run `reeve audit checkpoint`"));
     }
     session.print(&Key { public_key })
@@ -82,15 +79,9 @@ pub async fn key(session: &Session) -> Result<(), Failure> {
 
 pub async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     const NOT_WRITTEN: &str = "the checkpoint was not written";
-    let request = v1::CreateCheckpointRequest {
-        request_id: session.request_id(),
-        validate_only: args.trial.dry_run,
-    };
-    let response = session
-        .api()?
-        .checkpoints()
-        .create_checkpoint(session.ask(request))
-        .await;
+    let request =
+        v1::CreateCheckpointRequest { request_id: session.request_id(), validate_only: args.trial.dry_run };
+    let response = session.api()?.checkpoints().create_checkpoint(session.ask(request)).await;
     let response = response.map_err(|status| Failure::from(status).doing(NOT_WRITTEN))?;
     let mut status = response.into_inner().status.unwrap_or_default();
     let (wanted, began) = (status.requested_revision, Instant::now());
@@ -100,11 +91,8 @@ pub async fn create(args: Create, session: &Session) -> Result<(), Failure> {
             return Err(Failure::error(NOT_WRITTEN, status.error).fix(fix));
         }
         if began.elapsed() > session.wait_timeout() {
-            let failure = Failure::new(
-                Exit::TimedOut,
-                "the checkpoint is not written yet",
-                "the leader goes on",
-            );
+            let failure =
+                Failure::new(Exit::TimedOut, "the checkpoint is not written yet", "the leader goes on");
             return Err(failure.fix("follow it with `reeve audit status`"));
         }
         tokio::time::sleep(POLL).await;
@@ -116,11 +104,7 @@ pub async fn create(args: Create, session: &Session) -> Result<(), Failure> {
 
 pub async fn save(args: Save, session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::GetSignedCheckpointRequest {});
-    let response = session
-        .api()?
-        .checkpoints()
-        .get_signed_checkpoint(request)
-        .await?;
+    let response = session.api()?.checkpoints().get_signed_checkpoint(request).await?;
     let signed = Signed::parse(response.into_inner().checkpoint.as_bytes());
     let signed = signed.map_err(|why| Failure::error("the registry's checkpoint is invalid", why))?;
     write_new(&args.file, &signed, session)?;
@@ -152,24 +136,15 @@ pub async fn set(args: Set, session: &Session) -> Result<(), Failure> {
         accept_problems: args.accept_problems,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .checkpoints()
-        .update_checkpoint_settings(session.ask(request))
-        .await;
+    let response = session.api()?.checkpoints().update_checkpoint_settings(session.ask(request)).await;
     let response = response.map_err(|status| Failure::from(status).doing("the settings were not changed"))?;
     let status = Status::from(response.into_inner().status.unwrap_or_default());
-    args.trial
-        .print(session, "the settings would be changed".to_owned(), status)
+    args.trial.print(session, "the settings would be changed".to_owned(), status)
 }
 
 async fn get(session: &Session) -> Result<v1::CheckpointStatus, Failure> {
     let request = session.ask(v1::GetCheckpointStatusRequest::default());
-    let response = session
-        .api()?
-        .checkpoints()
-        .get_checkpoint_status(request)
-        .await?;
+    let response = session.api()?.checkpoints().get_checkpoint_status(request).await?;
     Ok(response.into_inner().status.unwrap_or_default())
 }
 
@@ -221,11 +196,7 @@ impl Store {
         vec![
             self.name.clone(),
             self.region.clone().unwrap_or_else(|| "removed".to_owned()),
-            if users.is_empty() {
-                "earlier records".to_owned()
-            } else {
-                users.join(", ")
-            },
+            if users.is_empty() { "earlier records".to_owned() } else { users.join(", ") },
             self.url.clone(),
         ]
     }
@@ -233,16 +204,9 @@ impl Store {
 
 impl Verification {
     fn lines(&self) -> Vec<(&'static str, String)> {
-        let last = self
-            .complete_time
-            .as_deref()
-            .map_or_else(|| "not yet".to_owned(), to_the_second);
+        let last = self.complete_time.as_deref().map_or_else(|| "not yet".to_owned(), to_the_second);
         let mut lines = vec![("verified", format!("{last}; every {}", rough(self.every_ms)))];
-        let heading = if self.accepted {
-            "accepted problems"
-        } else {
-            "problems"
-        };
+        let heading = if self.accepted { "accepted problems" } else { "problems" };
         let first = self.first_problem.as_ref();
         lines.extend(first.map(|first| (heading, format!("{}, the first: {first}", self.problems))));
         lines.extend(self.error.clone().map(|error| ("not verified", error)));
@@ -310,12 +274,7 @@ impl From<v1::CheckpointStatus> for Status {
 
 impl Shown {
     pub(super) fn line(&self) -> String {
-        format!(
-            "{} at {}, revision {}",
-            self.number,
-            to_the_second(&self.time),
-            self.revision
-        )
+        format!("{} at {}, revision {}", self.number, to_the_second(&self.time), self.revision)
     }
 }
 
@@ -348,10 +307,9 @@ impl Show for Status {
         lines.extend(self.verification.iter().flat_map(Verification::lines));
         match self.stores.is_empty() {
             true => pairs(lines),
-            false => pairs(lines).and(table(
-                ["STORE", "REGION", "FOR", "URL"],
-                self.stores.iter().map(Store::row),
-            )),
+            false => {
+                pairs(lines).and(table(["STORE", "REGION", "FOR", "URL"], self.stores.iter().map(Store::row)))
+            }
         }
     }
 }

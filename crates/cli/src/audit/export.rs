@@ -59,39 +59,23 @@ async fn write_all(api: &Api, path: &Path) -> Result<Summary, ExportError> {
         records += head.sequence;
     }
     for (shard, head) in &heads {
-        let line = Line::Head {
-            shard: shard.clone(),
-            head: *head,
-        };
+        let line = Line::Head { shard: shard.clone(), head: *head };
         writeln!(out, "{}", line.write()).map_err(|source| wrote(path, source))?;
     }
     let out = out.into_inner().map_err(|e| wrote(path, e.into_error()))?;
     out.sync_all().map_err(|source| wrote(path, source))?;
-    Ok(Summary {
-        shards: heads.len(),
-        records,
-        heads,
-    })
+    Ok(Summary { shards: heads.len(), records, heads })
 }
 
 /// The shards that have records, in the order of their names.
 async fn heads(api: &Api) -> Result<Vec<(String, Head)>, ExportError> {
     let request = v1::ListShardsRequest {
-        read: Some(v1::ReadLevel {
-            level: Some(v1::read_level::Level::Linearizable(Default::default())),
-        }),
+        read: Some(v1::ReadLevel { level: Some(v1::read_level::Level::Linearizable(Default::default())) }),
     };
-    let listed = api
-        .audit()
-        .list_shards(request)
-        .await
-        .map_err(reeve_client::Error::from)?;
+    let listed = api.audit().list_shards(request).await.map_err(reeve_client::Error::from)?;
     let mut heads = Vec::new();
     for shard in listed.into_inner().shards {
-        let head = Head {
-            sequence: shard.last_sequence,
-            chain: hash(&shard.name, shard.chain_hash)?,
-        };
+        let head = Head { sequence: shard.last_sequence, chain: hash(&shard.name, shard.chain_hash)? };
         if head.sequence > 0 {
             heads.push((shard.name, head));
         }
@@ -162,10 +146,7 @@ async fn write_stream(
             let why = format!("record {} came after {}", record.sequence, last.sequence);
             return Err(odd(shard, why));
         }
-        *last = Head {
-            sequence: record.sequence,
-            chain: record.chain,
-        };
+        *last = Head { sequence: record.sequence, chain: record.chain };
         writeln!(out, "{}", Line::Record(record).write()).map_err(|source| wrote(path, source))?;
     }
     Ok(())
@@ -185,21 +166,13 @@ pub fn record_of(record: v1::AuditRecord) -> Result<Record, ExportError> {
 }
 
 fn hash(shard: &str, bytes: Vec<u8>) -> Result<[u8; 32], ExportError> {
-    bytes
-        .try_into()
-        .map_err(|_| odd(shard, "a hash is not 32 bytes long"))
+    bytes.try_into().map_err(|_| odd(shard, "a hash is not 32 bytes long"))
 }
 
 fn odd(shard: &str, why: impl Into<String>) -> ExportError {
-    ExportError::Answer {
-        shard: shard.to_owned(),
-        why: why.into(),
-    }
+    ExportError::Answer { shard: shard.to_owned(), why: why.into() }
 }
 
 fn wrote(path: &Path, source: io::Error) -> ExportError {
-    ExportError::Write {
-        path: path.to_owned(),
-        source,
-    }
+    ExportError::Write { path: path.to_owned(), source }
 }

@@ -100,10 +100,7 @@ impl From<&Summary> for SummaryOutput {
             records: head.sequence,
             head: hex::encode(head.chain),
         };
-        SummaryOutput {
-            records: summary.records,
-            shards: summary.heads.iter().map(shard).collect(),
-        }
+        SummaryOutput { records: summary.records, shards: summary.heads.iter().map(shard).collect() }
     }
 }
 

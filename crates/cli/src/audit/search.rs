@@ -60,10 +60,7 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     loop {
         request.page_size = limit - found.events.len() as u32;
         let mut client = session.api()?.audit();
-        let page = client
-            .list_audit_events(session.ask(request.clone()))
-            .await?
-            .into_inner();
+        let page = client.list_audit_events(session.ask(request.clone())).await?.into_inner();
         found.events.extend(page.events.into_iter().map(event_from_wire));
         for missing in page.not_searched {
             if !found.not_searched.contains(&missing) {
@@ -113,11 +110,7 @@ impl Show for Found {
 }
 
 fn cells(event: &Event) -> Vec<String> {
-    let tenant = if event.tenant.is_empty() {
-        &event.tenant_id
-    } else {
-        &event.tenant
-    };
+    let tenant = if event.tenant.is_empty() { &event.tenant_id } else { &event.tenant };
     let cells = [
         to_the_second(&event.time.rfc3339()),
         tenant.clone(),

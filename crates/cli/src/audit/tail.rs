@@ -80,17 +80,8 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
 /// The newest records, and at least one: it shows where following starts.
 async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<Entry>, Failure> {
     let newest = limit.max(1);
-    let request = v1::TailRecordsRequest {
-        shard: shard.to_owned(),
-        newest,
-        ..Default::default()
-    };
-    let mut stream = session
-        .api()?
-        .audit()
-        .tail_records(session.ask(request))
-        .await?
-        .into_inner();
+    let request = v1::TailRecordsRequest { shard: shard.to_owned(), newest, ..Default::default() };
+    let mut stream = session.api()?.audit().tail_records(session.ask(request)).await?.into_inner();
     let mut records = VecDeque::new();
     while let Some(answer) = stream.message().await? {
         let Some(record) = answer.record else { continue };
@@ -138,11 +129,7 @@ async fn stream(session: &Session, shard: &str, next: &mut u64) -> Result<(), St
         let Some(record) = answer.record else { continue };
         let record = record_of(record).map_err(|error| StreamEnd::Failure(error.into()))?;
         let entry = Entry::of(&record).map_err(StreamEnd::Failure)?;
-        *next = 1 + if shard == ALL {
-            entry.revision
-        } else {
-            entry.sequence
-        };
+        *next = 1 + if shard == ALL { entry.revision } else { entry.sequence };
         if !tell(session, entry).map_err(StreamEnd::Failure)? {
             return Err(StreamEnd::Unread);
         }

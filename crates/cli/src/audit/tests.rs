@@ -46,10 +46,7 @@ fn export() -> Vec<u8> {
             let record = append(&mut head, shown(shard, n));
             text += &(Line::Record(record).write() + "\n");
         }
-        heads.push(Line::Head {
-            shard: shard.into(),
-            head,
-        });
+        heads.push(Line::Head { shard: shard.into(), head });
     }
     for head in heads {
         text += &(head.write() + "\n");
@@ -91,11 +88,7 @@ fn any_flipped_byte_is_found() {
         for flip in [1, 0x20, 0x80] {
             let mut odd = whole.clone();
             odd[at] ^= flip;
-            assert!(
-                check(&odd).is_err(),
-                "byte {at} flipped by {flip:#x} in {:?}",
-                whole[at] as char
-            );
+            assert!(check(&odd).is_err(), "byte {at} flipped by {flip:#x} in {:?}", whole[at] as char);
         }
     }
 }
@@ -129,19 +122,9 @@ fn an_export_must_continue_the_auditors_checkpoint() {
     for (shard, sequence, chain, problem) in [
         ("fleet", 2, second.chain, None),
         ("fleet", 3, last.chain, None),
-        (
-            "fleet",
-            2,
-            last.chain,
-            Some("record 2 differs from the checkpoint"),
-        ),
+        ("fleet", 2, last.chain, Some("record 2 differs from the checkpoint")),
         ("fleet", 4, last.chain, Some("ends at record 3, before record 4")),
-        (
-            "t_000000000002",
-            1,
-            last.chain,
-            Some("shard t_000000000002 is missing"),
-        ),
+        ("t_000000000002", 1, last.chain, Some("shard t_000000000002 is missing")),
     ] {
         let chain = Hex(chain);
         let own = Checkpoint {

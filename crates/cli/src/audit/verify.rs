@@ -48,16 +48,9 @@ pub(super) fn lines(
     path: &Path,
     own: Option<&Checkpoint>,
 ) -> Result<Summary, VerifyError> {
-    let mut check = ExportVerifier {
-        own,
-        ..ExportVerifier::default()
-    };
+    let mut check = ExportVerifier { own, ..ExportVerifier::default() };
     let mut bytes = Vec::new();
-    while reader
-        .read_until(b'\n', &mut bytes)
-        .map_err(|source| unread(path, source))?
-        > 0
-    {
+    while reader.read_until(b'\n', &mut bytes).map_err(|source| unread(path, source))? > 0 {
         check.line += 1;
         check.take(&bytes)?;
         bytes.clear();
@@ -66,10 +59,7 @@ pub(super) fn lines(
 }
 
 fn unread(path: &Path, source: io::Error) -> VerifyError {
-    VerifyError::Read {
-        path: path.to_owned(),
-        source,
-    }
+    VerifyError::Read { path: path.to_owned(), source }
 }
 
 #[derive(Default)]
@@ -94,12 +84,9 @@ impl ExportVerifier<'_> {
             Line::Record(record) if self.heads.is_empty() => {
                 self.enter(&record.shard)?;
                 let line = self.line;
-                let (_, verifier) = self
-                    .current
-                    .get_or_insert_with(|| (record.shard.clone(), Verifier::new(&record.shard)));
-                verifier
-                    .check(&record)
-                    .map_err(|broken| VerifyError::Chain { line, broken })?;
+                let (_, verifier) =
+                    self.current.get_or_insert_with(|| (record.shard.clone(), Verifier::new(&record.shard)));
+                verifier.check(&record).map_err(|broken| VerifyError::Chain { line, broken })?;
                 self.records += 1;
                 match self.own.and_then(|own| own.shards.get(&record.shard)) {
                     Some(signed) if signed.sequence == record.sequence && signed.chain.0 != record.chain => {
@@ -107,10 +94,7 @@ impl ExportVerifier<'_> {
                             "was rewritten or forked: record {} differs from the checkpoint",
                             signed.sequence
                         );
-                        Err(VerifyError::Checkpoint {
-                            shard: record.shard,
-                            why,
-                        })
+                        Err(VerifyError::Checkpoint { shard: record.shard, why })
                     }
                     _ => Ok(()),
                 }
@@ -139,14 +123,12 @@ impl ExportVerifier<'_> {
             return Err(self.odd(format!("shard {shard} has a head and no records")));
         };
         if expected != shard {
-            return Err(self.odd(format!(
-                "found the head of shard {shard} where that of {expected} was expected"
-            )));
+            return Err(
+                self.odd(format!("found the head of shard {shard} where that of {expected} was expected"))
+            );
         }
         let line = self.line;
-        verifier
-            .finish(&head)
-            .map_err(|broken| VerifyError::Chain { line, broken })?;
+        verifier.finish(&head).map_err(|broken| VerifyError::Chain { line, broken })?;
         self.heads.push((shard, head));
         Ok(())
     }
@@ -156,9 +138,8 @@ impl ExportVerifier<'_> {
         self.line += 1;
         if let Some((shard, verifier)) = self.read.front() {
             let last = verifier.head().sequence;
-            return Err(self.odd(format!(
-                "the file ends before the head of shard {shard} (its last record is {last})"
-            )));
+            return Err(self
+                .odd(format!("the file ends before the head of shard {shard} (its last record is {last})")));
         }
         if self.heads.is_empty() {
             return Err(self.odd("the file is empty"));
@@ -166,23 +147,15 @@ impl ExportVerifier<'_> {
         for (shard, signed) in self.own.iter().flat_map(|own| &own.shards) {
             let why = match self.heads.binary_search_by(|(name, _)| name.cmp(shard)) {
                 Ok(at) if self.heads[at].1.sequence >= signed.sequence => continue,
-                Ok(at) => format!(
-                    "ends at record {}, before record {}",
-                    self.heads[at].1.sequence, signed.sequence
-                ),
+                Ok(at) => {
+                    format!("ends at record {}, before record {}", self.heads[at].1.sequence, signed.sequence)
+                }
                 Err(_) => "is missing".to_owned(),
             };
             let why = format!("{why}: it was cut off, or the export is older than the checkpoint");
-            return Err(VerifyError::Checkpoint {
-                shard: shard.clone(),
-                why,
-            });
+            return Err(VerifyError::Checkpoint { shard: shard.clone(), why });
         }
-        Ok(Summary {
-            shards: self.heads.len(),
-            records: self.records,
-            heads: self.heads,
-        })
+        Ok(Summary { shards: self.heads.len(), records: self.records, heads: self.heads })
     }
 
     fn odd(&self, why: impl Into<String>) -> VerifyError {
@@ -191,10 +164,6 @@ impl ExportVerifier<'_> {
             (None, Some((shard, _))) => format!("the head of shard {shard}"),
             (None, None) => "nothing".to_owned(),
         };
-        VerifyError::Line {
-            line: self.line,
-            after,
-            why: why.into(),
-        }
+        VerifyError::Line { line: self.line, after, why: why.into() }
     }
 }

@@ -56,21 +56,13 @@ pub struct Args {
 
 pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     let trust = Trust {
-        keys: args
-            .public_key
-            .iter()
-            .map(|key| read_key(key))
-            .collect::<Result<_, _>>()?,
+        keys: args.public_key.iter().map(|key| read_key(key)).collect::<Result<_, _>>()?,
         checkpoint: args.checkpoint.as_deref().map(read_checkpoint).transpose()?,
         accepted: args.accept.iter().copied().collect(),
         retention_days: args.retention_days,
         members: (!args.member.is_empty()).then(|| args.member.iter().cloned().collect()),
     };
-    if let Some(own) = trust
-        .checkpoint
-        .as_ref()
-        .filter(|own| !trust.allows(own.checkpoint.key))
-    {
+    if let Some(own) = trust.checkpoint.as_ref().filter(|own| !trust.allows(own.checkpoint.key)) {
         let why = format!("the checkpoint was signed by another key: {}", own.checkpoint.key);
         return Err(failed(&args.file, why).fix("check where the checkpoint and the key came from"));
     }
@@ -87,16 +79,10 @@ fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> 
         || args.save_checkpoint.is_some()
     {
         let why = "several sources, --accept, --member and --save-checkpoint are for stores";
-        return Err(Failure::usage(
-            format!("{} is not a store", args.file.display()),
-            why,
-        ));
+        return Err(Failure::usage(format!("{} is not a store", args.file.display()), why));
     }
     if !trust.keys.is_empty() && trust.checkpoint.is_none() {
-        let failure = Failure::usage(
-            "--public-key needs --checkpoint here",
-            "an export holds no signature",
-        );
+        let failure = Failure::usage("--public-key needs --checkpoint here", "an export holds no signature");
         return Err(failure.fix("add a file from `reeve audit save-checkpoint`, or verify the store"));
     }
     let own = trust.checkpoint.as_ref().map(|own| &own.checkpoint);
@@ -106,20 +92,14 @@ fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> 
     })?;
     let mut not_checked = trust.not_checked();
     not_checked.push("PostgreSQL's records, which only the store holds".to_owned());
-    let verified = Verified {
-        summary: SummaryOutput::from(&summary),
-        store: None,
-        not_checked,
-    };
+    let verified = Verified { summary: SummaryOutput::from(&summary), store: None, not_checked };
     session.say(&format!("{} is intact", args.file.display()));
     verified.print(session)
 }
 
 async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> {
     let sources = std::iter::once(&args.file).chain(&args.later);
-    let stores: Vec<Store> = sources
-        .map(|path| open(path, &args.bucket))
-        .collect::<Result<_, _>>()?;
+    let stores: Vec<Store> = sources.map(|path| open(path, &args.bucket)).collect::<Result<_, _>>()?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let report = reeve_audit::verify::stores(&stores, trust, Stamp(now.as_millis() as u64)).await;
     let report = report.map_err(|error| unreadable(&args.file, error))?;
@@ -143,21 +123,11 @@ async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Fai
 }
 
 fn failure_of(source: &Path, problems: &[Problem]) -> Failure {
-    let mut details: Vec<String> = problems
-        .iter()
-        .take(LISTED_MAX)
-        .map(|one| one.detail.clone())
-        .collect();
+    let mut details: Vec<String> = problems.iter().take(LISTED_MAX).map(|one| one.detail.clone()).collect();
     if problems.len() > LISTED_MAX {
-        details.push(format!(
-            "and {} more, which -o json lists",
-            problems.len() - LISTED_MAX
-        ));
+        details.push(format!("and {} more, which -o json lists", problems.len() - LISTED_MAX));
     }
-    let fix = match problems
-        .iter()
-        .find(|one| !matches!(one.kind, Kind::Fork | Kind::Gap))
-    {
+    let fix = match problems.iter().find(|one| !matches!(one.kind, Kind::Fork | Kind::Gap)) {
         Some(_) => "keep the store as evidence; if the fleet has or had several audit stores, name them all",
         None => "if a restore or a lost disk explains it, add --accept with the checkpoint's number",
     };
@@ -225,14 +195,8 @@ struct InStore {
 impl Verified {
     fn of(report: &Report) -> Verified {
         let shards = report.newest.iter().flat_map(|newest| &newest.checkpoint.shards);
-        let heads: Vec<_> = shards
-            .map(|(shard, head)| (shard.clone(), Head::from(*head)))
-            .collect();
-        let summary = Summary {
-            shards: heads.len(),
-            records: report.records,
-            heads,
-        };
+        let heads: Vec<_> = shards.map(|(shard, head)| (shard.clone(), Head::from(*head))).collect();
+        let summary = Summary { shards: heads.len(), records: report.records, heads };
         Verified {
             summary: SummaryOutput::from(&summary),
             store: Some(InStore {
@@ -250,10 +214,7 @@ impl Verified {
 
     fn print(&self, session: &Session) -> Result<(), Failure> {
         if let Some(store) = &self.store {
-            let last = store
-                .last_checkpoint
-                .as_ref()
-                .map_or("none".to_owned(), Shown::line);
+            let last = store.last_checkpoint.as_ref().map_or("none".to_owned(), Shown::line);
             session.say(&format!(
                 "read {} checkpoints, {} records of the registry, and {} of PostgreSQL in {} segments\nlast checkpoint: {last}",
                 store.checkpoints, self.summary.records, store.database_records, store.segments

@@ -76,11 +76,7 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
         options: args.options.wire(),
     };
     let response = session.api()?.backups().drain_group(session.ask(request)).await;
-    let mut drain = response
-        .map_err(refused(not_done))?
-        .into_inner()
-        .evacuation
-        .unwrap_or_default();
+    let mut drain = response.map_err(refused(not_done))?.into_inner().evacuation.unwrap_or_default();
     let planner = Planner::new(session, args.options);
     let (mut plans, mut moves) = (BTreeMap::new(), BTreeMap::new());
     if args.trial.dry_run {
@@ -108,10 +104,7 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
             error: evacuation::error_of(tenant),
         }
     };
-    let report = Report {
-        group: args.group.clone(),
-        tenants: drain.tenants.iter().map(outcome).collect(),
-    };
+    let report = Report { group: args.group.clone(), tenants: drain.tenants.iter().map(outcome).collect() };
     let streams = Change::of_evacuation(&drain).clauses(session, args.trial).await;
     let reads = match stopped {
         WRITES => String::new(),
@@ -126,23 +119,12 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
 /// The size of each of the group's databases that has been measured or backed up, by its tenant's id.
 async fn sizes(session: &Session, group: &str) -> Result<BTreeMap<String, u64>, Failure> {
     let (mut tenants, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
-    tenants.retain(|one| {
-        one.placement
-            .as_ref()
-            .is_some_and(|placement| placement.group == group)
-    });
+    tenants.retain(|one| one.placement.as_ref().is_some_and(|placement| placement.group == group));
     let mut sizes = BTreeMap::new();
     for tenant in tenants {
         let summary = list(session, &tenant.id).await?.summary.unwrap_or_default();
-        let request = v1::GetHealthRequest {
-            tenant: tenant.id.clone(),
-            ..Default::default()
-        };
-        let health = session
-            .api()?
-            .databases()
-            .get_health(session.ask(request))
-            .await?;
+        let request = v1::GetHealthRequest { tenant: tenant.id.clone(), ..Default::default() };
+        let health = session.api()?.databases().get_health(session.ask(request)).await?;
         let measured = health.into_inner().vitals.and_then(|stats| stats.size_bytes);
         let size = measured.max(summary.latest.map(|backup| backup.database_bytes));
         sizes.extend(size.map(|size| (tenant.id, size)));

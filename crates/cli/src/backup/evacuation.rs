@@ -53,30 +53,15 @@ pub async fn cancel(args: Cancel, session: &Session) -> Result<(), Failure> {
         group: args.group.clone(),
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .backups()
-        .cancel_evacuation(session.ask(request))
-        .await;
+    let response = session.api()?.backups().cancel_evacuation(session.ask(request)).await;
     let response = response.map_err(refused("nothing was cancelled"))?.into_inner();
     let would = format!("no further tenant would leave {}", args.group);
-    args.trial.print(
-        session,
-        would,
-        View::from(response.evacuation.unwrap_or_default()),
-    )
+    args.trial.print(session, would, View::from(response.evacuation.unwrap_or_default()))
 }
 
 async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
-    let request = v1::GetEvacuationRequest {
-        group: group.to_owned(),
-        read: None,
-    };
-    let response = session
-        .api()?
-        .backups()
-        .get_evacuation(session.ask(request))
-        .await?;
+    let request = v1::GetEvacuationRequest { group: group.to_owned(), read: None };
+    let response = session.api()?.backups().get_evacuation(session.ask(request)).await?;
     Ok(response.into_inner().evacuation.unwrap_or_default())
 }
 
@@ -128,16 +113,14 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
                     let what = if is_trial { "tried" } else { "now" };
                     format!("{what} on {}; {}", tenant.to_group, tenant.error)
                 }
-                State::Running if is_trial => format!(
-                    "trial load on {} (reeve op watch {})",
-                    tenant.to_group, tenant.operation_id
-                ),
+                State::Running if is_trial => {
+                    format!("trial load on {} (reeve op watch {})", tenant.to_group, tenant.operation_id)
+                }
                 State::Done if is_trial => "the trial load passed".to_owned(),
                 State::Waiting | State::Skipped => continue,
-                State::Running => format!(
-                    "started, to {} (reeve op watch {})",
-                    tenant.to_group, tenant.operation_id
-                ),
+                State::Running => {
+                    format!("started, to {} (reeve op watch {})", tenant.to_group, tenant.operation_id)
+                }
                 State::Done => format!("now on {}", tenant.to_group),
                 _ => error_of(tenant),
             };
@@ -181,10 +164,7 @@ struct RunningMoves {
 
 impl RunningMoves {
     async fn show(&mut self, session: &Session, evacuation: &Evacuation) {
-        let running = evacuation
-            .tenants
-            .iter()
-            .filter(|tenant| tenant.state() == State::Running);
+        let running = evacuation.tenants.iter().filter(|tenant| tenant.state() == State::Running);
         let moves = moves(session, running.clone()).await;
         let mut all = Vec::new();
         for tenant in running {
@@ -197,10 +177,7 @@ impl RunningMoves {
                 Some(progress)
                     if progress.phase() == v1::MovePhase::Ready && !progress.waiting_for.is_empty() =>
                 {
-                    Some(format!(
-                        "the copy is ready, and waits for {}",
-                        progress.waiting_for
-                    ))
+                    Some(format!("the copy is ready, and waits for {}", progress.waiting_for))
                 }
                 _ => None,
             };
@@ -209,12 +186,7 @@ impl RunningMoves {
                 session.say(&format!("{slug}: {news}"));
                 self.reported.insert(slug.clone(), news);
             }
-            all.extend(
-                status
-                    .progress
-                    .iter()
-                    .map(|progress| format!("{slug}: {}", progress_line(progress))),
-            );
+            all.extend(status.progress.iter().map(|progress| format!("{slug}: {}", progress_line(progress))));
         }
         self.meter.show_text(session, all.join("; "));
     }
@@ -379,11 +351,7 @@ impl Show for View {
                 &one.move_summary(),
                 &one.error,
                 &one.operation,
-                &if one.wave == 0 {
-                    String::new()
-                } else {
-                    one.wave.to_string()
-                },
+                &if one.wave == 0 { String::new() } else { one.wave.to_string() },
             ]
             .map(String::clone)
             .to_vec()
@@ -393,11 +361,7 @@ impl Show for View {
             col("STATE"),
             col("METHOD"),
             col("TO"),
-            if self.kind == "recover" {
-                wide("MOVE")
-            } else {
-                wrap("MOVE")
-            },
+            if self.kind == "recover" { wide("MOVE") } else { wrap("MOVE") },
             wrap("ERROR"),
             wide("OPERATION"),
             wide("WAVE"),
@@ -418,10 +382,7 @@ impl Show for View {
         if !self.create_time.is_empty() {
             tenants = tenants.over(summary);
         }
-        let tenants = with_warnings(
-            tenants,
-            self.tenants.iter().map(|one| (&one.tenant, &one.warnings)),
-        );
+        let tenants = with_warnings(tenants, self.tenants.iter().map(|one| (&one.tenant, &one.warnings)));
         let plans = self.tenants.iter().filter_map(|one| {
             let started = one.move_status.as_ref().map(|status| &status.plan);
             Some((&one.tenant, started.or(one.plan.as_ref())?))
@@ -434,10 +395,6 @@ impl Show for View {
             let result = if one.warning { "warning" } else { "ok" };
             vec![one.name.clone(), result.to_owned(), one.detail.clone()]
         };
-        table(
-            [col("CHECK"), col("RESULT"), wrap("DETAIL")],
-            self.checks.iter().map(check),
-        )
-        .and(tenants)
+        table([col("CHECK"), col("RESULT"), wrap("DETAIL")], self.checks.iter().map(check)).and(tenants)
     }
 }

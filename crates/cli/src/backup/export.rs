@@ -44,11 +44,7 @@ struct Exported {
 impl Show for Exported {
     fn page(&self) -> Page {
         let size = bytes(self.size_bytes);
-        format!(
-            "wrote {} ({size}); load it with `pg_restore --no-owner --dbname NAME {0}`",
-            self.file
-        )
-        .into()
+        format!("wrote {} ({size}); load it with `pg_restore --no-owner --dbname NAME {0}`", self.file).into()
     }
 }
 
@@ -56,10 +52,7 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     let not_exported = format!("{} was not exported", args.tenant);
     let to_stdout = args.file == Path::new("-");
     if to_stdout && io::stdout().is_terminal() {
-        let failure = Failure::usage(
-            not_exported,
-            "a dump is binary, and standard output is a terminal",
-        );
+        let failure = Failure::usage(not_exported, "a dump is binary, and standard output is a terminal");
         return Err(failure.fix("name a file, or pipe it into a program"));
     }
     let partial = (!to_stdout).then(|| create(&args.file)).transpose();
@@ -82,9 +75,7 @@ pub async fn run(args: Export, session: &Session) -> Result<(), Failure> {
     };
     transfer::run(session, &operation.id, to_file).await?;
     partial.as_file().sync_all().map_err(cannot_write)?;
-    partial
-        .persist_noclobber(&args.file)
-        .map_err(|error| cannot_write(error.error))?;
+    partial.persist_noclobber(&args.file).map_err(|error| cannot_write(error.error))?;
     say_what_it_lacks(&args, session, &operation.id).await?;
     session.print(&Exported {
         tenant: operation.tenant_slug,
@@ -102,36 +93,20 @@ async fn start(
 ) -> Result<Option<v1::Operation>, Failure> {
     let (request_id, tenant, validate_only) = (session.request_id(), args.tenant.clone(), args.trial.dry_run);
     let Some((rules, secret_key)) = args.masking.read()? else {
-        let request = v1::ExportTenantRequest {
-            request_id,
-            tenant,
-            validate_only,
-        };
+        let request = v1::ExportTenantRequest { request_id, tenant, validate_only };
         let response = session.api()?.backups().export_tenant(session.ask(request)).await;
         return Ok(response.map_err(refused(not_exported))?.into_inner().operation);
     };
-    let request = v1::ExportMaskedRequest {
-        request_id,
-        tenant,
-        rules: Some(rules),
-        secret_key,
-        validate_only,
-    };
+    let request =
+        v1::ExportMaskedRequest { request_id, tenant, rules: Some(rules), secret_key, validate_only };
     let response = session.api()?.masks().export_masked(session.ask(request)).await;
-    Ok(response
-        .map_err(mask::refused(not_exported))?
-        .into_inner()
-        .operation)
+    Ok(response.map_err(mask::refused(not_exported))?.into_inner().operation)
 }
 
 /// The agent's proof names what a plain `pg_restore` leaves out, and the constraints that masking could not check.
 async fn say_what_it_lacks(args: &Export, session: &Session, operation: &str) -> Result<(), Failure> {
     let ended = crate::wait::quietly(session, operation).await?;
-    let proof = ended
-        .steps
-        .iter()
-        .flat_map(|step| &step.proof)
-        .map(String::as_str);
+    let proof = ended.steps.iter().flat_map(|step| &step.proof).map(String::as_str);
     let (warnings, others): (Vec<&str>, Vec<&str>) =
         proof.partition(|line| line.starts_with(reeve_domain::operation::WARNING));
     for warning in warnings {
@@ -154,9 +129,7 @@ pub(crate) fn create(path: &Path) -> Result<tempfile::NamedTempFile, Failure> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut builder = tempfile::Builder::new();
     let builder = builder.prefix("reeve-export-").suffix(".part");
-    builder
-        .tempfile_in(folder.unwrap_or(Path::new(".")))
-        .map_err(cannot_write)
+    builder.tempfile_in(folder.unwrap_or(Path::new("."))).map_err(cannot_write)
 }
 
 /// Returns the dump's size. Only the frame of length 0 proves that it is complete.

@@ -73,16 +73,9 @@ pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure>
         let backups = backups.iter().map(Listed::from).collect();
         return session.print(&Listing { backups });
     };
-    let found = choose(
-        &backups,
-        &wanted.unwrap_or_default(),
-        &args.backup.trim().to_ascii_lowercase(),
-    )?;
+    let found = choose(&backups, &wanted.unwrap_or_default(), &args.backup.trim().to_ascii_lowercase())?;
     let taken = to_the_second(&Listed::from(found).data_time);
-    session.say(&format!(
-        "backup {} holds what was committed by {taken}",
-        found.id
-    ));
+    session.say(&format!("backup {} holds what was committed by {taken}", found.id));
     if out == Path::new("-") {
         if io::stdout().is_terminal() {
             let failure = Failure::usage("a dump is binary, and standard output is a terminal", "");
@@ -93,13 +86,8 @@ pub(super) async fn run(args: Extract, session: &Session) -> Result<(), Failure>
     let partial = export::create(&out)?;
     copy(session, found, partial.as_file()).await?;
     partial.as_file().sync_all().map_err(export::cannot_write)?;
-    partial
-        .persist_noclobber(&out)
-        .map_err(|error| export::cannot_write(error.error))?;
-    session.print(&Extracted {
-        file: out.display().to_string(),
-        backup: found.into(),
-    })
+    partial.persist_noclobber(&out).map_err(|error| export::cannot_write(error.error))?;
+    session.print(&Extracted { file: out.display().to_string(), backup: found.into() })
 }
 
 pub(super) fn open(url: &str, bucket: &store::Bucket) -> Result<Store, Failure> {
@@ -126,17 +114,9 @@ async fn search(
     let tenants = backup::tenants(store).await.map_err(unreadable)?;
     let tenants: Vec<_> = tenants.iter().filter_map(|id| TenantId::parse(id).ok()).collect();
     let searches = stream::iter(&tenants).map(|tenant| search_tenant(store, root_key, tenant, wanted));
-    let searches: Vec<Search> = searches
-        .buffered(TENANTS_AT_ONCE)
-        .try_collect()
-        .await
-        .map_err(unreadable)?;
+    let searches: Vec<Search> = searches.buffered(TENANTS_AT_ONCE).try_collect().await.map_err(unreadable)?;
     let has_wanted = searches.iter().any(|search| !search.backups.is_empty());
-    if let Some(why) = searches
-        .iter()
-        .find_map(|search| search.needs.clone())
-        .filter(|_| !has_wanted)
-    {
+    if let Some(why) = searches.iter().find_map(|search| search.needs.clone()).filter(|_| !has_wanted) {
         return Err(Failure::error("the backups cannot be decrypted", why));
     }
     if !searches.is_empty() && searches.iter().all(|search| search.has_no_key) {
@@ -180,18 +160,13 @@ async fn search_tenant(
                 }
                 Some(_) => " cannot be decrypted with this root key".to_owned(),
             };
-            search
-                .warnings
-                .push(format!("the key of {tenant}{why}; its backups were not read"));
+            search.warnings.push(format!("the key of {tenant}{why}; its backups were not read"));
             (search.is_locked, search.has_no_key) = (true, failed.is_none());
             return Ok(search);
         }
     };
     let repository = Repository::new(store.clone(), tenant.as_str(), &keys.current);
-    let repository = keys
-        .others
-        .iter()
-        .fold(repository, |repository, key| repository.with_other_key(key));
+    let repository = keys.others.iter().fold(repository, |repository, key| repository.with_other_key(key));
     for id in repository.backups().await? {
         match repository.find(&id).await {
             // A slug never changes, so one manifest tells whose backups these are.
@@ -223,17 +198,9 @@ fn choose<'a>(backups: &'a [Found], tenant: &str, id: &str) -> Result<&'a Found,
     }
     let is_wanted = |found: &&Found| found.id == id || (id == LATEST && !found.manifest.is_point_in_time);
     backups.iter().find(is_wanted).ok_or_else(|| {
-        let which = if id == LATEST {
-            String::new()
-        } else {
-            format!(" {id}")
-        };
-        Failure::new(
-            Exit::NotFound,
-            format!("the store has no backup{which} of {tenant}"),
-            "",
-        )
-        .fix("run this with only the store and --root-key to list its backups")
+        let which = if id == LATEST { String::new() } else { format!(" {id}") };
+        Failure::new(Exit::NotFound, format!("the store has no backup{which} of {tenant}"), "")
+            .fix("run this with only the store and --root-key to list its backups")
     })
 }
 

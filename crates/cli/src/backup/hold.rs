@@ -29,13 +29,8 @@ pub async fn run(args: Hold, hold: bool, session: &Session) -> Result<(), Failur
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .backups()
-        .set_legal_hold(session.ask(request))
-        .await;
+    let response = session.api()?.backups().set_legal_hold(session.ask(request)).await;
     let response = response.map_err(refused(format!("{subject} was not {change}")))?;
     let summary = views::Summary::from(response.into_inner().summary.unwrap_or_default());
-    args.trial
-        .print(session, format!("{subject} would be {change}"), summary)
+    args.trial.print(session, format!("{subject} would be {change}"), summary)
 }

@@ -93,11 +93,7 @@ struct Which {
 
 impl Which {
     fn backup(&self) -> String {
-        self.backup
-            .as_ref()
-            .unwrap_or(&self.id)
-            .trim()
-            .to_ascii_lowercase()
+        self.backup.as_ref().unwrap_or(&self.id).trim().to_ascii_lowercase()
     }
 }
 
@@ -147,14 +143,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().create_backup(session.ask(request)).await;
     let response = response.map_err(refused(format!("{} was not backed up", args.tenant)))?;
     let would = format!("{} would be backed up", args.tenant);
-    finish(
-        session,
-        would,
-        response.into_inner().operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }
 
 async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
@@ -169,22 +158,12 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     };
     let response = session.api()?.backups().verify_backup(session.ask(request)).await;
     let response = response.map_err(refused("the backup was not verified"))?;
-    finish(
-        session,
-        would,
-        response.into_inner().operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }
 
 /// A tenant's store, last backup and replaced databases. It is empty if the registry is from before backups.
 pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
-    let request = v1::ListBackupsRequest {
-        tenant: tenant.to_owned(),
-        read: None,
-    };
+    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
     match session.api()?.backups().list_backups(session.ask(request)).await {
         Ok(listed) => Ok(listed.into_inner().summary.unwrap_or_default()),
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(v1::BackupSummary::default()),
@@ -193,16 +172,8 @@ pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::Ba
 }
 
 async fn list(session: &Session, tenant: &str) -> Result<v1::ListBackupsResponse, Failure> {
-    let request = v1::ListBackupsRequest {
-        tenant: tenant.to_owned(),
-        read: None,
-    };
-    Ok(session
-        .api()?
-        .backups()
-        .list_backups(session.ask(request))
-        .await?
-        .into_inner())
+    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
+    Ok(session.api()?.backups().list_backups(session.ask(request)).await?.into_inner())
 }
 
 /// The backup with this id, or the latest one.
@@ -210,10 +181,7 @@ fn find(listed: v1::ListBackupsResponse, id: &str) -> Result<v1::Backup, Failure
     let summary = listed.summary.unwrap_or_default();
     let (found, missing) = match id {
         LATEST => (summary.latest, "verified backup".to_owned()),
-        id => (
-            listed.backups.into_iter().find(|backup| backup.id == id),
-            format!("backup {id}"),
-        ),
+        id => (listed.backups.into_iter().find(|backup| backup.id == id), format!("backup {id}")),
     };
     found.ok_or_else(|| {
         let slug = summary.slug;
@@ -229,17 +197,8 @@ fn find(listed: v1::ListBackupsResponse, id: &str) -> Result<v1::Backup, Failure
 async fn summaries(session: &Session) -> Result<views::Summaries, Failure> {
     let (mut tenants, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListSummariesRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
-        let page = session
-            .api()?
-            .backups()
-            .list_summaries(session.ask(request))
-            .await?
-            .into_inner();
+        let request = v1::ListSummariesRequest { page_size: 1000, page_token, ..Default::default() };
+        let page = session.api()?.backups().list_summaries(session.ask(request)).await?.into_inner();
         tenants.extend(page.summaries.into_iter().map(views::Summary::from));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -263,7 +222,5 @@ async fn finish(
     trial: DryRunArgs,
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
-    trial
-        .answer(session, would, operation, wait, ExpectedOutcome::Done)
-        .await
+    trial.answer(session, would, operation, wait, ExpectedOutcome::Done).await
 }

@@ -66,23 +66,13 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
         }
         warning = loss.summary();
     }
-    let confirmation = Confirmation {
-        expected: &slug,
-        stays: format!("{slug} was not moved back"),
-        warning,
-    };
+    let confirmation = Confirmation { expected: &slug, stays: format!("{slug} was not moved back"), warning };
     request.confirm = confirmed(args.confirm, &confirmation, args.trial)?;
     (request.request_id, request.validate_only) = (session.request_id(), args.trial.dry_run);
-    let response = session
-        .api()?
-        .backups()
-        .move_tenant_back(session.ask(request))
-        .await;
+    let response = session.api()?.backups().move_tenant_back(session.ask(request)).await;
     let response = response.map_err(refused(confirmation.stays))?.into_inner();
     let loss = Loss::of(&slug, &response);
-    let streams = Change::Move(vec![(&slug, &loss.to)])
-        .clauses(session, args.trial)
-        .await;
+    let streams = Change::Move(vec![(&slug, &loss.to)]).clauses(session, args.trial).await;
     let would = format!("{}{streams}", loss.summary());
     if !args.trial.dry_run {
         session.say(&would);
@@ -91,25 +81,13 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
 }
 
 async fn compare(session: &Session, slug: &str, request: v1::MoveTenantBackRequest) -> Result<Loss, Failure> {
-    let request = v1::MoveTenantBackRequest {
-        request_id: reeve_client::request_id(),
-        compare_only: true,
-        ..request
-    };
-    let response = session
-        .api()?
-        .backups()
-        .move_tenant_back(session.ask(request))
-        .await;
-    let response = response
-        .map_err(refused(format!("{slug} cannot be moved back")))?
-        .into_inner();
+    let request =
+        v1::MoveTenantBackRequest { request_id: reeve_client::request_id(), compare_only: true, ..request };
+    let response = session.api()?.backups().move_tenant_back(session.ask(request)).await;
+    let response = response.map_err(refused(format!("{slug} cannot be moved back")))?.into_inner();
     let mut loss = Loss::of(slug, &response);
     let id = wait::started(response.operation)?.id;
-    session.say(&format!(
-        "comparing {slug} with what it left on {} (reeve op watch {id})",
-        loss.to
-    ));
+    session.say(&format!("comparing {slug} with what it left on {} (reeve op watch {id})", loss.to));
     let ended = wait::quietly(session, &id).await?;
     wait::verdict(&ended, ExpectedOutcome::Done)?;
     loss.comparison = ended.steps.into_iter().flat_map(|step| step.proof).collect();
@@ -128,10 +106,7 @@ impl Loss {
 
     fn summary(&self) -> String {
         let since = to_the_second(&self.data_time);
-        format!(
-            "going back to {} loses every write of {} since {since}",
-            self.to, self.tenant
-        )
+        format!("going back to {} loses every write of {} since {since}", self.to, self.tenant)
     }
 }
 

@@ -30,11 +30,7 @@ pub(super) struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     pub fn new(session: &'a Session, options: MoveArgs) -> Planner<'a> {
-        Planner {
-            session,
-            options,
-            is_agent_silent: Cell::new(false),
-        }
+        Planner { session, options, is_agent_silent: Cell::new(false) }
     }
 
     /// The dry run of one move. It starts an inspection, so it has a request id of its own.
@@ -72,10 +68,9 @@ impl<'a> Planner<'a> {
             }
         };
         Ok(match &ended.move_status {
-            _ if FAILS_THE_MOVE.contains(&ended.reason.as_str()) => Plan {
-                failure: Some(ended.detail),
-                ..Plan::default()
-            },
+            _ if FAILS_THE_MOVE.contains(&ended.reason.as_str()) => {
+                Plan { failure: Some(ended.detail), ..Plan::default() }
+            }
             Some(status) if status.plan.is_some() => Plan::from(status),
             _ if ended.state() == operation::State::Done => {
                 self.not_checked(&format!("{id} has no plan"), offline_ms)
@@ -120,16 +115,8 @@ impl<'a> Planner<'a> {
     fn not_checked(&self, why: &str, offline_ms: Option<u64>) -> Plan {
         let notes = vec![format!("the database was not inspected: {why}")];
         match self.options {
-            MoveArgs {
-                online_only: true, ..
-            } => Plan {
-                notes,
-                ..Plan::default()
-            },
-            MoveArgs { offline: true, .. } => Plan {
-                notes,
-                ..Plan::offline(Vec::new(), offline_ms)
-            },
+            MoveArgs { online_only: true, .. } => Plan { notes, ..Plan::default() },
+            MoveArgs { offline: true, .. } => Plan { notes, ..Plan::offline(Vec::new(), offline_ms) },
             _ => Plan::not_checked(why, offline_ms),
         }
     }
@@ -173,11 +160,7 @@ impl<'a> Planner<'a> {
         if refusals.is_empty() {
             return Ok(());
         }
-        let what = format!(
-            "{} of {} tenants would not move",
-            refusals.len(),
-            evacuation.tenants.len()
-        );
+        let what = format!("{} of {} tenants would not move", refusals.len(), evacuation.tenants.len());
         Err(Failure::new(Exit::Conflict, what, refusals.join("\n")))
     }
 

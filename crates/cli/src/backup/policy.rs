@@ -59,10 +59,7 @@ pub(super) async fn run(args: Policy, session: &Session) -> Result<(), Failure> 
     };
     if !args.reset && policy == v1::BackupPolicy::default() {
         let current = match &args.tenant {
-            Some(tenant) => list(session, tenant)
-                .await?
-                .summary
-                .and_then(|summary| summary.policy),
+            Some(tenant) => list(session, tenant).await?.summary.and_then(|summary| summary.policy),
             None => store::list(session).await?.default_policy,
         };
         return session.print(&views::Policy::from(current.unwrap_or_default()));
@@ -82,12 +79,8 @@ pub(super) async fn run(args: Policy, session: &Session) -> Result<(), Failure> 
         validate_only: args.trial.dry_run,
     };
     let response = session.api()?.backups().update_policy(session.ask(request)).await;
-    let policy = response
-        .map_err(refused("the policy was not changed"))?
-        .into_inner()
-        .policy;
-    args.trial
-        .print(session, would, views::Policy::from(policy.unwrap_or_default()))
+    let policy = response.map_err(refused("the policy was not changed"))?.into_inner().policy;
+    args.trial.print(session, would, views::Policy::from(policy.unwrap_or_default()))
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

@@ -82,14 +82,11 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let lost = get(session, group).await?;
     get(session, &args.to).await?;
     if !lost.fenced {
-        let failure = Failure::new(
-            Exit::Conflict,
-            not_recovered,
-            "it is not fenced, so clients may still write to it",
+        let failure =
+            Failure::new(Exit::Conflict, not_recovered, "it is not fenced, so clients may still write to it");
+        return Err(
+            failure.fix(format!("if all its members are lost, run `reeve group fence {group}` first"))
         );
-        return Err(failure.fix(format!(
-            "if all its members are lost, run `reeve group fence {group}` first"
-        )));
     }
     let tenants = match args.tenants.len() {
         0 => lost.databases as usize,
@@ -142,10 +139,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         }
         recovery = evacuation::follow(session, recovery).await?;
     }
-    let outcomes = recovery
-        .tenants
-        .iter()
-        .map(|tenant| outcome(tenant, last_seen.unwrap_or(now)));
+    let outcomes = recovery.tenants.iter().map(|tenant| outcome(tenant, last_seen.unwrap_or(now)));
     let mut report = Report {
         group: group.clone(),
         to: args.to.clone(),
@@ -153,11 +147,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         tenants: outcomes.collect(),
     };
     report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
-    let streams = Change::of_evacuation(&recovery)
-        .clauses(session, args.trial)
-        .await;
-    args.trial
-        .print(session, format!("this would restore {plan}{streams}"), report)?;
+    let streams = Change::of_evacuation(&recovery).clauses(session, args.trial).await;
+    args.trial.print(session, format!("this would restore {plan}{streams}"), report)?;
     evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
         failure.fix(
             "correct that and run the command again, perhaps with --logical or --from-backups; \
@@ -187,16 +178,11 @@ pub(crate) async fn is_lost(session: &Session, group: &str) -> bool {
 /// Since a member last reported. `None` if none has reported to the registry's present leader.
 fn silence(group: &v1::Group) -> Option<Duration> {
     let members = group.members.iter();
-    members
-        .filter_map(|member| Duration::try_from(member.last_seen?).ok())
-        .min()
+    members.filter_map(|member| Duration::try_from(member.last_seen?).ok()).min()
 }
 
 async fn get(session: &Session, group: &str) -> Result<v1::Group, Failure> {
-    let request = v1::GetGroupRequest {
-        group: group.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     let response = session.api()?.groups().get_group(session.ask(request)).await?;
     Ok(response.into_inner().group.unwrap_or_default())
 }

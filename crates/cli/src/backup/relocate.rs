@@ -45,9 +45,7 @@ pub struct Move {
 pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
     let (found, _) = tenant::get(session, &args.tenant).await?;
     let slug = &found.slug;
-    args.options
-        .check_supported(session, &format!("{slug} was not moved"))
-        .await?;
+    args.options.check_supported(session, &format!("{slug} was not moved")).await?;
     let stopped = match &found.placement {
         Some(placement) => refused_while_offline(&placement.group, session).await?,
         None => WRITES,
@@ -102,11 +100,7 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
     let mut response = send(session, slug, request.clone()).await?;
     let plan = planner.plan(&response).await?;
     if let Some(why) = planner.refusal(&plan) {
-        return Err(Failure::new(
-            Exit::Conflict,
-            format!("{slug} would not move"),
-            why,
-        ));
+        return Err(Failure::new(Exit::Conflict, format!("{slug} would not move"), why));
     }
     // The registry has listed the steps of an online move, and the agent has ruled that out.
     if plan.online == Some(false) && !response.plan_operation.is_empty() {
@@ -116,13 +110,9 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
         response = send(session, slug, request).await?;
     }
     let (from_group, to_group) = (response.from_group, response.to_group);
-    let streams = Change::Move(vec![(slug, &to_group)])
-        .clauses(session, args.trial)
-        .await;
-    let would = format!(
-        "{slug} would move from {from_group} to {to_group}; {}{streams}",
-        plan.pause(stopped)
-    );
+    let streams = Change::Move(vec![(slug, &to_group)]).clauses(session, args.trial).await;
+    let would =
+        format!("{slug} would move from {from_group} to {to_group}; {}{streams}", plan.pause(stopped));
     let mut operation = unborn(wait::started(response.operation)?);
     operation.move_status = Some(MoveStatus {
         from_group,
@@ -140,15 +130,11 @@ async fn send(
     request: v1::MoveTenantRequest,
 ) -> Result<v1::MoveTenantResponse, Failure> {
     let response = session.api()?.backups().move_tenant(session.ask(request)).await;
-    Ok(response
-        .map_err(refused(format!("{slug} was not moved")))?
-        .into_inner())
+    Ok(response.map_err(refused(format!("{slug} was not moved")))?.into_inner())
 }
 
 /// What a tenant's services cannot do during an offline move from this group.
 pub(super) async fn refused_while_offline(source: &str, session: &Session) -> Result<&'static str, Failure> {
-    let is_external = group::get(source, session)
-        .await?
-        .is_some_and(|group| group.external.is_some());
+    let is_external = group::get(source, session).await?.is_some_and(|group| group.external.is_some());
     Ok(if is_external { "reads and writes" } else { WRITES })
 }

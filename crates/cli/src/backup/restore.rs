@@ -111,9 +111,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
         return restore(args, session).await;
     };
     // Ignoring a --dry-run that stands before the word would make the change.
-    let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm]
-        .iter()
-        .any(|given| given.is_some());
+    let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm].iter().any(|given| given.is_some());
     if has_own
         || args.time.is_some()
         || args.masking.mask.is_some()
@@ -122,10 +120,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
         || args.wait.no_wait
         || args.scheduling.wire().is_some()
     {
-        let failure = Failure::usage(
-            "nothing was changed",
-            "there are arguments before `undo` or `discard`",
-        );
+        let failure = Failure::usage("nothing was changed", "there are arguments before `undo` or `discard`");
         return Err(failure.fix("put them after it, as in `reeve restore undo TENANT --dry-run`"));
     }
     match verb {
@@ -136,10 +131,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
 
 async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     if args.masking.mask.is_some() && args.slug.is_none() {
-        let failure = Failure::usage(
-            "nothing was restored",
-            "--mask never replaces a tenant's own data",
-        );
+        let failure = Failure::usage("nothing was restored", "--mask never replaces a tenant's own data");
         return Err(failure.fix("name the copy with --as NEW_TENANT"));
     }
     let masking = args.masking.read()?;
@@ -151,11 +143,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
         // The id is sent, so that a backup that finishes after the confirmation is not the one restored.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
-            let point = format!(
-                "{} (backup {})",
-                to_the_second(&time(backup.data_time)),
-                backup.id
-            );
+            let point = format!("{} (backup {})", to_the_second(&time(backup.data_time)), backup.id);
             (Source::Backup(backup.id), point)
         }
     };
@@ -192,11 +180,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             validate_only: args.trial.dry_run,
             accept_differences: args.differences.accept_differences,
         };
-        let response = session
-            .api()?
-            .backups()
-            .restore_tenant(session.ask(request))
-            .await;
+        let response = session.api()?.backups().restore_tenant(session.ask(request)).await;
         let operation = response.map_err(refused(not_restored))?.into_inner().operation;
         let streams = Change::Restore(&slug).clauses(session, args.trial).await;
         (operation, format!("{slug} to {point}{streams}"))
@@ -204,14 +188,7 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     if !args.trial.dry_run {
         session.say(&format!("restoring {plan}"));
     }
-    finish(
-        session,
-        format!("this would restore {plan}"),
-        operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    finish(session, format!("this would restore {plan}"), operation, args.trial, &args.wait).await
 }
 
 /// Also returns how to name it.
@@ -227,13 +204,8 @@ fn source_at(
             "" => String::new(),
             why => format!(", which is not the present, because {why}"),
         };
-        session.say(&format!(
-            "--time latest means the last time that can be restored{because}"
-        ));
-        return Ok((
-            Source::LatestTime(true),
-            "the latest time in its WAL archive".to_owned(),
-        ));
+        session.say(&format!("--time latest means the last time that can be restored{because}"));
+        return Ok((Source::LatestTime(true), "the latest time in its WAL archive".to_owned()));
     }
     let (time, meaning) = time.resolve(window).ok_or_else(|| no_window(slug, window))?;
     session.say(&meaning);
@@ -265,10 +237,7 @@ async fn copy(
         validate_only: plain.validate_only,
     };
     let response = session.api()?.masks().clone_masked(session.ask(request)).await;
-    Ok(response
-        .map_err(mask::refused(not_restored))?
-        .into_inner()
-        .operation)
+    Ok(response.map_err(mask::refused(not_restored))?.into_inner().operation)
 }
 
 fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {
@@ -284,14 +253,9 @@ fn no_window(slug: &str, window: &v1::RestoreWindow) -> Failure {
 async fn undo(args: Target, scheduling: SchedulingArgs, session: &Session) -> Result<(), Failure> {
     let summary = list(session, &args.tenant).await?.summary.unwrap_or_default();
     let slug = summary.slug;
-    let replaced = summary
-        .replaced
-        .first()
-        .map(|kept| to_the_second(&time(kept.replace_time)));
-    let which = replaced.map_or_else(
-        || "the one that was replaced".to_owned(),
-        |at| format!("the one replaced at {at}"),
-    );
+    let replaced = summary.replaced.first().map(|kept| to_the_second(&time(kept.replace_time)));
+    let which = replaced
+        .map_or_else(|| "the one that was replaced".to_owned(), |at| format!("the one replaced at {at}"));
     let confirmation = Confirmation {
         expected: &slug,
         stays: format!("the restore of {slug} was not undone"),
@@ -305,10 +269,7 @@ async fn undo(args: Target, scheduling: SchedulingArgs, session: &Session) -> Re
         validate_only: args.trial.dry_run,
     };
     let response = session.api()?.backups().undo_restore(session.ask(request)).await;
-    let operation = response
-        .map_err(refused(confirmation.stays))?
-        .into_inner()
-        .operation;
+    let operation = response.map_err(refused(confirmation.stays))?.into_inner().operation;
     let streams = Change::Restore(&slug).clauses(session, args.trial).await;
     let would = format!("the database of {slug} would be swapped for {which}{streams}");
     finish(session, would, operation, args.trial, &args.wait).await
@@ -329,23 +290,9 @@ async fn discard(args: Target, session: &Session) -> Result<(), Failure> {
         tenant: summary.tenant_id,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .backups()
-        .discard_replaced(session.ask(request))
-        .await;
-    let operation = response
-        .map_err(refused(confirmation.stays))?
-        .into_inner()
-        .operation;
-    finish(
-        session,
-        format!("{databases} would be dropped"),
-        operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    let response = session.api()?.backups().discard_replaced(session.ask(request)).await;
+    let operation = response.map_err(refused(confirmation.stays))?.into_inner().operation;
+    finish(session, format!("{databases} would be dropped"), operation, args.trial, &args.wait).await
 }
 
 pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> {
@@ -356,11 +303,7 @@ pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> 
         validate_only: args.trial.dry_run,
         accept_differences: args.differences.accept_differences,
     };
-    let response = session
-        .api()?
-        .backups()
-        .undelete_tenant(session.ask(request))
-        .await;
+    let response = session.api()?.backups().undelete_tenant(session.ask(request)).await;
     let response = response.map_err(refused(format!("{tenant} was not undeleted")));
     let response = response.map_err(|failure| match failure.reason {
         Some(v1::ErrorReason::TenantNotFound) => failure.fix("`reeve backup ls` lists the deleted tenants that have backups"),
@@ -373,12 +316,5 @@ pub async fn undelete(args: Undelete, session: &Session) -> Result<(), Failure> 
         _ => failure,
     })?;
     let would = format!("{tenant} would be undeleted");
-    finish(
-        session,
-        would,
-        response.into_inner().operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }

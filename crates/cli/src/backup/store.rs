@@ -144,10 +144,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         }
         Location::Folder(_) => {}
         Location::Bucket { .. } => {
-            let (options, keys) = args
-                .bucket
-                .to_wire()
-                .map_err(|failure| failure.doing(NOT_ADDED))?;
+            let (options, keys) = args.bucket.to_wire().map_err(|failure| failure.doing(NOT_ADDED))?;
             (request.s3, request.keys) = (Some(options), keys);
         }
     }
@@ -173,41 +170,23 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
 
 /// A copy follows one store, so it gets nothing of the one that replaces that.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
-    let stores = list(session)
-        .await
-        .map(|listed| listed.stores)
-        .unwrap_or_default();
+    let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);
-    let originals: Vec<_> = in_region
-        .filter_map(|store| Some(&store.copy.as_ref()?.of))
-        .collect();
+    let originals: Vec<_> = in_region.filter_map(|store| Some(&store.copy.as_ref()?.of)).collect();
     if added.current && !originals.is_empty() && !originals.contains(&&added.name) {
         let name = &added.name;
-        session.say(&format!(
-            "note: new backups are not copied until you add a store with --copy-of {name}"
-        ));
+        session.say(&format!("note: new backups are not copied until you add a store with --copy-of {name}"));
     }
 }
 
 async fn send(session: &Session, request: &v1::AddStoreRequest) -> Result<v1::Store, Failure> {
-    let response = session
-        .api()?
-        .backups()
-        .add_store(session.ask(request.clone()))
-        .await;
-    let response = response
-        .map_err(refused(NOT_ADDED))
-        .map_err(|failure| match failure.reason {
-            Some(v1::ErrorReason::AlreadyExists) => {
-                failure.fix("give the new store another name with --name")
-            }
-            _ => Failure {
-                why: failure
-                    .why
-                    .replace("set allow_plain_http", "add --allow-plain-http"),
-                ..failure
-            },
-        })?;
+    let response = session.api()?.backups().add_store(session.ask(request.clone())).await;
+    let response = response.map_err(refused(NOT_ADDED)).map_err(|failure| match failure.reason {
+        Some(v1::ErrorReason::AlreadyExists) => failure.fix("give the new store another name with --name"),
+        _ => {
+            Failure { why: failure.why.replace("set allow_plain_http", "add --allow-plain-http"), ..failure }
+        }
+    })?;
     Ok(response.into_inner().store.unwrap_or_default())
 }
 
@@ -248,10 +227,7 @@ impl Bucket {
             (Some(access), Some(secret)) => (read(access)?, read(secret)?),
             _ => keys_from_environment()?,
         };
-        Ok(Some(v1::S3Keys {
-            access_key,
-            secret_key,
-        }))
+        Ok(Some(v1::S3Keys { access_key, secret_key }))
     }
 }
 
@@ -303,10 +279,7 @@ async fn check(location: &Location, options: &v1::S3Options, keys: &v1::S3Keys) 
     let name = format!("check-{}", reeve_client::request_id());
     let checked = async { open(location, options, Some(keys))?.check(&name, false).await };
     checked.await.map_err(|error| {
-        let why = format!(
-            "a test of the bucket failed: {}",
-            error.what.replace("backup.s3.", "")
-        );
+        let why = format!("a test of the bucket failed: {}", error.what.replace("backup.s3.", ""));
         Failure::error(NOT_ADDED, why)
             .fix("correct that; if only the database hosts can reach it, add --no-check")
     })
@@ -323,11 +296,9 @@ async fn remove(args: Remove, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.backups().remove_store(session.ask(request)).await;
     response.map_err(refused(format!("store {store} was not removed")))?;
     match args.trial.dry_run {
-        true => dry_run::tell(
-            session,
-            format!("store {store} would be removed"),
-            json!({ "removed": store }),
-        ),
+        true => {
+            dry_run::tell(session, format!("store {store} would be removed"), json!({ "removed": store }))
+        }
         false => session.print(&views::RemovedStore { removed: store }),
     }
 }

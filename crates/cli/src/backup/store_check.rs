@@ -67,8 +67,7 @@ pub(super) async fn run(
     let id = match started.map_err(refused(NOT_ADDED)) {
         Ok(response) => response.into_inner().check_id,
         Err(Failure {
-            reason: Some(ErrorReason::ClusterVersionTooLow | ErrorReason::UnknownField),
-            ..
+            reason: Some(ErrorReason::ClusterVersionTooLow | ErrorReason::UnknownField), ..
         }) => {
             session.say("note: members can test a store only from cluster version 10 on");
             return Ok(Vec::new());
@@ -76,20 +75,14 @@ pub(super) async fn run(
         Err(failure) => return Err(failure),
     };
     loop {
-        let request = session.ask(v1::GetStoreCheckRequest {
-            store: name.to_owned(),
-        });
+        let request = session.ask(v1::GetStoreCheckRequest { store: name.to_owned() });
         let check = session.api()?.backups().get_store_check(request).await;
         let check = check.map_err(refused(NOT_ADDED))?.into_inner();
         if check.check_id != id {
             let failure = Failure::error(NOT_ADDED, "another command is adding the same store");
             return Err(failure.fix("wait for that one, then try again"));
         }
-        if check
-            .members
-            .iter()
-            .all(|member| member.state() != State::Pending)
-        {
+        if check.members.iter().all(|member| member.state() != State::Pending) {
             return conclude(check.members);
         }
         tokio::time::sleep(POLL_EVERY).await;
@@ -97,10 +90,7 @@ pub(super) async fn run(
 }
 
 fn conclude(members: Vec<v1::MemberStoreCheck>) -> Result<Vec<MemberCheck>, Failure> {
-    let failed: Vec<_> = members
-        .iter()
-        .filter(|member| member.state() == State::Failed)
-        .collect();
+    let failed: Vec<_> = members.iter().filter(|member| member.state() == State::Failed).collect();
     if let [first, others @ ..] = failed.as_slice() {
         let mut why = format!("its test failed on {}: {}", first.member, first.detail);
         if !others.is_empty() {

@@ -40,12 +40,5 @@ pub async fn run(args: Switch, session: &Session) -> Result<(), Failure> {
         _ => Failure::from(status).doing(not_done),
     })?;
     let would = format!("{} would switch as soon as its copy is current", args.tenant);
-    finish(
-        session,
-        would,
-        response.into_inner().operation,
-        args.trial,
-        &args.wait,
-    )
-    .await
+    finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }

@@ -76,11 +76,7 @@ pub(super) async fn cancel(session: &Session, operation: &str, reason: &str) -> 
         validate_only: false,
     };
     // It may have ended already. If the registry is out of reach, the agent gives up by itself.
-    let _ = session
-        .api()?
-        .operations()
-        .cancel_operation(session.ask(request))
-        .await;
+    let _ = session.api()?.operations().cancel_operation(session.ask(request)).await;
     Ok(())
 }
 
@@ -94,19 +90,14 @@ pub(super) fn bar(session: &Session, verb: &'static str, total: Option<u64>) -> 
         None => "{prefix} {bytes}  {bytes_per_sec}",
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::new(total.unwrap_or_default())
-        .with_style(style)
-        .with_prefix(verb)
+    ProgressBar::new(total.unwrap_or_default()).with_style(style).with_prefix(verb)
 }
 
 async fn connect(session: &Session, operation: &str) -> Result<Connection, Failure> {
     let connector = connector(session)?;
     let endpoints = tokio::time::timeout(session.wait_timeout(), endpoints(session, operation)).await;
     let endpoints = endpoints.map_err(|_| {
-        let why = format!(
-            "the agent was not ready for the dump within {:?}",
-            session.wait_timeout()
-        );
+        let why = format!("the agent was not ready for the dump within {:?}", session.wait_timeout());
         Failure::new(Exit::TimedOut, format!("{operation} is being undone"), why)
             .fix("run the command again, with a longer --timeout")
     })??;
@@ -123,9 +114,7 @@ pub(crate) async fn dial(
         let attempt = async {
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
             let port = u16::try_from(port).map_err(io::Error::other)?;
-            connector
-                .connect(name, TcpStream::connect((host.as_str(), port)).await?)
-                .await
+            connector.connect(name, TcpStream::connect((host.as_str(), port)).await?).await
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
             Ok(Ok(connection)) => return Ok(connection),
@@ -142,23 +131,13 @@ pub(crate) async fn dial(
 async fn endpoints(session: &Session, id: &str) -> Result<Vec<v1::Endpoint>, Failure> {
     let mut is_queued = false;
     loop {
-        let request = v1::GetOperationRequest {
-            operation: id.to_owned(),
-            read: None,
-        };
-        let response = session
-            .api()?
-            .operations()
-            .get_operation(session.ask(request))
-            .await?;
+        let request = v1::GetOperationRequest { operation: id.to_owned(), read: None };
+        let response = session.api()?.operations().get_operation(session.ask(request)).await?;
         let operation = response.into_inner().operation.unwrap_or_default();
         if wait::has_ended(&operation) {
             wait::verdict(&operation, ExpectedOutcome::Done)?;
-            let failure = Failure::new(
-                Exit::Conflict,
-                "nothing was transferred",
-                format!("{id} has finished already"),
-            );
+            let failure =
+                Failure::new(Exit::Conflict, "nothing was transferred", format!("{id} has finished already"));
             return Err(failure.fix("omit --request-id to start another one"));
         }
         if operation.state() == v1::operation::State::Queued && !std::mem::replace(&mut is_queued, true) {

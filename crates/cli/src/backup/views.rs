@@ -91,10 +91,7 @@ impl Show for Store {
             ("url", self.url.clone()),
             ("endpoint", self.endpoint.clone()),
             ("gets new backups", yes_or_no(self.current)),
-            (
-                "copy of",
-                self.copy.as_ref().map(|copy| copy.of.clone()).unwrap_or_default(),
-            ),
+            ("copy of", self.copy.as_ref().map(|copy| copy.of.clone()).unwrap_or_default()),
             ("WAL archive", self.wal()),
         ])
     }
@@ -143,10 +140,7 @@ impl Show for Stores {
         let page = table(head, self.stores.iter().map(row)).or(
             "no stores, so no tenant is backed up; add one with `reeve backup store add URL --region REGION`",
         );
-        let copies = self
-            .stores
-            .iter()
-            .filter_map(|store| Some((&store.name, store.copy.as_ref()?)));
+        let copies = self.stores.iter().filter_map(|store| Some((&store.name, store.copy.as_ref()?)));
         copies.fold(page, |page, (name, copy)| {
             page.and(Page::sentences(format!("{name} is {}", copy.summary())))
         })
@@ -193,13 +187,7 @@ impl From<v1::BackupPolicy> for Policy {
 
 impl Policy {
     fn retention(&self) -> String {
-        let Policy {
-            daily,
-            weekly,
-            monthly,
-            yearly,
-            ..
-        } = self;
+        let Policy { daily, weekly, monthly, yearly, .. } = self;
         format!("{daily} daily, {weekly} weekly, {monthly} monthly, {yearly} yearly")
     }
 }
@@ -210,10 +198,7 @@ impl Show for Policy {
             ("backups", every(self.every_ms)),
             ("retention", self.retention()),
             ("drills", every(self.drill_every_ms)),
-            (
-                "replaced databases",
-                format!("kept for {}", exact(self.keep_replaced_ms)),
-            ),
+            ("replaced databases", format!("kept for {}", exact(self.keep_replaced_ms))),
         ])
     }
 }
@@ -293,10 +278,7 @@ impl Show for Backup {
             ("size", bytes(self.size_bytes)),
             ("database size", bytes(self.database_bytes)),
             ("rows", self.rows.to_string()),
-            (
-                "schema version",
-                crate::schema::label(&self.schema_version_name, self.schema_version),
-            ),
+            ("schema version", crate::schema::label(&self.schema_version_name, self.schema_version)),
             ("kept as", self.kept_as.clone()),
         ])
     }
@@ -428,19 +410,12 @@ impl Summary {
             (!self.is_deleted() && self.store.is_empty(), "no store"),
             (self.overdue, "overdue"),
             (!self.backup_error.is_empty(), "last backup failed"),
-            (
-                self.last_drill
-                    .as_ref()
-                    .is_some_and(|drill| !drill.error.is_empty()),
-                "drill failed",
-            ),
+            (self.last_drill.as_ref().is_some_and(|drill| !drill.error.is_empty()), "drill failed"),
             (!self.restore_error.is_empty(), "restore failed"),
             (!self.expiry_error.is_empty(), "expiry failed"),
             (self.legal_hold, "legal hold"),
         ];
-        let notes = notes
-            .into_iter()
-            .filter_map(|(applies, note)| applies.then_some(note));
+        let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
         notes.collect::<Vec<_>>().join(", ")
     }
 }
@@ -448,11 +423,7 @@ impl Summary {
 impl Show for Summary {
     fn page(&self) -> Page {
         let drill = |drill: &Drill| match drill.took_ms {
-            Some(ms) => format!(
-                "{}, passed in {:.1} s",
-                to_the_second(&drill.time),
-                ms as f64 / 1000.0
-            ),
+            Some(ms) => format!("{}, passed in {:.1} s", to_the_second(&drill.time), ms as f64 / 1000.0),
             None => format!("{}, failed: {}", to_the_second(&drill.time), drill.error),
         };
         let replaced = self.replaced.iter().map(|kept| {
@@ -460,16 +431,8 @@ impl Show for Summary {
             format!("{from}, kept on {} until {until}", kept.group)
         });
         let never = self.latest.is_some().then(|| "never".to_owned());
-        let origin = if self.own_policy {
-            ""
-        } else {
-            " (the fleet's default)"
-        };
-        let policy = format!(
-            "{}; keeps {}{origin}",
-            every(self.policy.every_ms),
-            self.policy.retention()
-        );
+        let origin = if self.own_policy { "" } else { " (the fleet's default)" };
+        let policy = format!("{}; keeps {}{origin}", every(self.policy.every_ms), self.policy.retention());
         pairs([
             ("tenant", format!("{} ({})", self.slug, self.tenant_id)),
             ("status", self.notes()),
@@ -478,17 +441,8 @@ impl Show for Summary {
             ("store", self.store.clone()),
             ("policy", policy),
             ("next backup", to_the_second(&self.next_time)),
-            (
-                "any second",
-                self.window
-                    .as_ref()
-                    .map(|window| window.text.clone())
-                    .unwrap_or_default(),
-            ),
-            (
-                "last drill",
-                self.last_drill.as_ref().map(drill).or(never).unwrap_or_default(),
-            ),
+            ("any second", self.window.as_ref().map(|window| window.text.clone()).unwrap_or_default()),
+            ("last drill", self.last_drill.as_ref().map(drill).or(never).unwrap_or_default()),
             ("replaced", replaced.collect::<Vec<_>>().join("\n")),
             ("backup error", self.backup_error.clone()),
             ("restore error", self.restore_error.clone()),
@@ -551,9 +505,7 @@ impl Show for Backups {
             wide("STORE"),
             wide("READ BACK"),
         ];
-        self.summary
-            .page()
-            .and(table(head, self.backups.iter().map(row)).or("no backups"))
+        self.summary.page().and(table(head, self.backups.iter().map(row)).or("no backups"))
     }
 }
 
@@ -575,10 +527,7 @@ impl Show for Summaries {
 
     fn page(&self) -> Page {
         let row = |tenant: &Summary| {
-            let latest = tenant
-                .latest
-                .as_ref()
-                .map(|backup| to_the_second(&backup.data_time));
+            let latest = tenant.latest.as_ref().map(|backup| to_the_second(&backup.data_time));
             let drill = tenant.last_drill.as_ref().map(|drill| to_the_second(&drill.time));
             vec![
                 tenant.slug.clone(),
@@ -623,9 +572,6 @@ fn every(ms: u64) -> String {
 /// A duration as its flag takes it, in the largest unit that divides it.
 fn exact(ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let (size, unit) = units
-        .into_iter()
-        .find(|(size, _)| ms.is_multiple_of(*size))
-        .unwrap_or((1, "ms"));
+    let (size, unit) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
     format!("{}{unit}", ms / size)
 }

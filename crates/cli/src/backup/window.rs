@@ -9,27 +9,14 @@ pub(crate) fn describe(window: &RestoreWindow) -> String {
     let is_open = window.closed_reason.is_empty();
     let last = window.ranges.len().saturating_sub(1);
     let ranges = window.ranges.iter().enumerate();
-    let ranges: Vec<String> = ranges
-        .map(|(index, range)| show(range, is_open && index == last))
-        .collect();
-    let mut text = if ranges.is_empty() {
-        "none".to_owned()
-    } else {
-        ranges.join(", and ")
-    };
+    let ranges: Vec<String> = ranges.map(|(index, range)| show(range, is_open && index == last)).collect();
+    let mut text = if ranges.is_empty() { "none".to_owned() } else { ranges.join(", and ") };
     if !is_open {
         text += &format!(" ({})", window.closed_reason);
     }
-    let unconfirmed: Vec<String> = window
-        .unconfirmed_ranges
-        .iter()
-        .map(|range| show(range, false))
-        .collect();
+    let unconfirmed: Vec<String> = window.unconfirmed_ranges.iter().map(|range| show(range, false)).collect();
     if !unconfirmed.is_empty() {
-        text += &format!(
-            "; not checked, but a restore will try: {}",
-            unconfirmed.join(", and ")
-        );
+        text += &format!("; not checked, but a restore will try: {}", unconfirmed.join(", and "));
     }
     text
 }
@@ -52,27 +39,14 @@ mod tests {
 
     #[test]
     fn only_an_open_window_ends_now() {
-        let at = |seconds| {
-            Some(prost_types::Timestamp {
-                seconds,
-                nanos: 1_000_000,
-            })
-        };
-        let range = |from, until| TimeRange {
-            start_time: at(from),
-            end_time: at(until),
-        };
-        let mut window = RestoreWindow {
-            ranges: vec![range(0, 5), range(9, 20)],
-            ..RestoreWindow::default()
-        };
+        let at = |seconds| Some(prost_types::Timestamp { seconds, nanos: 1_000_000 });
+        let range = |from, until| TimeRange { start_time: at(from), end_time: at(until) };
+        let mut window =
+            RestoreWindow { ranges: vec![range(0, 5), range(9, 20)], ..RestoreWindow::default() };
         let first = "1970-01-01T00:00:01Z to 1970-01-01T00:00:05Z, and 1970-01-01T00:00:10Z to";
         assert_eq!(describe(&window), format!("{first} now"));
         window.closed_reason = "it is fenced".to_owned();
-        assert_eq!(
-            describe(&window),
-            format!("{first} 1970-01-01T00:00:20Z (it is fenced)")
-        );
+        assert_eq!(describe(&window), format!("{first} 1970-01-01T00:00:20Z (it is fenced)"));
         window.ranges.clear();
         assert_eq!(describe(&window), "none (it is fenced)");
         window.unconfirmed_ranges.push(range(20, 30));

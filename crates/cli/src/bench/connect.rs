@@ -34,10 +34,7 @@ pub struct Report {
 
 impl Show for Report {
     fn page(&self) -> Page {
-        let head = pairs([
-            ("tenants", self.tenants.to_string()),
-            ("rounds", self.rounds.to_string()),
-        ]);
+        let head = pairs([("tenants", self.tenants.to_string()), ("rounds", self.rounds.to_string())]);
         head.and(shown("CONNECT", &self.times))
     }
 }
@@ -46,9 +43,7 @@ impl Show for Report {
 pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure> {
     let (nodes, credentials) = session.endpoints()?;
     let fleet = |watch| {
-        let fleet = Fleet::builder()
-            .nodes(nodes.clone())
-            .credentials(credentials.clone());
+        let fleet = Fleet::builder().nodes(nodes.clone()).credentials(credentials.clone());
         fleet.watch(watch).build()
     };
     let selectors = plan.tenants.iter().map(|text| Selector::parse(text));
@@ -110,8 +105,5 @@ pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure
 }
 
 fn lost(name: &str, error: &sqlx::Error) -> Failure {
-    Failure::error(
-        format!("the database of {name} does not answer"),
-        error.to_string(),
-    )
+    Failure::error(format!("the database of {name} does not answer"), error.to_string())
 }

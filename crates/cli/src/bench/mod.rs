@@ -119,8 +119,7 @@ struct Span {
 impl Span {
     /// As many as were asked for, or as it takes.
     fn connections(&self, nodes: usize, per_connection: usize) -> usize {
-        self.connections
-            .unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
+        self.connections.unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
     }
 }
 
@@ -179,10 +178,7 @@ pub async fn run(bench: Bench, session: &Session) -> Result<(), Failure> {
 fn print_onboarding(report: &onboard::Report, session: &Session) -> Result<(), Failure> {
     session.print(report)?;
     match report.worst_error() {
-        Some(reason) => Err(Failure::error(
-            "some tenants could not be created or deleted",
-            reason,
-        )),
+        Some(reason) => Err(Failure::error("some tenants could not be created or deleted", reason)),
         None => Ok(()),
     }
 }
@@ -191,10 +187,8 @@ async fn resolve(target: &Target, options: &Options, level: resolve::Level) -> R
     let claims = resolve::claims(&some(target.tenants().await?)?);
     let connections = options.span.connections(target.nodes().len(), options.in_flight);
     let channels = target.channels(connections)?;
-    let settings = Settings {
-        level: Some(level.as_str()),
-        ..options.settings("resolve", target, connections)
-    };
+    let settings =
+        Settings { level: Some(level.as_str()), ..options.settings("resolve", target, connections) };
     let tally = resolve::measure(&channels, claims, level, &options.load(None)).await;
     Ok(Report::of(settings, &tally))
 }
@@ -217,12 +211,8 @@ async fn watch(target: &Target, span: &Span, watchers: usize, rate: NonZeroU32) 
         rate: Some(rate.get()),
         ..span.settings("watch", target, connections)
     };
-    let plan = watch::Plan {
-        watchers,
-        rate,
-        warm_up: span.warm_up,
-        measured: Duration::from_secs(span.seconds),
-    };
+    let plan =
+        watch::Plan { watchers, rate, warm_up: span.warm_up, measured: Duration::from_secs(span.seconds) };
     let watched = watch::measure(&channels, tenants, &plan).await?;
     Ok(Report {
         from_call_p99_ms: Some(watched.from_call.quantile_ms(0.99)),
@@ -242,10 +232,8 @@ async fn empty(target: &Target, options: &Options) -> Result<Report, Failure> {
 fn some<T>(tenants: Vec<T>) -> Result<Vec<T>, Failure> {
     if tenants.is_empty() {
         let why = "no active tenant exists, or none is visible to you";
-        return Err(
-            Failure::new(Exit::NotFound, "there are no tenants to benchmark", why)
-                .fix("create one with `reeve tenant create`"),
-        );
+        return Err(Failure::new(Exit::NotFound, "there are no tenants to benchmark", why)
+            .fix("create one with `reeve tenant create`"));
     }
     Ok(tenants)
 }
@@ -263,11 +251,7 @@ mod tests {
 
     #[test]
     fn every_node_gets_a_connection_and_none_carries_too_much() {
-        let span = |connections| Span {
-            connections,
-            seconds: 1,
-            warm_up: Duration::ZERO,
-        };
+        let span = |connections| Span { connections, seconds: 1, warm_up: Duration::ZERO };
         assert_eq!(span(None).connections(3, 64), 3);
         assert_eq!(span(None).connections(3, 1_000), 10);
         assert_eq!(span(Some(1)).connections(3, 1_000), 1, "as asked");

@@ -82,10 +82,7 @@ impl Report {
 impl Show for Report {
     fn page(&self) -> Page {
         let mut page = pairs([
-            (
-                "benchmark",
-                format!("{} {} in {}", self.what, self.channel, self.region),
-            ),
+            ("benchmark", format!("{} {} in {}", self.what, self.channel, self.region)),
             ("concurrency", self.at_once.to_string()),
         ]);
         for kind in &self.kinds {
@@ -111,13 +108,7 @@ pub async fn run(plan: OnboardArgs, session: &Session) -> Result<Report, Failure
     if !plan.keep {
         kinds.push(all("OFFBOARD", &slugs, plan.at_once, |slug| offboard(api, slug)).await);
     }
-    Ok(Report {
-        what: "onboard",
-        region: plan.region,
-        channel: plan.channel,
-        at_once: plan.at_once,
-        kinds,
-    })
+    Ok(Report { what: "onboard", region: plan.region, channel: plan.channel, at_once: plan.at_once, kinds })
 }
 
 async fn all<'a, F>(
@@ -192,20 +183,15 @@ impl OperationTimes {
     fn of(operation: &v1::Operation) -> OperationTimes {
         let between = |from: &Option<prost_types::Timestamp>, to: &Option<prost_types::Timestamp>| {
             let at = |stamp: &prost_types::Timestamp| {
-                Duration::new(
-                    u64::try_from(stamp.seconds).ok()?,
-                    u32::try_from(stamp.nanos).ok()?,
-                )
-                .into()
+                Duration::new(u64::try_from(stamp.seconds).ok()?, u32::try_from(stamp.nanos).ok()?).into()
             };
             let (from, to): (Option<Duration>, Option<Duration>) =
                 (from.as_ref().and_then(at), to.as_ref().and_then(at));
             to.unwrap_or_default().saturating_sub(from.unwrap_or_default())
         };
         let steps = operation.steps.iter();
-        let steps: Vec<(String, Duration)> = steps
-            .map(|step| (step.name.clone(), between(&step.start_time, &step.end_time)))
-            .collect();
+        let steps: Vec<(String, Duration)> =
+            steps.map(|step| (step.name.clone(), between(&step.start_time, &step.end_time))).collect();
         let schema = steps.iter().filter(|(name, _)| SCHEMA.contains(&name.as_str()));
         let first = operation.steps.first().and_then(|step| step.start_time);
         OperationTimes {
@@ -226,10 +212,7 @@ async fn onboard(api: &Api, plan: &OnboardArgs, slug: &str) -> Result<v1::Operat
             home: plan.region.clone(),
             allowed: vec![plan.region.clone()],
         }),
-        schema: Some(v1::SchemaPolicy {
-            channel: plan.channel.clone(),
-            ..Default::default()
-        }),
+        schema: Some(v1::SchemaPolicy { channel: plan.channel.clone(), ..Default::default() }),
         ..Default::default()
     };
     let answer = api.tenants().create_tenant(patiently(order)).await;
@@ -286,10 +269,7 @@ async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operat
 }
 
 fn is_passing(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled
-    )
+    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
 #[cfg(test)]
@@ -327,20 +307,13 @@ mod tests {
     fn an_operations_time_is_told_apart_from_its_schemas_and_from_its_waiting() {
         let ms = Duration::from_millis;
         let times = OperationTimes::of(&operation());
-        assert_eq!(
-            (times.whole, times.schema, times.waited),
-            (ms(1_900), ms(1_100), ms(500))
-        );
+        assert_eq!((times.whole, times.schema, times.waited), (ms(1_900), ms(1_100), ms(500)));
         assert_eq!(times.steps[3], ("probe".to_owned(), ms(200)));
     }
 
     #[test]
     fn what_failed_is_counted_by_its_reason_and_has_no_time() {
-        let ended = vec![
-            Ok(operation()),
-            Err("NO_CAPACITY".to_owned()),
-            Err("NO_CAPACITY".to_owned()),
-        ];
+        let ended = vec![Ok(operation()), Err("NO_CAPACITY".to_owned()), Err("NO_CAPACITY".to_owned())];
         let kind = OperationStats::of("ONBOARD", Duration::from_secs(2), ended);
         assert_eq!(kind.errors["NO_CAPACITY"], 2);
         assert!((kind.per_second - 0.5).abs() < 1e-9);

@@ -67,9 +67,8 @@ impl Show for Report {
     fn page(&self) -> Page {
         let number = |number: Option<usize>| number.map(|n| n.to_string()).unwrap_or_default();
         let ms = |ms: f64| format!("{ms:.3} ms");
-        let errors: Vec<_> = (self.errors.iter())
-            .map(|(reason, times)| format!("{reason} {times}"))
-            .collect();
+        let errors: Vec<_> =
+            (self.errors.iter()).map(|(reason, times)| format!("{reason} {times}")).collect();
         let settings = &self.settings;
         let what = [settings.what, settings.level.unwrap_or_default()].join(" ");
         let target_rate = settings.rate.map(|rate| format!("{rate} per second"));
@@ -78,20 +77,14 @@ impl Show for Report {
             ("watchers", number(settings.watchers)),
             ("in flight", number(settings.in_flight)),
             ("target rate", target_rate.unwrap_or_default()),
-            (
-                "connections",
-                format!("{} to {} nodes", settings.connections, settings.nodes),
-            ),
+            ("connections", format!("{} to {} nodes", settings.connections, settings.nodes)),
             ("count", format!("{} in {} s", self.count, settings.seconds)),
             ("per second", format!("{:.0}", self.per_second)),
             ("p50", ms(self.p50_ms)),
             ("p99", ms(self.p99_ms)),
             ("p99.9", ms(self.p999_ms)),
             ("max", ms(self.max_ms)),
-            (
-                "p99 from write start",
-                self.from_call_p99_ms.map(ms).unwrap_or_default(),
-            ),
+            ("p99 from write start", self.from_call_p99_ms.map(ms).unwrap_or_default()),
             ("errors", errors.join(", ")),
         ])
     }
@@ -133,27 +126,15 @@ mod tests {
             (report.p999_ms, 999.0),
             (report.max_ms, 1_000.0),
         ] {
-            assert!(
-                (found / wanted - 1.0).abs() < 0.002,
-                "{found} instead of {wanted}"
-            );
+            assert!((found / wanted - 1.0).abs() < 0.002, "{found} instead of {wanted}");
         }
         let table = report.table();
-        for line in [
-            "resolve bounded",
-            "64",
-            "3 to 3 nodes",
-            "1000 in 2 s",
-            "NO_LEADER 1",
-        ] {
+        for line in ["resolve bounded", "64", "3 to 3 nodes", "1000 in 2 s", "NO_LEADER 1"] {
             assert!(table.contains(line), "{line}: {table}");
         }
         assert!(!table.contains("watchers"), "{table}");
         let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-        assert_eq!(
-            (&json["level"], &json["errors"]["NO_LEADER"]),
-            (&"bounded".into(), &1.into())
-        );
+        assert_eq!((&json["level"], &json["errors"]["NO_LEADER"]), (&"bounded".into(), &1.into()));
         assert!(json.get("watchers").is_none() && json["p999_ms"].is_f64());
         assert_eq!(report.worst_error().unwrap(), "NO_LEADER, 1 times");
     }

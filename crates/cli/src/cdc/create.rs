@@ -32,12 +32,7 @@ pub struct Create {
     #[arg(long, group = "source")]
     channel: Option<String>,
     /// https://HOST/PATH, or nats:// or tls://HOST:PORT[,HOST:PORT]/SUBJECT; credentials in it are stored encrypted
-    #[arg(
-        long = "to",
-        value_name = "URL",
-        env = "REEVE_SINK_URL",
-        hide_env_values = true
-    )]
+    #[arg(long = "to", value_name = "URL", env = "REEVE_SINK_URL", hide_env_values = true)]
     sink_url: String,
     /// The region that the sink is in [default: the only one that the tenant allows]
     #[arg(long)]
@@ -58,11 +53,7 @@ pub struct Create {
 
 pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> {
     let request = session.ask(v1::CreateStreamRequest {
-        mask: args
-            .mask
-            .as_deref()
-            .map(crate::mask::rules_file::read)
-            .transpose()?,
+        mask: args.mask.as_deref().map(crate::mask::rules_file::read).transpose()?,
         request_id: session.request_id(),
         tenant: args.tenant.unwrap_or_default(),
         channel: args.channel.unwrap_or_default(),
@@ -75,10 +66,7 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     let response = session.api()?.cdc().create_stream(request).await?.into_inner();
     let mut stream = response.stream.unwrap_or_default();
     if args.trial.dry_run {
-        let would = format!(
-            "a stream to {} would be created; its tables were not checked",
-            stream.sink
-        );
+        let would = format!("a stream to {} would be created; its tables were not checked", stream.sink);
         stream.id.clear();
         return dry_run::tell(session, would, Stream::from(stream));
     }
@@ -93,14 +81,9 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
         return Err(refused(session, stream).await);
     }
     // The stream exists whatever ended the wait, and its secret is never shown again.
-    session.print(&WithSecret {
-        stream: Stream::from(stream),
-        signing_secret: response.signing_secret,
-    })?;
+    session.print(&WithSecret { stream: Stream::from(stream), signing_secret: response.signing_secret })?;
     let members = waited?;
-    let waiting = members
-        .iter()
-        .filter(|member| member.state() == StreamState::AwaitingRestart);
+    let waiting = members.iter().filter(|member| member.state() == StreamState::AwaitingRestart);
     for group in waiting.map(|member| &member.group).collect::<BTreeSet<_>>() {
         session.complain(&format!(
             "warning: nothing is sent from group {group} until its PostgreSQL has restarted with wal_level = logical. \
@@ -147,10 +130,7 @@ fn not_checked(exit: Exit, id: &str) -> Failure {
 async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     let (id, why) = (&stream.id, stream.detail);
     if stream.channel.is_empty() {
-        let what = format!(
-            "tenant {} cannot be streamed; no stream was created",
-            stream.tenant
-        );
+        let what = format!("tenant {} cannot be streamed; no stream was created", stream.tenant);
         return Failure::new(Exit::Conflict, what, why);
     }
     match remove(session, id, reeve_client::request_id(), false).await {

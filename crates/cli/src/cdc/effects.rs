@@ -62,9 +62,7 @@ impl<'a> Change<'a> {
         };
         let is_of = |stream: &v1::Stream, tenant: &str| {
             !stream.tenant_id.is_empty()
-                && [&stream.tenant_id, &stream.tenant]
-                    .iter()
-                    .any(|known| known.eq_ignore_ascii_case(tenant))
+                && [&stream.tenant_id, &stream.tenant].iter().any(|known| known.eq_ignore_ascii_case(tenant))
         };
         let only = |is_affected: &dyn Fn(&v1::Stream) -> bool| -> Vec<&v1::Stream> {
             all.iter().filter(|stream| is_affected(stream)).collect()
@@ -79,9 +77,8 @@ impl<'a> Change<'a> {
             Change::Migrate(_) => migration(&only(&|_| true)),
             Change::Move(moves) => {
                 let streams = only(&|stream| moves.iter().any(|(tenant, _)| is_of(stream, tenant)));
-                let with_streams = moves
-                    .iter()
-                    .filter(|(tenant, _)| streams.iter().any(|one| is_of(one, tenant)));
+                let with_streams =
+                    moves.iter().filter(|(tenant, _)| streams.iter().any(|one| is_of(one, tenant)));
                 let groups: BTreeSet<&str> = with_streams.map(|(_, group)| *group).collect();
                 let mut clauses = Vec::from_iter(clause(&streams, gap));
                 for group in groups {
@@ -92,10 +89,7 @@ impl<'a> Change<'a> {
             Change::SetChannel { tenant, channel } => {
                 let is_other = |stream: &v1::Stream| !stream.channel.is_empty() && stream.channel != channel;
                 let left = only(&|stream| is_of(stream, tenant) && is_other(stream));
-                let has = |parent: &str| {
-                    all.iter()
-                        .any(|one| one.parent_id == parent && is_of(one, tenant))
-                };
+                let has = |parent: &str| all.iter().any(|one| one.parent_id == parent && is_of(one, tenant));
                 let joined = only(&|one| one.tenant_id.is_empty() && one.channel == channel && !has(&one.id));
                 let left = clause(&left, "would send a last event and be removed");
                 let joined = clause(&joined, "would send the tenant's rows, unless it is a clone");
@@ -103,12 +97,8 @@ impl<'a> Change<'a> {
             }
             Change::Rollout(channel) => {
                 let (mut tenants, _) = tenant::list(session, "", v1::tenant::State::Unspecified).await?;
-                tenants.retain(|tenant| {
-                    tenant
-                        .schema
-                        .as_ref()
-                        .is_some_and(|schema| schema.channel == channel)
-                });
+                tenants
+                    .retain(|tenant| tenant.schema.as_ref().is_some_and(|schema| schema.channel == channel));
                 let ids: BTreeSet<&String> = tenants.iter().map(|tenant| &tenant.id).collect();
                 migration(&only(&|stream| ids.contains(&stream.tenant_id)))
             }
@@ -121,10 +111,7 @@ fn migration(streams: &[&v1::Stream]) -> Vec<String> {
     let resent =
         "would send a table again if a migration rewrites or renames it or changes its key (not checked)";
     let stopped = "would stop at a new column without a masking rule (not checked) until `reeve cdc set --mask` gives it one";
-    clause(streams, resent)
-        .into_iter()
-        .chain(clause(&masked, stopped))
-        .collect()
+    clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
 }
 
 /// Whether a group must restart before it can run streams. `None` if it need not.
@@ -135,21 +122,14 @@ async fn restart(session: &Session, group: &str) -> Option<String> {
             "group {group} lacks wal_level = logical, so they would send nothing until `reeve group restart {group}`"
         ));
     }
-    let target = if group.is_empty() {
-        "the target group"
-    } else {
-        group
-    };
+    let target = if group.is_empty() { "the target group" } else { group };
     (levels.is_empty() || levels.contains(&None))
         .then(|| format!("whether {target} needs a restart for wal_level = logical was not checked"))
 }
 
 /// For each member, the level that it runs with, if its agent reports it.
 async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>>, Failure> {
-    let request = session.ask(v1::GetGroupConfigRequest {
-        group: group.to_owned(),
-        ..Default::default()
-    });
+    let request = session.ask(v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() });
     let response = session.api()?.groups().get_group_config(request).await?;
     let response = response.into_inner();
     // In a group with streams, a member that still has a lower level reports it as pending.
@@ -164,11 +144,7 @@ async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>
 }
 
 fn clause(streams: &[&v1::Stream], what: &str) -> Option<String> {
-    let named: Vec<&str> = streams
-        .iter()
-        .take(NAMED_MAX)
-        .map(|stream| stream.id.as_str())
-        .collect();
+    let named: Vec<&str> = streams.iter().take(NAMED_MAX).map(|stream| stream.id.as_str()).collect();
     let named = named.join(", ");
     Some(match streams.len() {
         0 => return None,

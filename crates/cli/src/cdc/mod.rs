@@ -109,11 +109,9 @@ pub async fn run(args: Cdc, session: &Session) -> Result<(), Failure> {
             let removed = find(session, &target.stream).await?;
             remove(session, &removed, session.request_id(), target.trial.dry_run).await?;
             match target.trial.dry_run {
-                true => dry_run::tell(
-                    session,
-                    format!("stream {removed} would be removed"),
-                    Removed { removed },
-                ),
+                true => {
+                    dry_run::tell(session, format!("stream {removed} would be removed"), Removed { removed })
+                }
                 false => session.print(&Removed { removed }),
             }
         }
@@ -123,8 +121,7 @@ pub async fn run(args: Cdc, session: &Session) -> Result<(), Failure> {
 impl Target {
     fn print(&self, session: &Session, would: &str, stream: Option<v1::Stream>) -> Result<(), Failure> {
         let stream = Stream::from(stream.unwrap_or_default());
-        self.trial
-            .print(session, format!("stream {} would {would}", stream.id), stream)
+        self.trial.print(session, format!("stream {} would {would}", stream.id), stream)
     }
 }
 
@@ -138,10 +135,7 @@ async fn status(session: &Session, id: &str) -> Result<(), Failure> {
     };
     let has_waited = |stream: &v1::Stream| stream.waiting && stream.lag_seconds >= Some(WAITING_SECONDS_MAX);
     let is_stalled = has_waited(&wire) || members.iter().any(has_waited);
-    let status = Status {
-        stream: Stream::from(wire),
-        members: Streams::of(members),
-    };
+    let status = Status { stream: Stream::from(wire), members: Streams::of(members) };
     session.print(&status)?;
     let what = match (is_down, is_stalled) {
         (true, _) => format!("the state of stream {id} is {}", status.stream.state),
@@ -158,33 +152,20 @@ async fn find(session: &Session, text: &str) -> Result<String, Failure> {
         return Ok(text);
     }
     if text.is_empty() {
-        return Err(Failure::usage(
-            "no stream was named",
-            "name a stream's id or a tenant",
-        ));
+        return Err(Failure::usage("no stream was named", "name a stream's id or a tenant"));
     }
-    let ids: Vec<String> = list(session, &text, "")
-        .await?
-        .into_iter()
-        .map(|stream| stream.id)
-        .collect();
+    let ids: Vec<String> = list(session, &text, "").await?.into_iter().map(|stream| stream.id).collect();
     match ids.as_slice() {
         [only] => Ok(only.clone()),
-        [] => Err(
-            Failure::new(Exit::NotFound, format!("tenant {text} has no stream"), "")
-                .fix("`reeve cdc create` creates one"),
-        ),
-        _ => Err(
-            Failure::usage(format!("tenant {text} has several streams"), ids.join(", "))
-                .fix("name one by its id"),
-        ),
+        [] => Err(Failure::new(Exit::NotFound, format!("tenant {text} has no stream"), "")
+            .fix("`reeve cdc create` creates one")),
+        _ => Err(Failure::usage(format!("tenant {text} has several streams"), ids.join(", "))
+            .fix("name one by its id")),
     }
 }
 
 async fn get(session: &Session, id: &str) -> Result<v1::Stream, Failure> {
-    let request = session.ask(v1::GetStreamRequest {
-        stream: id.to_owned(),
-    });
+    let request = session.ask(v1::GetStreamRequest { stream: id.to_owned() });
     let response = session.api()?.cdc().get_stream(request).await?;
     Ok(response.into_inner().stream.unwrap_or_default())
 }
@@ -208,11 +189,7 @@ async fn list(session: &Session, tenant: &str, parent: &str) -> Result<Vec<v1::S
 }
 
 async fn remove(session: &Session, id: &str, request_id: String, validate_only: bool) -> Result<(), Failure> {
-    let request = session.ask(v1::DeleteStreamRequest {
-        request_id,
-        stream: id.to_owned(),
-        validate_only,
-    });
+    let request = session.ask(v1::DeleteStreamRequest { request_id, stream: id.to_owned(), validate_only });
     session.api()?.cdc().delete_stream(request).await?;
     Ok(())
 }

@@ -141,10 +141,7 @@ fn sink_url(given: Option<String>) -> Result<String, Failure> {
         Some(url) => url.to_owned(),
     };
     match url.trim().is_empty() {
-        true => Err(Failure::usage(
-            "--to names no sink",
-            "give a URL, or - with REEVE_SINK_URL set",
-        )),
+        true => Err(Failure::usage("--to names no sink", "give a URL, or - with REEVE_SINK_URL set")),
         false => Ok(url),
     }
 }

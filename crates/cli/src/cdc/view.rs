@@ -104,10 +104,7 @@ impl From<v1::Stream> for Stream {
 impl Stream {
     fn lag(&self) -> String {
         let lag = self.lag_seconds.zip(self.lag_bytes);
-        lag.map_or_else(
-            || "unknown".to_owned(),
-            |(seconds, size)| format!("{seconds} s, {}", bytes(size)),
-        )
+        lag.map_or_else(|| "unknown".to_owned(), |(seconds, size)| format!("{seconds} s, {}", bytes(size)))
     }
 
     fn content(&self) -> String {
@@ -149,11 +146,7 @@ impl Streams {
     pub(super) fn of(wire: Vec<v1::Stream>) -> Streams {
         let mut streams: Vec<Stream> = wire.into_iter().map(Stream::from).collect();
         streams.sort_by_cached_key(|stream| {
-            (
-                stream.channel.clone(),
-                stream.create_time.clone(),
-                stream.tenant.clone(),
-            )
+            (stream.channel.clone(), stream.create_time.clone(), stream.tenant.clone())
         });
         Streams { streams }
     }
@@ -169,10 +162,7 @@ impl Show for Stream {
             ("tenant", self.tenant.clone()),
             ("channel", self.channel.clone()),
             ("part of", self.parent_id.clone()),
-            (
-                "sink",
-                of_sink(format!("{} in region {}", self.sink, self.region)),
-            ),
+            ("sink", of_sink(format!("{} in region {}", self.sink, self.region))),
             ("credentials", self.credential_kinds.join(", ").replace('_', " ")),
             ("old secret", self.former_secret()),
             ("tables", of_sink(self.content())),
@@ -191,11 +181,7 @@ impl Show for Stream {
 impl Show for Streams {
     fn page(&self) -> Page {
         let rows = self.streams.iter().map(|stream| {
-            let tenant = if stream.tenant.is_empty() {
-                "(all)"
-            } else {
-                &stream.tenant
-            };
+            let tenant = if stream.tenant.is_empty() { "(all)" } else { &stream.tenant };
             vec![
                 stream.id.clone(),
                 tenant.to_owned(),
@@ -211,12 +197,7 @@ impl Show for Streams {
             ]
         });
         let head = ["ID", "TENANT", "CHANNEL", "SINK", "REGION", "STATE", "LAG"].map(col);
-        let more = [
-            cut("DETAIL"),
-            wide("TABLES"),
-            wide("GENERATION"),
-            wide("POSITION"),
-        ];
+        let more = [cut("DETAIL"), wide("TABLES"), wide("GENERATION"), wide("POSITION")];
         table(head.into_iter().chain(more), rows).or("no streams")
     }
 
@@ -242,10 +223,7 @@ impl Show for WithSecret {
     fn page(&self) -> Page {
         match self.signing_secret.as_str() {
             "" => self.stream.page(),
-            secret => self
-                .stream
-                .page()
-                .and(format!("signing secret, shown only once: {secret}")),
+            secret => self.stream.page().and(format!("signing secret, shown only once: {secret}")),
         }
     }
 }

@@ -90,10 +90,8 @@ impl Show for AddNodeResult {
 pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
     let dir = std::path::absolute(&args.dir).map_err(anyhow::Error::from)?;
     if dir.exists() {
-        let failure = Failure::usage(
-            format!("{} already exists", dir.display()),
-            "it may hold another node's data",
-        );
+        let failure =
+            Failure::usage(format!("{} already exists", dir.display()), "it may hold another node's data");
         return Err(failure.fix("name another folder with --dir"));
     }
     let picture = ClusterView::fetch(session).await?;
@@ -106,10 +104,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
     config(&args, &dir, &picture).write(&prepared.config)?;
     let token_file = &prepared.token_file;
     files::write_secret(token_file, format!("{}\n", token.token)).map_err(|error| {
-        Failure::error(
-            format!("{} was not written", token_file.display()),
-            error.to_string(),
-        )
+        Failure::error(format!("{} was not written", token_file.display()), error.to_string())
     })?;
     session.say(&format!(
         "copy {} and root.key to the node's machine; the token can be used once, until {}; then run there:",
@@ -121,8 +116,7 @@ pub async fn run(args: AddNode, session: &Session) -> Result<(), Failure> {
         let known: Vec<u64> = picture.best.nodes.iter().map(|node| node.id).collect();
         let voting = membership::until(session, "the node to become a voter", |now| {
             let mut new = now.nodes.iter().filter(|node| !known.contains(&node.id));
-            new.find(|node| votes(node) && node.api_address == args.api)
-                .map(|node| node.id)
+            new.find(|node| votes(node) && node.api_address == args.api).map(|node| node.id)
         });
         prepared.node_id = Some(voting.await?);
     }
@@ -140,11 +134,7 @@ async fn token(session: &Session, args: &AddNode) -> Result<v1::CreateJoinTokenR
         validate_only: args.trial.dry_run,
         ..Default::default()
     };
-    let made = session
-        .api()?
-        .access()
-        .create_join_token(session.ask(request))
-        .await?;
+    let made = session.api()?.access().create_join_token(session.ask(request)).await?;
     Ok(made.into_inner())
 }
 
@@ -160,18 +150,10 @@ fn config(args: &AddNode, dir: &Path, picture: &ClusterView) -> NodeConfig {
             peer: listen(args.bind.as_deref(), &args.peer),
             http: args.http.clone(),
         },
-        advertise: AdvertisedAddresses {
-            api: args.api.clone(),
-            peer: args.peer.clone(),
-        },
+        advertise: AdvertisedAddresses { api: args.api.clone(), peer: args.peer.clone() },
         provider_key: args.root_key.clone().unwrap_or_else(beside),
         peers: Vec::new(),
-        seeds: picture
-            .best
-            .nodes
-            .iter()
-            .map(|node| node.api_address.clone())
-            .collect(),
+        seeds: picture.best.nodes.iter().map(|node| node.api_address.clone()).collect(),
         settings: Default::default(),
     }
 }

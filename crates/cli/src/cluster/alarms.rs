@@ -65,9 +65,7 @@ pub fn alarms(picture: &ClusterView) -> Vec<Alarm> {
     for node in &picture.best.nodes {
         found.node(picture, node);
     }
-    found
-        .0
-        .sort_by_key(|alarm| (std::cmp::Reverse(alarm.level), alarm.node_id));
+    found.0.sort_by_key(|alarm| (std::cmp::Reverse(alarm.level), alarm.node_id));
     found.0
 }
 
@@ -85,13 +83,7 @@ impl AlarmList {
             0 => what,
             id => format!("node {id} {what}"),
         };
-        self.0.push(Alarm {
-            level,
-            kind,
-            node_id,
-            what,
-            fix: fix.to_owned(),
-        });
+        self.0.push(Alarm { level, kind, node_id, what, fix: fix.to_owned() });
     }
 
     /// Who decides, and how many may be lost.
@@ -114,22 +106,10 @@ impl AlarmList {
             );
         } else if well == quorum && voters > 2 {
             let what = format!("{well} of {voters} voters are healthy: one more failure stops all writes");
-            self.add(
-                Level::Warning,
-                "quorum_at_edge",
-                0,
-                what,
-                "restore the other nodes, or replace them",
-            );
+            self.add(Level::Warning, "quorum_at_edge", 0, what, "restore the other nodes, or replace them");
         } else if voters < 3 {
             let what = format!("{voters} voters cannot tolerate a node failure");
-            self.add(
-                Level::Note,
-                "quorum_at_edge",
-                0,
-                what,
-                "add nodes with `reeve cluster add-node`",
-            );
+            self.add(Level::Note, "quorum_at_edge", 0, what, "add nodes with `reeve cluster add-node`");
         }
         if voters > 2 && voters.is_multiple_of(2) {
             let what = format!("{voters} voters tolerate no more failures than {} do", voters - 1);
@@ -155,22 +135,10 @@ impl AlarmList {
     }
 
     fn backup(&mut self, picture: &ClusterView) {
-        let stats = || {
-            picture
-                .answers
-                .values()
-                .flatten()
-                .filter_map(|response| response.vitals.as_ref())
-        };
+        let stats = || picture.answers.values().flatten().filter_map(|response| response.vitals.as_ref());
         let Some(every) = stats().filter_map(|stats| stats.backup_every).map(ago_ms).max() else {
             let fix = "schedule them with [backup], see docs/guides/disaster-recovery.md";
-            self.add(
-                Level::Note,
-                "no_backup",
-                0,
-                "no backup is scheduled".to_owned(),
-                fix,
-            );
+            self.add(Level::Note, "no_backup", 0, "no backup is scheduled".to_owned(), fix);
             return;
         };
         let mut scheduling = stats().filter(|stats| stats.backup_every.is_some());
@@ -180,10 +148,7 @@ impl AlarmList {
             self.add(Level::Note, "backup_unknown", 0, what.to_owned(), fix);
             return;
         }
-        let newest = stats()
-            .filter_map(|stats| stats.backup_time)
-            .map(|time| time.seconds)
-            .max();
+        let newest = stats().filter_map(|stats| stats.backup_time).map(|time| time.seconds).max();
         let age = newest.map(|seconds| age(Timestamp { seconds, nanos: 0 }, picture.now));
         if age.is_none_or(|age| age > Duration::from_millis(2 * every)) {
             let what = match age {
@@ -208,16 +173,8 @@ impl AlarmList {
         let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
         for (id, answer) in &picture.answers {
             let Ok(response) = answer else { continue };
-            versions.extend(
-                response
-                    .vitals
-                    .as_ref()
-                    .map(|stats| stats.program_version.as_str()),
-            );
-            let revision = response
-                .freshness
-                .as_ref()
-                .map_or(0, |freshness| freshness.revision);
+            versions.extend(response.vitals.as_ref().map(|stats| stats.program_version.as_str()));
+            let revision = response.freshness.as_ref().map_or(0, |freshness| freshness.revision);
             if !response.state_hash.is_empty() {
                 let same = hashes.entry(revision).or_default();
                 same.entry(&response.state_hash).or_default().push(*id);
@@ -226,13 +183,7 @@ impl AlarmList {
         if versions.len() > 1 {
             let all = versions.into_iter().collect::<Vec<_>>().join(", ");
             let what = format!("nodes run different versions: {all}");
-            self.add(
-                Level::Warning,
-                "mixed_versions",
-                0,
-                what,
-                "finish the upgrade, one node at a time",
-            );
+            self.add(Level::Warning, "mixed_versions", 0, what, "finish the upgrade, one node at a time");
         }
         for (revision, same) in hashes.iter().filter(|(_, same)| same.len() > 1) {
             let groups = same.values().map(|ids| format!("{ids:?}")).collect::<Vec<_>>();
@@ -256,28 +207,13 @@ impl AlarmList {
         }
         if let Some(Err(why)) = picture.answers.get(&id) {
             let what = format!("does not answer at {}: {why}", node.api_address);
-            self.add(
-                Level::Failure,
-                "unreachable",
-                id,
-                what,
-                "start it, or check the network",
-            );
+            self.add(Level::Failure, "unreachable", id, what, "start it, or check the network");
         }
         let silent = node.last_heard.map(ago_ms).filter(|ms| *ms > SILENT_MAX_MS);
         // A leader without followers sends no heartbeats, so its own entry only ages.
         if let Some(ms) = silent.filter(|_| node.role() != v1::node::Role::Leader) {
-            let what = format!(
-                "has not answered the leader for {}",
-                length(Duration::from_millis(ms))
-            );
-            self.add(
-                Level::Failure,
-                "silent",
-                id,
-                what,
-                "start it, or check the network between the nodes",
-            );
+            let what = format!("has not answered the leader for {}", length(Duration::from_millis(ms)));
+            self.add(Level::Failure, "silent", id, what, "start it, or check the network between the nodes");
         }
         self.lag(picture, node);
         if let Some(stats) = picture.stats(id) {
@@ -295,10 +231,7 @@ impl AlarmList {
         };
         let (kind, what) = match votes(node) {
             true => ("lagging", format!("is {lag} log entries behind")),
-            false => (
-                "learner_behind",
-                format!("is not a voter yet: it is {lag} log entries behind"),
-            ),
+            false => ("learner_behind", format!("is not a voter yet: it is {lag} log entries behind")),
         };
         let fix = "it catches up automatically; if the number grows, check its disk and network";
         self.add(Level::Warning, kind, node.id, what, fix);
@@ -350,11 +283,7 @@ impl AlarmList {
                 "log" => (Level::Failure, "cannot restart"),
                 _ => (Level::Warning, "repairs it automatically"),
             };
-            let what = format!(
-                "found its {} damaged {} ago, and {then}",
-                damage.part,
-                length(ago)
-            );
+            let what = format!("found its {} damaged {} ago, and {then}", damage.part, length(ago));
             let fix = "check its disk; docs/runbooks/RegistryDataDamaged.md";
             self.add(level, "disk_damaged", id, what, fix);
         }
@@ -374,34 +303,16 @@ impl AlarmList {
         }
         if !stats.audit_chains_whole {
             let what = "found a broken hash chain in the audit log".to_owned();
-            self.add(
-                Level::Failure,
-                "audit_broken",
-                id,
-                what,
-                "docs/runbooks/AuditChainBroken.md",
-            );
+            self.add(Level::Failure, "audit_broken", id, what, "docs/runbooks/AuditChainBroken.md");
         }
         match stats.audit_read_time.map(|time| age(time, now)) {
             None => {
                 let what = "has not verified its audit log since it started".to_owned();
-                self.add(
-                    Level::Note,
-                    "audit_unread",
-                    id,
-                    what,
-                    "it does so one minute after starting",
-                );
+                self.add(Level::Note, "audit_unread", id, what, "it does so one minute after starting");
             }
             Some(old) if old > AUDIT_AGE_MAX => {
                 let what = format!("last verified its audit log {} ago", length(old));
-                self.add(
-                    Level::Warning,
-                    "audit_unread",
-                    id,
-                    what,
-                    "docs/runbooks/AuditVerifyStale.md",
-                );
+                self.add(Level::Warning, "audit_unread", id, what, "docs/runbooks/AuditVerifyStale.md");
             }
             Some(_) => {}
         }
@@ -417,34 +328,16 @@ impl AlarmList {
                 _ => ("the root certificate", AUTHORITY_SOON),
             };
             if left < soon {
-                let level = if left < DAY {
-                    Level::Failure
-                } else {
-                    Level::Warning
-                };
+                let level = if left < DAY { Level::Failure } else { Level::Warning };
                 let what = format!("reports that {whose} expires in {}", length(left));
-                self.add(
-                    level,
-                    "certificate_ends",
-                    id,
-                    what,
-                    "docs/runbooks/CertExpires.md",
-                );
+                self.add(level, "certificate_ends", id, what, "docs/runbooks/CertExpires.md");
             }
         }
         let Some(theirs) = stats.now.map(at) else { return };
-        let skew = theirs
-            .duration_since(now)
-            .unwrap_or_else(|earlier| earlier.duration());
+        let skew = theirs.duration_since(now).unwrap_or_else(|earlier| earlier.duration());
         if skew > CLOCK_SKEW_MAX {
             let what = format!("has a clock that differs by {} from this machine's", length(skew));
-            self.add(
-                Level::Warning,
-                "clock_skew",
-                id,
-                what,
-                "synchronize both clocks with NTP",
-            );
+            self.add(Level::Warning, "clock_skew", id, what, "synchronize both clocks with NTP");
         }
     }
 }

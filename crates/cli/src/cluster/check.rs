@@ -19,30 +19,18 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
     ("a quorum follows a leader", &["no_leader", "quorum_lost"]),
     ("the cluster can tolerate a node failure", &["quorum_at_edge"]),
     ("the number of voters is odd", &["even_voters"]),
-    (
-        "every node has caught up",
-        &["lagging", "learner_behind", "joining"],
-    ),
+    ("every node has caught up", &["lagging", "learner_behind", "joining"]),
     ("state is the same on all nodes", &["diverged", "differed"]),
     ("all nodes run one version", &["mixed_versions"]),
-    (
-        "every disk has free space and is fast enough",
-        &["disk_full", "disk_slow", "snapshot_owed"],
-    ),
+    ("every disk has free space and is fast enough", &["disk_full", "disk_slow", "snapshot_owed"]),
     ("no node has found corrupt data on its disk", &["disk_damaged"]),
     ("log flushes take less than 10 ms (p99)", &["fsync_slow"]),
     ("every archive is complete", &["archive_hole"]),
     ("the audit log is intact", &["audit_broken"]),
     ("the audit log was verified recently", &["audit_unread"]),
-    (
-        "there is a recent backup",
-        &["backup_overdue", "backup_failing", "backup_unknown", "no_backup"],
-    ),
+    ("there is a recent backup", &["backup_overdue", "backup_failing", "backup_unknown", "no_backup"]),
     ("no certificate expires soon", &["certificate_ends"]),
-    (
-        "no node reports a failing key provider",
-        &["key_provider_failing", "key_provider_unchecked"],
-    ),
+    ("no node reports a failing key provider", &["key_provider_failing", "key_provider_unchecked"]),
     ("all clocks agree", &["clock_skew"]),
     (
         "every group has a primary, and a safe standby if it has standbys",
@@ -76,17 +64,9 @@ impl CheckReport {
     pub fn of(picture: &ClusterView) -> CheckReport {
         let all = alarms(picture);
         let answer = |(question, kinds): (&'static str, &[&str])| {
-            let found: Vec<Alarm> = all
-                .iter()
-                .filter(|alarm| kinds.contains(&alarm.kind))
-                .cloned()
-                .collect();
+            let found: Vec<Alarm> = all.iter().filter(|alarm| kinds.contains(&alarm.kind)).cloned().collect();
             let result = Level::result(found.iter().map(|alarm| alarm.level));
-            CheckResult {
-                question,
-                result,
-                found,
-            }
+            CheckResult { question, result, found }
         };
         CheckReport {
             passed: all.iter().all(|alarm| alarm.level < Level::Failure),
@@ -101,11 +81,7 @@ impl Show for CheckReport {
             result: answer.result,
             question: answer.question,
             seen: "",
-            found: answer
-                .found
-                .iter()
-                .map(|alarm| (alarm.what.as_str(), alarm.fix.as_str()))
-                .collect(),
+            found: answer.found.iter().map(|alarm| (alarm.what.as_str(), alarm.fix.as_str())).collect(),
         });
         ticks(marks).and(verdict(self.checks.iter().map(|answer| answer.result)))
     }
@@ -142,9 +118,8 @@ pub async fn fetch_view(session: &Session) -> Result<ClusterView, Failure> {
 /// Only at one revision are hashes worth comparing.
 fn are_at_one(picture: &ClusterView) -> bool {
     let responses = picture.answers.values().flatten();
-    let mut revisions = responses
-        .filter_map(|responses| responses.freshness.as_ref())
-        .map(|freshness| freshness.revision);
+    let mut revisions =
+        responses.filter_map(|responses| responses.freshness.as_ref()).map(|freshness| freshness.revision);
     let first = revisions.next();
     revisions.all(|revision| Some(revision) == first)
 }

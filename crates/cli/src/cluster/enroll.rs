@@ -66,11 +66,7 @@ pub async fn run(args: Enroll, session: &Session) -> Result<(), Failure> {
     let enrolled = enroll_into(&dir, seeds, &token, args.oidc_token_file.as_deref()).await?;
     let identity = &enrolled.identity;
     let [cert, key, ca] = files_of(&dir);
-    let nodes = if enrolled.nodes.is_empty() {
-        seeds.to_vec()
-    } else {
-        enrolled.nodes.clone()
-    };
+    let nodes = if enrolled.nodes.is_empty() { seeds.to_vec() } else { enrolled.nodes.clone() };
     let context = Context::new(&nodes, &ca, &cert, &key)?;
     let (name, is_current) = save_context(args.name, context, identity.credentials.spiffe().kind())?;
     remove_request(&dir)?;
@@ -98,19 +94,12 @@ pub(crate) async fn service_from_environment(session: &Session) -> Result<Option
     }
     let required = |name: &str| {
         variable(name).ok_or_else(|| {
-            Failure::usage(
-                format!("{name} is not set"),
-                "a service needs it to reach the registry",
-            )
+            Failure::usage(format!("{name} is not set"), "a service needs it to reach the registry")
         })
     };
     let dir = PathBuf::from(required("REEVE_IDENTITY")?);
     let nodes: Vec<String> = match session.nodes() {
-        [] => required("REEVE_NODES")?
-            .replace(',', " ")
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect(),
+        [] => required("REEVE_NODES")?.replace(',', " ").split_whitespace().map(str::to_owned).collect(),
         given => given.to_vec(),
     };
     let [cert, key, ca] = files_of(&dir);
@@ -124,12 +113,7 @@ pub(crate) async fn service_from_environment(session: &Session) -> Result<Option
         enroll_into(&dir, &nodes, &token, oidc_file.as_deref()).await?;
         remove_request(&dir)?;
     }
-    let flags = GlobalArgs {
-        cert: Some(cert),
-        key: Some(key),
-        ca: Some(ca),
-        ..flags.clone()
-    };
+    let flags = GlobalArgs { cert: Some(cert), key: Some(key), ca: Some(ca), ..flags.clone() };
     Ok(Some(Session::new(flags, NodesArgs { nodes })))
 }
 
@@ -216,11 +200,8 @@ fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Fail
     if key.exists() {
         return Ok(());
     }
-    let is_our_root = |pem: &[u8]| {
-        token
-            .pins()
-            .any(|pin| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &pin))
-    };
+    let is_our_root =
+        |pem: &[u8]| token.pins().any(|pin| reeve_pki::bundle::has_pin(&String::from_utf8_lossy(pem), &pin));
     files::ensure_replaceable(&ca, "this cluster's root certificate", is_our_root)
         .map_err(|error| wrote(&ca, &error))?;
     // A certificate next to our root is what remains of an earlier identity.
@@ -244,10 +225,7 @@ fn is_over(dir: &Path) -> bool {
 fn request(dir: &Path) -> Result<KeyRequest, Failure> {
     let (key, csr) = (dir.join("client.key"), dir.join("client.csr"));
     if let (Ok(key_pem), Ok(csr_pem)) = (fs::read_to_string(&key), fs::read_to_string(&csr)) {
-        return Ok(KeyRequest {
-            key_pem: key_pem.into(),
-            csr_pem,
-        });
+        return Ok(KeyRequest { key_pem: key_pem.into(), csr_pem });
     }
     if is_over(dir) {
         // Left there, it could come to stand beside a request that is not its own.
@@ -331,9 +309,6 @@ mod tests {
         assert!(read_token(&file).is_err());
         fs::write(&file, "jt_short").unwrap();
         let refused = read_token(&file).unwrap_err().to_string();
-        assert!(
-            refused.contains("vera.token does not hold a valid join token"),
-            "{refused}"
-        );
+        assert!(refused.contains("vera.token does not hold a valid join token"), "{refused}");
     }
 }

@@ -34,16 +34,9 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     let mut holders: Vec<Holder> = is_enrolled(&own.id).then_some(own).into_iter().collect();
     let mut page_token = String::new();
     loop {
-        let request = v1::ListPrincipalsRequest {
-            page_size: 1_000,
-            page_token,
-            read: node_status::stale().read,
-        };
-        let listed = session
-            .api()?
-            .access()
-            .list_principals(session.ask(request))
-            .await;
+        let request =
+            v1::ListPrincipalsRequest { page_size: 1_000, page_token, read: node_status::stale().read };
+        let listed = session.api()?.access().list_principals(session.ask(request)).await;
         let page = match listed.map_err(Failure::from) {
             Ok(page) => page.into_inner(),
             Err(failure) if failure.exit == Exit::Auth => return Ok(holders),
@@ -123,26 +116,18 @@ pub fn alarms(holders: &[Holder], now: SystemTime) -> Vec<Alarm> {
             fix: format!("{fix}; {RUNBOOK}"),
         })
     };
-    holders
-        .iter()
-        .filter(|holder| holder.is_due(now))
-        .filter_map(alarm)
-        .collect()
+    holders.iter().filter(|holder| holder.is_due(now)).filter_map(alarm).collect()
 }
 
 fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static str) {
     use v1::Role::{Admin, Agent, Service};
     let Kind::Principal(role) = kind else {
-        return (
-            Level::Warning,
-            "it could not be renewed, and `reeve whoami` says why",
-        );
+        return (Level::Warning, "it could not be renewed, and `reeve whoami` says why");
     };
     match (role, has_expired) {
-        (Agent, false) => (
-            Level::Warning,
-            "PostgreSQL's certificate expires with it: start the agent, or read its log",
-        ),
+        (Agent, false) => {
+            (Level::Warning, "PostgreSQL's certificate expires with it: start the agent, or read its log")
+        }
         (Agent, true) => (
             Level::Failure,
             "PostgreSQL's certificate expired with it: join the agent again with a new token",
@@ -152,10 +137,9 @@ fn advice(kind: Kind, has_expired: bool, has_admin: bool) -> (Level, &'static st
             Level::Warning,
             "this is the last admin certificate to expire: run any command as an admin to renew it",
         ),
-        (Admin, true) if !has_admin => (
-            Level::Warning,
-            "if no admin has access, use `reeve-registry admin-token`",
-        ),
+        (Admin, true) if !has_admin => {
+            (Level::Warning, "if no admin has access, use `reeve-registry admin-token`")
+        }
         (_, false) => (Level::Note, "any command that they run renews it"),
         (_, true) => (Level::Note, "enroll it again with a new token, or revoke it"),
     }
@@ -187,19 +171,10 @@ mod tests {
             (vec![ann(Auditor, 224), bob(Auditor, 199)], vec![Note, Note]),
             (vec![ann(Admin, 224), bob(Admin, 199)], vec![Warning, Warning]),
             (vec![ann(Admin, 224), bob(Admin, 290)], vec![Note]),
-            (
-                vec![holder("ann", Kind::Own, 224), ann(Admin, 290)],
-                vec![Warning],
-            ),
-            (
-                vec![holder("ann", Kind::Own, 290), ann(Admin, 199), bob(Admin, 224)],
-                vec![Note],
-            ),
+            (vec![holder("ann", Kind::Own, 224), ann(Admin, 290)], vec![Warning]),
+            (vec![holder("ann", Kind::Own, 290), ann(Admin, 199), bob(Admin, 224)], vec![Note]),
         ] {
-            let levels: Vec<Level> = alarms(&holders, at(200))
-                .iter()
-                .map(|alarm| alarm.level)
-                .collect();
+            let levels: Vec<Level> = alarms(&holders, at(200)).iter().map(|alarm| alarm.level).collect();
             assert_eq!(levels, expected, "{holders:?}");
         }
     }

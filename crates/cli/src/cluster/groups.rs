@@ -29,11 +29,9 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     let acting = group.members.iter().find(|member| member.name == group.primary);
     let (level, kind, what) = match &group.members[..] {
         _ if group.external.is_some() => check_acting(acting?)?,
-        [only] if only.state == "down" => (
-            Level::Warning,
-            "no_primary",
-            "has no primary: its only member is down".to_owned(),
-        ),
+        [only] if only.state == "down" => {
+            (Level::Warning, "no_primary", "has no primary: its only member is down".to_owned())
+        }
         [only] if only.state == "unknown" && only.silent => (
             Level::Warning,
             "no_primary",
@@ -45,31 +43,18 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
             "was not checked: there is no recent heartbeat of its only member".to_owned(),
         ),
         [] | [_] => return None,
-        _ if !has_leader => (
-            Level::Note,
-            "group_unchecked",
-            "was not checked: the registry has no leader".to_owned(),
-        ),
-        _ => match status::replication_now(session, name)
-            .await
-            .map(|status| Replication::from(&status))
-        {
-            Err(failure) => (
-                Level::Note,
-                "group_unchecked",
-                format!("was not checked: {}", failure.what),
-            ),
+        _ if !has_leader => {
+            (Level::Note, "group_unchecked", "was not checked: the registry has no leader".to_owned())
+        }
+        _ => match status::replication_now(session, name).await.map(|status| Replication::from(&status)) {
+            Err(failure) => (Level::Note, "group_unchecked", format!("was not checked: {}", failure.what)),
             Ok(found) if found.problem.is_empty() => return None,
-            Ok(found) if found.lacks_primary() => (
-                Level::Warning,
-                "no_primary",
-                format!("has no responding primary: {}", found.problem),
-            ),
-            Ok(found) => (
-                Level::Warning,
-                "no_safe_standby",
-                format!("would not fail over: {}", found.problem),
-            ),
+            Ok(found) if found.lacks_primary() => {
+                (Level::Warning, "no_primary", format!("has no responding primary: {}", found.problem))
+            }
+            Ok(found) => {
+                (Level::Warning, "no_safe_standby", format!("would not fail over: {}", found.problem))
+            }
         },
     };
     Some(Alarm {
@@ -90,11 +75,9 @@ fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
             "no_primary",
             format!("has a server that its agent {name} cannot use: {}", agent.problem),
         ),
-        "unknown" if agent.silent => (
-            Level::Warning,
-            "no_primary",
-            format!("has no responding agent: {name} is silent"),
-        ),
+        "unknown" if agent.silent => {
+            (Level::Warning, "no_primary", format!("has no responding agent: {name} is silent"))
+        }
         "unknown" => (
             Level::Note,
             "group_unchecked",

@@ -63,14 +63,8 @@ impl Show for InitResult {
             ("cluster", format!("{} ({})", self.cluster, self.cluster_id)),
             ("first node", shown(&self.config)),
             ("admin", shown(&self.admin_cert)),
-            (
-                "root CA key",
-                format!("{}  take it offline", shown(&self.root_key)),
-            ),
-            (
-                "root key",
-                format!("{}  copy it to each node", shown(&self.provider_key)),
-            ),
+            ("root CA key", format!("{}  take it offline", shown(&self.root_key))),
+            ("root key", format!("{}  copy it to each node", shown(&self.provider_key))),
         ])
     }
 }
@@ -87,10 +81,7 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
             peer: listen(args.bind.as_deref(), &args.peer),
             http: args.http,
         },
-        advertise: AdvertisedAddresses {
-            api: args.api.clone(),
-            peer: args.peer,
-        },
+        advertise: AdvertisedAddresses { api: args.api.clone(), peer: args.peer },
         peers: Vec::new(),
         settings: Default::default(),
     };
@@ -100,10 +91,7 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
         context_file::write(&args.name, &[args.api], &admin.ca, &admin.cert, &admin.key)?;
         session.say(&format!("{} is the current context", args.name));
     }
-    session.say(&format!(
-        "start it with: reeve-registry --config {}",
-        founded.config.display()
-    ));
+    session.say(&format!("start it with: reeve-registry --config {}", founded.config.display()));
     session.print(&InitResult {
         cluster: args.name,
         cluster_id: founded.cluster_id,
@@ -115,10 +103,7 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
 }
 
 fn region(name: &str) -> Region {
-    Region {
-        name: name.to_owned(),
-        display_name: name.to_owned(),
-    }
+    Region { name: name.to_owned(), display_name: name.to_owned() }
 }
 
 /// A socket is bound to an address: a name that is not one means every address of this machine.

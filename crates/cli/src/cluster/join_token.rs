@@ -114,12 +114,7 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
         external: args.external,
     };
-    let made = session
-        .api()?
-        .access()
-        .create_join_token(session.ask(request))
-        .await?
-        .into_inner();
+    let made = session.api()?.access().create_join_token(session.ask(request)).await?.into_inner();
     let expire_time = time(made.expire_time);
     if let Some(group) = group
         && let Ok(Some(existing)) = crate::group::get(&group, session).await
@@ -129,17 +124,11 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
             false => "a standby and clones all data of",
         };
         let primary = existing.primary;
-        session.say(&format!(
-            "group {group} exists, so the agent joins it as {role} {primary}"
-        ));
+        session.say(&format!("group {group} exists, so the agent joins it as {role} {primary}"));
     }
     if args.trial.dry_run {
         let would = format!("a token would be created, usable once until {expire_time}");
-        let minted = JoinTokenResult {
-            token: None,
-            file: None,
-            expire_time,
-        };
+        let minted = JoinTokenResult { token: None, file: None, expire_time };
         return dry_run::tell(session, would, minted);
     }
     session.say(&format!("usable once, until {expire_time}"));
@@ -152,9 +141,5 @@ pub async fn run(args: JoinToken, session: &Session) -> Result<(), Failure> {
             None
         }
     };
-    session.print(&JoinTokenResult {
-        token,
-        file: args.out,
-        expire_time,
-    })
+    session.print(&JoinTokenResult { token, file: args.out, expire_time })
 }

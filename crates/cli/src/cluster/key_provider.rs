@@ -24,20 +24,8 @@ pub async fn alarms(session: &Session, has_leader: bool) -> Result<Vec<Alarm>, F
         what,
         fix: "restart no node until this passes; docs/runbooks/KeyProviderFailing.md".to_owned(),
     };
-    Ok(
-        match session
-            .api()?
-            .keys()
-            .list_keys(session.ask(v1::ListKeysRequest {}))
-            .await
-        {
-            Ok(listed) => listed
-                .into_inner()
-                .provider_failures
-                .into_iter()
-                .map(failing)
-                .collect(),
-            Err(status) => vec![unchecked(status.message())],
-        },
-    )
+    Ok(match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
+        Ok(listed) => listed.into_inner().provider_failures.into_iter().map(failing).collect(),
+        Err(status) => vec![unchecked(status.message())],
+    })
 }

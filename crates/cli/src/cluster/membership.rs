@@ -16,11 +16,7 @@ pub async fn before(session: &Session) -> Result<ClusterView, Failure> {
     if picture.leader().is_some() {
         return Ok(picture);
     }
-    let failure = Failure::new(
-        Exit::Unavailable,
-        "there is no leader, so nothing was changed",
-        "",
-    );
+    let failure = Failure::new(Exit::Unavailable, "there is no leader, so nothing was changed", "");
     Err(failure.fix("run `reeve cluster check`"))
 }
 

@@ -38,10 +38,7 @@ impl ClusterView {
 
     /// With the hash of what each node knows, so that they can be compared; it takes as long as reading all of it.
     pub async fn fetch_detailed(session: &Session) -> Result<ClusterView, Failure> {
-        let request = v1::GetClusterRequest {
-            with_state_hash: true,
-            ..stale()
-        };
+        let request = v1::GetClusterRequest { with_state_hash: true, ..stale() };
         ClusterView::taken(session, request).await
     }
 
@@ -132,10 +129,7 @@ pub fn votes(node: &v1::Node) -> bool {
 }
 
 fn own_id(response: &v1::GetClusterResponse) -> u64 {
-    response
-        .freshness
-        .as_ref()
-        .map_or(0, |freshness| freshness.node_id)
+    response.freshness.as_ref().map_or(0, |freshness| freshness.node_id)
 }
 
 /// Who hears a quorum knows more than who does not, the leader most; a later term is later news.
@@ -146,13 +140,8 @@ fn rank(response: &v1::GetClusterResponse) -> (bool, u64, bool) {
 
 /// Also without a quorum: that is when it is asked for.
 pub fn stale() -> v1::GetClusterRequest {
-    let read = v1::ReadLevel {
-        level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})),
-    };
-    v1::GetClusterRequest {
-        read: Some(read),
-        ..Default::default()
-    }
+    let read = v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) };
+    v1::GetClusterRequest { read: Some(read), ..Default::default() }
 }
 
 async fn ask(api: &Api, question: v1::GetClusterRequest, timeout: Duration) -> NodeResponse {

@@ -39,11 +39,7 @@ struct RemoveNodeResult {
 
 impl Show for RemoveNodeResult {
     fn page(&self) -> Page {
-        let RemoveNodeResult {
-            id,
-            voters_before,
-            voters,
-        } = self;
+        let RemoveNodeResult { id, voters_before, voters } = self;
         format!("node {id} was removed; {voters_before} → {voters} voters").into()
     }
 }
@@ -72,11 +68,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     if args.trial.dry_run {
         let stays = picture.voters().filter(|node| node.id != id).count();
         let would = format!("node {id} would be removed permanently: {voters_before} → {stays} voters");
-        let removed = RemoveNodeResult {
-            id,
-            voters_before,
-            voters: stays,
-        };
+        let removed = RemoveNodeResult { id, voters_before, voters: stays };
         return dry_run::tell(session, would, removed);
     }
     let gone = membership::until(session, "the node to be removed", |now| {
@@ -85,11 +77,7 @@ pub async fn run(args: RemoveNode, session: &Session) -> Result<(), Failure> {
     });
     let voters = gone.await?;
     session.say("stop its process if it is running, and wipe its data folder");
-    session.print(&RemoveNodeResult {
-        id,
-        voters_before,
-        voters,
-    })
+    session.print(&RemoveNodeResult { id, voters_before, voters })
 }
 
 /// What there is before and after.

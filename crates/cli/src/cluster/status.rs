@@ -160,14 +160,8 @@ mod tests {
             )
         );
         let second = screen.text("one", "later");
-        assert!(
-            second.starts_with(HOME) && !second.starts_with(CLEAR),
-            "{second:?}"
-        );
-        assert!(
-            second.ends_with(&format!("one{REST_OF_LINE}\n{REST_OF_SCREEN}")),
-            "{second:?}"
-        );
+        assert!(second.starts_with(HOME) && !second.starts_with(CLEAR), "{second:?}");
+        assert!(second.ends_with(&format!("one{REST_OF_LINE}\n{REST_OF_SCREEN}")), "{second:?}");
     }
 
     #[test]

@@ -34,10 +34,7 @@ fn healthy_stats() -> v1::Vitals {
         hears_quorum: true,
         disk_free_bytes: 9 << 30,
         disk_total_bytes: 20 << 30,
-        fsync_p99: Some(prost_types::Duration {
-            seconds: 0,
-            nanos: 1_900_000,
-        }),
+        fsync_p99: Some(prost_types::Duration { seconds: 0, nanos: 1_900_000 }),
         log_bytes: 3 << 20,
         archive_whole: true,
         audit_chains_whole: true,
@@ -66,11 +63,7 @@ fn healthy_response(id: u64) -> v1::GetClusterResponse {
         leader_id: 2,
         term: 3,
         applied_index: 42,
-        nodes: vec![
-            node(1, Role::Follower),
-            node(2, Role::Leader),
-            node(3, Role::Follower),
-        ],
+        nodes: vec![node(1, Role::Follower), node(2, Role::Leader), node(3, Role::Follower)],
         freshness: Some(v1::Freshness {
             revision: 40,
             staleness: Some(seconds(0)),
@@ -101,9 +94,7 @@ fn picture(change: impl Fn(u64, &mut v1::GetClusterResponse), silent: &[u64]) ->
 }
 
 fn kinds(picture: &ClusterView) -> Vec<(&'static str, u64)> {
-    let real = alarms(picture)
-        .into_iter()
-        .filter(|alarm| alarm.level > Level::Note);
+    let real = alarms(picture).into_iter().filter(|alarm| alarm.level > Level::Note);
     real.map(|alarm| (alarm.kind, alarm.node_id)).collect()
 }
 
@@ -166,18 +157,9 @@ no alarms";
 fn a_node_that_does_not_answer_is_a_row_that_says_so() {
     let shown = Cluster::from(&picture(|_, _| {}, &[3]));
     let text = shown.table();
-    assert!(
-        text.contains("quorum       2 of 3 voters, tolerates the loss of 0"),
-        "{text}"
-    );
-    assert!(
-        text.contains("\n3     follower  n3.example:7400  0    0 ms  -        no answer\n"),
-        "{text}"
-    );
-    assert!(
-        text.contains("\n3     -     -        -          -        -         -\n"),
-        "{text}"
-    );
+    assert!(text.contains("quorum       2 of 3 voters, tolerates the loss of 0"), "{text}");
+    assert!(text.contains("\n3     follower  n3.example:7400  0    0 ms  -        no answer\n"), "{text}");
+    assert!(text.contains("\n3     -     -        -          -        -         -\n"), "{text}");
     let alarm =
         "\n! node 3 does not answer at n3.example:7400: connection refused\n  start it, or check the network";
     assert!(text.contains(alarm), "{text}");
@@ -197,10 +179,7 @@ fn without_a_quorum_nobody_leads_whoever_is_still_named() {
     assert_eq!(picture.leader(), None);
     let text = Cluster::from(&picture).table();
     assert!(text.contains("leader       none, last term 3"), "{text}");
-    assert!(
-        text.contains("quorum       lost: 1 of 3 voters, 2 are needed"),
-        "{text}"
-    );
+    assert!(text.contains("quorum       lost: 1 of 3 voters, 2 are needed"), "{text}");
     assert!(!text.contains("2     leader"), "{text}");
     assert!(kinds(&picture).contains(&("no_leader", 0)) && kinds(&picture).contains(&("quorum_lost", 0)));
 }
@@ -208,34 +187,18 @@ fn without_a_quorum_nobody_leads_whoever_is_still_named() {
 #[test]
 fn each_thing_that_is_wrong_is_found_and_nothing_else() {
     assert_eq!(found(|_| {}), []);
-    assert_eq!(
-        found(|v| v.disk_full = true),
-        [("disk_full", 3), ("quorum_at_edge", 0)]
-    );
+    assert_eq!(found(|v| v.disk_full = true), [("disk_full", 3), ("quorum_at_edge", 0)]);
     assert_eq!(found(|v| v.disk_slow = true), [("disk_slow", 3)]);
     assert_eq!(found(|v| v.fsync_p99 = Some(seconds(1))), [("fsync_slow", 3)]);
     assert_eq!(found(|v| v.snapshot_owed = true), [("snapshot_owed", 3)]);
     let full_and_owed = |v: &mut v1::Vitals| (v.disk_full, v.snapshot_owed) = (true, true);
-    assert_eq!(
-        found(full_and_owed),
-        [("disk_full", 3), ("quorum_at_edge", 0)],
-        "a full disk is said once"
-    );
+    assert_eq!(found(full_and_owed), [("disk_full", 3), ("quorum_at_edge", 0)], "a full disk is said once");
     assert_eq!(found(|v| v.archive_whole = false), [("archive_hole", 3)]);
     assert_eq!(found(|v| v.audit_chains_whole = false), [("audit_broken", 3)]);
-    assert_eq!(
-        found(|v| v.audit_read_time = at(NOW - 26 * 3_600)),
-        [("audit_unread", 3)]
-    );
-    assert_eq!(
-        found(|v| v.program_version = "0.2.0".into()),
-        [("mixed_versions", 0)]
-    );
+    assert_eq!(found(|v| v.audit_read_time = at(NOW - 26 * 3_600)), [("audit_unread", 3)]);
+    assert_eq!(found(|v| v.program_version = "0.2.0".into()), [("mixed_versions", 0)]);
     assert_eq!(found(|v| v.now = at(NOW - 60)), [("clock_skew", 3)]);
-    assert_eq!(
-        found(|v| v.certificates[0].not_after = at(NOW + 86_400)),
-        [("certificate_ends", 3)]
-    );
+    assert_eq!(found(|v| v.certificates[0].not_after = at(NOW + 86_400)), [("certificate_ends", 3)]);
     for authority in [1, 2] {
         let expiring = found(|v| v.certificates[authority].not_after = at(NOW + 119 * 86_400));
         assert_eq!(expiring, [("certificate_ends", 3)]);
@@ -269,11 +232,7 @@ fn each_thing_that_is_wrong_is_found_and_nothing_else() {
             response.freshness.as_mut().unwrap().revision = 39;
         }
     };
-    assert_eq!(
-        kinds(&picture(behind, &[])),
-        [],
-        "another revision has another hash"
-    );
+    assert_eq!(kinds(&picture(behind, &[])), [], "another revision has another hash");
 }
 
 #[test]
@@ -291,47 +250,27 @@ fn a_check_ticks_what_is_well_and_says_what_to_do_about_the_rest() {
     assert!(!ill.passed);
     let text = ill.table();
     let expected = "✗ every disk has free space and is fast enough\n    node 3 has a full disk: 9.0 GiB are free\n      fix: free space there;";
-    assert!(
-        text.contains(expected) && text.ends_with("\n1 failed, 1 warning"),
-        "{text}"
-    );
+    assert!(text.contains(expected) && text.ends_with("\n1 failed, 1 warning"), "{text}");
     let json: serde_json::Value = serde_json::from_str(&ill.json()).unwrap();
-    assert_eq!(
-        (&json["passed"], &json["checks"][8]["result"]),
-        (&false.into(), &"failure".into())
-    );
+    assert_eq!((&json["passed"], &json["checks"][8]["result"]), (&false.into(), &"failure".into()));
 }
 
 #[test]
 fn damage_is_told_for_a_day_and_fails_a_check_when_the_node_cannot_mend_it() {
     let damaged = |part: &'static str, hours: i64| {
         let change = move |id: u64, response: &mut v1::GetClusterResponse| {
-            let damage = v1::vitals::Damage {
-                part: part.into(),
-                found_time: at(NOW - hours * 3_600),
-            };
+            let damage = v1::vitals::Damage { part: part.into(), found_time: at(NOW - hours * 3_600) };
             response.vitals.as_mut().unwrap().damages = (id == 3).then_some(damage).into_iter().collect();
         };
         let picture = picture(change, &[]);
-        let real = alarms(&picture)
-            .into_iter()
-            .find(|alarm| alarm.level > Level::Note);
+        let real = alarms(&picture).into_iter().find(|alarm| alarm.level > Level::Note);
         (real.map(|alarm| alarm.what), CheckReport::of(&picture).passed)
     };
     let what = |text: &str| Some(text.to_owned());
-    assert_eq!(
-        damaged("log", 3),
-        (
-            what("node 3 found its log damaged 3 h ago, and cannot restart"),
-            false
-        )
-    );
+    assert_eq!(damaged("log", 3), (what("node 3 found its log damaged 3 h ago, and cannot restart"), false));
     assert_eq!(
         damaged("archive", 3),
-        (
-            what("node 3 found its archive damaged 3 h ago, and repairs it automatically"),
-            true
-        )
+        (what("node 3 found its archive damaged 3 h ago, and repairs it automatically"), true)
     );
     assert_eq!(damaged("log", 25), (None, true));
 }
@@ -351,13 +290,8 @@ fn a_node_that_cannot_keep_backups_says_why_and_what_helps() {
             trouble(stats);
         }
     };
-    let alarm = alarms(&picture(change, &[]))
-        .into_iter()
-        .find(|alarm| alarm.kind == "backup_failing")
-        .unwrap();
-    assert_eq!(
-        alarm.what,
-        "node 3 cannot store backups (no_bucket): there is no such bucket (NoSuchBucket)"
-    );
+    let alarm =
+        alarms(&picture(change, &[])).into_iter().find(|alarm| alarm.kind == "backup_failing").unwrap();
+    assert_eq!(alarm.what, "node 3 cannot store backups (no_bucket): there is no such bucket (NoSuchBucket)");
     assert_eq!(alarm.fix, "make the bucket");
 }

@@ -40,12 +40,7 @@ struct TransferResult {
 
 impl Show for TransferResult {
     fn page(&self) -> Page {
-        let TransferResult {
-            from,
-            to,
-            term,
-            took_ms,
-        } = self;
+        let TransferResult { from, to, term, took_ms } = self;
         format!("node {to} is the leader in term {term}, replacing node {from}; confirmed after {took_ms} ms")
             .into()
     }
@@ -56,23 +51,11 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     let (from, term) = (picture.best.leader_id, picture.best.term);
     if args.to == from {
         session.say(&format!("node {from} is already the leader"));
-        return session.print(&TransferResult {
-            from,
-            to: from,
-            term,
-            took_ms: 0,
-        });
+        return session.print(&TransferResult { from, to: from, term, took_ms: 0 });
     }
     let began = Instant::now();
-    let request = v1::TransferLeaderRequest {
-        to_node_id: args.to,
-        validate_only: args.trial.dry_run,
-    };
-    let answer = session
-        .api()?
-        .cluster()
-        .transfer_leader(session.ask(request))
-        .await;
+    let request = v1::TransferLeaderRequest { to_node_id: args.to, validate_only: args.trial.dry_run };
+    let answer = session.api()?.cluster().transfer_leader(session.ask(request)).await;
     let answer =
         answer.map_err(|status| Failure::from(status).doing(format!("node {from} is still the leader")))?;
     if args.trial.dry_run {
@@ -85,10 +68,5 @@ pub async fn run(args: TransferLeader, session: &Session) -> Result<(), Failure>
     });
     let (to, term) = next.await?;
     let took_ms = began.elapsed().as_millis() as u64;
-    session.print(&TransferResult {
-        from,
-        to,
-        term,
-        took_ms,
-    })
+    session.print(&TransferResult { from, to, term, took_ms })
 }

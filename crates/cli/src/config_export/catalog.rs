@@ -116,9 +116,7 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
 /// Keeps the last primary during an election or a switch, so that the tenant stays in the file and libpq can find the next one.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
-        resolution.write = known
-            .get(&resolution.tenant_id)
-            .and_then(|known| known.write.clone());
+        resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());
     }
     resolution
 }
@@ -152,21 +150,16 @@ mod tests {
 
     fn seen(roll: &TenantCatalog) -> Vec<(&str, u64)> {
         let serving = roll.serving(&[]);
-        serving
-            .iter()
-            .map(|one| (one.slug.as_str(), one.credential_version))
-            .collect()
+        serving.iter().map(|one| (one.slug.as_str(), one.credential_version)).collect()
     }
 
     #[test]
     fn it_is_whole_from_the_end_of_the_listing_on_and_follows_what_changes() {
         let mut roll = TenantCatalog::default();
         roll.begins();
-        for one in [
-            tenant("b", State::Active, 1),
-            tenant("a", State::Active, 1),
-            tenant("c", State::Suspended, 1),
-        ] {
+        for one in
+            [tenant("b", State::Active, 1), tenant("a", State::Active, 1), tenant("c", State::Suspended, 1)]
+        {
             assert_eq!(roll.take(Some(Event::Initial(one))), EventOutcome::Nothing);
         }
         assert_eq!((seen(&roll), roll.revision()), (vec![], 0));
@@ -184,11 +177,7 @@ mod tests {
         let mut roll = TenantCatalog::default();
         roll.take(delta(1, vec![tenant("a", State::Active, 1)], &[]));
         for (changing_primary, listed) in [(true, 1), (false, 0)] {
-            let closed = v1::Resolution {
-                write: None,
-                changing_primary,
-                ..tenant("a", State::Active, 1)
-            };
+            let closed = v1::Resolution { write: None, changing_primary, ..tenant("a", State::Active, 1) };
             roll.take(delta(2, vec![closed], &[]));
             assert_eq!(seen(&roll).len(), listed);
         }
@@ -217,22 +206,13 @@ mod tests {
         roll.take(Some(Event::Initial(tenant("a", State::Active, 1))));
         roll.take(done(7));
         let bookmark = v1::watch_response::Bookmark {
-            freshness: Some(v1::Freshness {
-                revision: 8,
-                ..Default::default()
-            }),
+            freshness: Some(v1::Freshness { revision: 8, ..Default::default() }),
         };
         assert_eq!(roll.take(Some(Event::Bookmark(bookmark))), EventOutcome::Nothing);
-        assert_eq!(
-            roll.take(Some(Event::Lagged(Default::default()))),
-            EventOutcome::Again
-        );
+        assert_eq!(roll.take(Some(Event::Lagged(Default::default()))), EventOutcome::Again);
         roll.begins();
         assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1)], 8));
-        assert_eq!(
-            roll.take(Some(Event::Compacted(Default::default()))),
-            EventOutcome::Again
-        );
+        assert_eq!(roll.take(Some(Event::Compacted(Default::default()))), EventOutcome::Again);
         roll.begins();
         assert_eq!((seen(&roll), roll.revision()), (vec![("a", 1)], 0));
         // A listing that broke off is not half believed.

@@ -9,10 +9,8 @@ use crate::connect::servers::{CONNECT_TIMEOUT_S, primary_first};
 const LINE_BYTES_MAX: usize = 1_021;
 
 /// What makes libpq find the primary among several hosts.
-const MULTI_HOST: [(&str, &str); 2] = [
-    ("target_session_attrs", "read-write"),
-    ("connect_timeout", CONNECT_TIMEOUT_S),
-];
+const MULTI_HOST: [(&str, &str); 2] =
+    [("target_session_attrs", "read-write"), ("connect_timeout", CONNECT_TIMEOUT_S)];
 
 /// `pg_service.conf`.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
@@ -23,16 +21,8 @@ fn head(_: &Path) -> String {
 
 /// The first line must be ours, and every service must have the lines that `entry` writes and no others.
 fn is_ours(text: &str) -> bool {
-    let starts = [
-        "[",
-        "host=",
-        "port=",
-        "dbname=t_",
-        "user=t_",
-        "password=",
-        "sslmode=verify-full",
-        "sslrootcert=",
-    ];
+    let starts =
+        ["[", "host=", "port=", "dbname=t_", "user=t_", "password=", "sslmode=verify-full", "sslrootcert="];
     let Some(services) = text.strip_prefix(&head(Path::new(""))) else {
         return false;
     };
@@ -40,18 +30,14 @@ fn is_ours(text: &str) -> bool {
     let services = services.replace(&multi_host.concat(), "");
     let lines: Vec<&str> = services.lines().filter(|line| !line.is_empty()).collect();
     lines.len().is_multiple_of(starts.len())
-        && lines
-            .iter()
-            .zip(starts.iter().cycle())
-            .all(|(line, start)| line.starts_with(start))
+        && lines.iter().zip(starts.iter().cycle()).all(|(line, start)| line.starts_with(start))
 }
 
 fn entry(one: &ServingTenant<'_>, ca: &Path) -> Result<String, UnsupportedValue> {
     let of = one.resolution;
     let servers = primary_first(one.write, of).into_iter();
-    let (hosts, ports): (Vec<&str>, Vec<String>) = servers
-        .map(|server| (server.host.as_str(), server.port.to_string()))
-        .unzip();
+    let (hosts, ports): (Vec<&str>, Vec<String>) =
+        servers.map(|server| (server.host.as_str(), server.port.to_string())).unzip();
     let (host, port) = (hosts.join(","), ports.join(","));
     let ca = ca.to_string_lossy();
     let lines = [
@@ -95,16 +81,8 @@ mod tests {
             role: "t_01_a".into(),
             ..Default::default()
         };
-        let write = v1::Endpoint {
-            host: host.into(),
-            port: 5432,
-            ..Default::default()
-        };
-        let open = ServingTenant {
-            resolution: &resolution,
-            write: &write,
-            password,
-        };
+        let write = v1::Endpoint { host: host.into(), port: 5432, ..Default::default() };
+        let open = ServingTenant { resolution: &resolution, write: &write, password };
         let ca = Path::new("/etc/it's/reeve.crt");
         Ok((shape.head)(ca) + &(shape.entry)(&open, ca)?)
     }
@@ -136,12 +114,7 @@ mod tests {
             (pgbouncer::SHAPE, last_ini.to_owned()),
         ] {
             assert!((shape.is_ours)(&text), "{text}");
-            for added in [
-                "[mine]\nhost=h\n",
-                "connect_timeout=5\n",
-                "mine = host=h dbname=d\n",
-                "# note\n",
-            ] {
+            for added in ["[mine]\nhost=h\n", "connect_timeout=5\n", "mine = host=h dbname=d\n", "# note\n"] {
                 assert!(!(shape.is_ours)(&format!("{text}{added}")), "{text}{added}");
                 assert!(!(shape.is_ours)(&format!("{added}{text}")), "{added}{text}");
             }
@@ -152,33 +125,17 @@ mod tests {
     fn what_would_be_read_as_something_else_is_not_written() {
         for shape in [SHAPE, pgbouncer::SHAPE] {
             for odd in ["", "a\nsslmode=disable", "\u{7f}"] {
-                assert_eq!(
-                    written(shape, "a", odd, "s"),
-                    Err(UnsupportedValue("host")),
-                    "{odd:?}"
-                );
-                assert_eq!(
-                    written(shape, "a", "h", odd),
-                    Err(UnsupportedValue("password")),
-                    "{odd:?}"
-                );
+                assert_eq!(written(shape, "a", odd, "s"), Err(UnsupportedValue("host")), "{odd:?}");
+                assert_eq!(written(shape, "a", "h", odd), Err(UnsupportedValue("password")), "{odd:?}");
             }
         }
-        assert_eq!(
-            written(SHAPE, "a", " h", "s"),
-            Err(UnsupportedValue("host")),
-            "libpq would trim it"
-        );
+        assert_eq!(written(SHAPE, "a", " h", "s"), Err(UnsupportedValue("host")), "libpq would trim it");
         let longest = "h".repeat(LINE_BYTES_MAX - "host=".len());
         assert!(written(SHAPE, "a", &longest, "s").is_ok());
         let cut = written(SHAPE, "a", &format!("{longest}h"), "s");
         assert_eq!(cut, Err(UnsupportedValue("host")), "libpq would refuse the file");
         let reserved = written(pgbouncer::SHAPE, "pgbouncer", "h", "s");
-        assert_eq!(
-            reserved,
-            Err(UnsupportedValue("slug")),
-            "pgbouncer would refuse the file"
-        );
+        assert_eq!(reserved, Err(UnsupportedValue("slug")), "pgbouncer would refuse the file");
         assert!(written(SHAPE, "pgbouncer", "h", "s").is_ok());
     }
 }

@@ -44,12 +44,7 @@ struct WrittenVersion {
 
 impl Passwords {
     pub fn of(instance: String) -> Passwords {
-        Passwords {
-            instance,
-            held: BTreeMap::new(),
-            written: BTreeMap::new(),
-            fetched: BTreeMap::new(),
-        }
+        Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
     /// A resolution and the password that fits it: this one, or the one before while its own is not had.
@@ -67,8 +62,7 @@ impl Passwords {
         session: &Session,
         serving: &[&v1::Resolution],
     ) -> Result<(), Failure> {
-        self.held
-            .retain(|tenant, _| serving.iter().any(|of| of.tenant_id == *tenant));
+        self.held.retain(|tenant, _| serving.iter().any(|of| of.tenant_id == *tenant));
         self.written.retain(|tenant, _| self.held.contains_key(tenant));
         let mut asking = Vec::new();
         for of in serving {
@@ -86,11 +80,8 @@ impl Passwords {
             }
         }
         drop(answers);
-        self.fetched.extend(
-            fetched
-                .iter()
-                .map(|(tenant, held)| (tenant.clone(), held.of.credential_version)),
-        );
+        self.fetched
+            .extend(fetched.iter().map(|(tenant, held)| (tenant.clone(), held.of.credential_version)));
         self.held.extend(fetched);
         failed.map_or(Ok(()), Err)
     }
@@ -103,11 +94,7 @@ impl Passwords {
             };
             let known = self.written.get(&of.tenant_id);
             if known.is_none_or(|known| known.version != version) {
-                let written = WrittenVersion {
-                    version,
-                    drained: None,
-                    is_acknowledged: false,
-                };
+                let written = WrittenVersion { version, drained: None, is_acknowledged: false };
                 self.written.insert(of.tenant_id.clone(), written);
             }
         }
@@ -117,10 +104,7 @@ impl Passwords {
     pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
         for (tenant, written) in &mut self.written {
             if written.drained.is_none()
-                && self
-                    .held
-                    .get(tenant)
-                    .is_some_and(|held| is_current(&held.of.slug))
+                && self.held.get(tenant).is_some_and(|held| is_current(&held.of.slug))
             {
                 written.drained = Some(drained);
             }
@@ -187,19 +171,12 @@ async fn ask(
         Ok(answer) => {
             let given = answer.into_inner();
             let is_it = given.version == of.credential_version && given.role == of.role;
-            let held = CachedPassword {
-                of: of.clone(),
-                password: Zeroizing::new(given.password),
-            };
+            let held = CachedPassword { of: of.clone(), password: Zeroizing::new(given.password) };
             Ok(is_it.then(|| (of.tenant_id.clone(), held)))
         }
         Err(status) => {
             let failure = Failure::from(status);
-            let passed_by = [
-                ErrorReason::Fenced,
-                ErrorReason::TenantNotFound,
-                ErrorReason::TenantNotServing,
-            ];
+            let passed_by = [ErrorReason::Fenced, ErrorReason::TenantNotFound, ErrorReason::TenantNotServing];
             match failure.reason.is_some_and(|reason| passed_by.contains(&reason)) {
                 true => Ok(None),
                 false => Err(failure.doing(format!("could not get the password of {}", of.slug))),

@@ -30,8 +30,7 @@ fn is_ours(text: &str) -> bool {
         let is_hint = line.starts_with(";; server_tls_") || line.starts_with(";; auth_");
         is_entry || is_hint || matches!(line, "" | "[databases]")
     };
-    text.strip_prefix(FIRST_LINE)
-        .is_some_and(|rest| rest.lines().all(is_line))
+    text.strip_prefix(FIRST_LINE).is_some_and(|rest| rest.lines().all(is_line))
 }
 
 fn entry(one: &ServingTenant<'_>, _: &Path) -> Result<String, UnsupportedValue> {

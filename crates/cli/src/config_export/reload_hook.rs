@@ -23,12 +23,7 @@ pub struct ReloadHook {
 
 impl ReloadHook {
     pub fn of(command: Option<String>) -> ReloadHook {
-        ReloadHook {
-            command,
-            due: None,
-            running: None,
-            failed: 0,
-        }
+        ReloadHook { command, due: None, running: None, failed: 0 }
     }
 
     /// The file has changed.
@@ -131,11 +126,7 @@ mod tests {
     async fn it_is_owed_until_it_succeeds_and_again_when_the_file_changes_meanwhile() {
         let folder = tempfile::tempdir().unwrap();
         let (is_ready, runs) = (folder.path().join("ready"), folder.path().join("runs"));
-        let command = format!(
-            "echo >> {}; test -e {} || exit 3",
-            runs.display(),
-            is_ready.display()
-        );
+        let command = format!("echo >> {}; test -e {} || exit 3", runs.display(), is_ready.display());
         let mut then = ReloadHook::of(Some(command));
         let now = Instant::now();
         assert!(then.is_settled());

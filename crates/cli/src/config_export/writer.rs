@@ -143,11 +143,7 @@ impl<'a> ConfigWriter<'a> {
             if let Some(tenant) = self.roll.awaited(&self.plan.tenants) {
                 if self.started.elapsed() > SWITCH_TIMEOUT {
                     let what = format!("tenant {} is switching to another group", tenant.slug);
-                    return Err(Failure::new(
-                        Exit::Conflict,
-                        what,
-                        "the file is unchanged; try again",
-                    ));
+                    return Err(Failure::new(Exit::Conflict, what, "the file is unchanged; try again"));
                 }
                 sleep(PAUSE).await;
                 continue;
@@ -157,11 +153,7 @@ impl<'a> ConfigWriter<'a> {
             let named: Vec<String> = self.plan.tenants.iter().chain(granted).cloned().collect();
             if let Some(name) = self.roll.missing(&named).first() {
                 let what = format!("there is no tenant {name}");
-                return Err(Failure::new(
-                    Exit::NotFound,
-                    what,
-                    "or this identity may not see it",
-                ));
+                return Err(Failure::new(Exit::NotFound, what, "or this identity may not see it"));
             }
             if serving.is_empty() || serving.len() < self.plan.tenants.len() {
                 let network = match self.plan.network.as_str() {
@@ -272,8 +264,7 @@ impl<'a> ConfigWriter<'a> {
     fn leave(&self, node: Option<AnsweredBy>, why: &str) {
         if let Some(node) = node {
             let addr = self.api.channel().addr(node);
-            self.session
-                .say(&format!("switching away from node {addr}: {why}"));
+            self.session.say(&format!("switching away from node {addr}: {why}"));
             self.api.channel().blame(node);
         }
     }
@@ -300,10 +291,7 @@ impl<'a> ConfigWriter<'a> {
             self.retry = Some(Instant::now() + failure.pause.unwrap_or(RETRY));
             self.session.complain(&failure.to_string());
         }
-        let fitting: Vec<_> = serving
-            .iter()
-            .filter_map(|of| self.passwords.fitting(of))
-            .collect();
+        let fitting: Vec<_> = serving.iter().filter_map(|of| self.passwords.fitting(of)).collect();
         if fitting.len() < serving.len() {
             // Its password is changing this moment, or this list is an old one.
             self.retry.get_or_insert(Instant::now() + PAUSE);
@@ -317,19 +305,13 @@ impl<'a> ConfigWriter<'a> {
             let Some(write) = &resolution.write else {
                 continue;
             };
-            let open = ServingTenant {
-                resolution,
-                write,
-                password,
-            };
+            let open = ServingTenant { resolution, write, password };
             match (self.shape.entry)(&open, &self.ca) {
                 Ok(entry) => {
                     text.push_str(&entry);
                     listed.push(resolution);
                 }
-                Err(odd) => self
-                    .session
-                    .complain(&format!("{} is left out: {odd}", resolution.slug)),
+                Err(odd) => self.session.complain(&format!("{} is left out: {odd}", resolution.slug)),
             }
         }
         let authorities = authorities(&serving);
@@ -383,12 +365,9 @@ impl<'a> ConfigWriter<'a> {
         }
         if self.then.is_settled() {
             let is_current = |slug: &str| self.pool.as_ref().is_none_or(|pool| pool.is_current(slug));
-            self.passwords
-                .settled(Instant::now() + self.plan.drain, is_current);
+            self.passwords.settled(Instant::now() + self.plan.drain, is_current);
         }
-        self.passwords
-            .acknowledge(&self.api, self.session, Instant::now())
-            .await
+        self.passwords.acknowledge(&self.api, self.session, Instant::now()).await
     }
 }
 
@@ -428,22 +407,13 @@ fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
 /// One process keeps a file: what another one writes is not what this one has acknowledged.
 fn lock(file: &Path) -> Result<File, Failure> {
     let path = beside(file, ".lock");
-    let opened = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path);
+    let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
     let held = opened.map_err(|error| cannot_write(&path, &error))?;
     match held.try_lock() {
         Ok(()) => Ok(held),
         Err(TryLockError::WouldBlock) => {
             let what = format!("{} is in use", file.display());
-            Err(Failure::new(
-                Exit::Conflict,
-                what,
-                "another process is keeping it up to date",
-            ))
+            Err(Failure::new(Exit::Conflict, what, "another process is keeping it up to date"))
         }
         Err(TryLockError::Error(error)) => Err(cannot_write(&path, &error)),
     }
@@ -476,10 +446,7 @@ fn put(file: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
-    Failure::error(
-        format!("{} could not be written", file.display()),
-        error.to_string(),
-    )
+    Failure::error(format!("{} could not be written", file.display()), error.to_string())
 }
 
 fn silent() -> Failure {

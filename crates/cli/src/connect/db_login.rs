@@ -69,11 +69,7 @@ impl From<v1::DatabaseLogin> for Login {
             tenant_id: wire.tenant_id,
             slug: wire.slug,
             owner: wire.owner,
-            access: if wire.read_write {
-                "read-write"
-            } else {
-                "read-only"
-            },
+            access: if wire.read_write { "read-write" } else { "read-only" },
             role: wire.role,
             reason: wire.reason,
             create_time: time(wire.create_time),
@@ -142,11 +138,9 @@ pub async fn run(args: DbLogin, session: &Session) -> Result<(), Failure> {
             let revoked = login.trim().to_ascii_lowercase();
             revoke(session, &revoked, trial.dry_run).await?;
             match trial.dry_run {
-                true => dry_run::tell(
-                    session,
-                    format!("login {revoked} would be revoked"),
-                    Revoked { revoked },
-                ),
+                true => {
+                    dry_run::tell(session, format!("login {revoked} would be revoked"), Revoked { revoked })
+                }
                 false => session.print(&Revoked { revoked }),
             }
         }
@@ -156,11 +150,8 @@ pub async fn run(args: DbLogin, session: &Session) -> Result<(), Failure> {
 async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> {
     let (mut logins, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = session.ask(v1::ListLoginsRequest {
-            page_size: 1_000,
-            page_token,
-            tenant: tenant.clone(),
-        });
+        let request =
+            session.ask(v1::ListLoginsRequest { page_size: 1_000, page_token, tenant: tenant.clone() });
         let page = session.api()?.logins().list_logins(request).await?.into_inner();
         logins.extend(page.logins.into_iter().map(Login::from));
         page_token = page.next_page_token;

@@ -69,20 +69,14 @@ fn sql_session(session: &Session) -> Option<Session> {
     }
     let (name, own) = session.context().ok()?;
     let name = sql_context(&name);
-    let sql = Contexts::load(&context_file::path().ok()?)
-        .ok()?
-        .contexts
-        .remove(&name)?;
+    let sql = Contexts::load(&context_file::path().ok()?).ok()?.contexts.remove(&name)?;
     // During a rotation, one of the two may not have both roots yet.
     let (own, theirs) = (fs::read_to_string(own.ca).ok()?, fs::read_to_string(sql.ca).ok()?);
     let is_shared = |root: &reeve_pki::Certificate| reeve_pki::bundle::has_pin(&theirs, &root.spki);
     if own.trim() != theirs.trim() && !reeve_pki::bundle::certificates(&own).iter().any(is_shared) {
         return None;
     }
-    let globals = GlobalArgs {
-        context: Some(name),
-        ..flags.clone()
-    };
+    let globals = GlobalArgs { context: Some(name), ..flags.clone() };
     let nodes = session.meant().ok()?.nodes;
     Some(Session::new(globals, NodesArgs { nodes }))
 }
@@ -124,9 +118,7 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
         claim: Some(reeve_convert::claim(selector.claim())),
         network: target.network.clone(),
         // A follower may not have heard yet of a tenant that was created a moment ago.
-        read: Some(v1::ReadLevel {
-            level: Some(read_level::Level::Linearizable(Default::default())),
-        }),
+        read: Some(v1::ReadLevel { level: Some(read_level::Level::Linearizable(Default::default())) }),
         ..Default::default()
     };
     let response = session.api()?.resolver().resolve(session.ask(request)).await?;
@@ -135,10 +127,7 @@ async fn resolve_claim(session: &Session, target: &Target) -> Result<v1::Resolut
 
 /// An id is not a claim, and a service may not read tenants: the start of a watch lists all that it may see.
 async fn resolve_id(session: &Session, target: &Target) -> Result<v1::Resolution, Failure> {
-    let request = v1::WatchRequest {
-        network: target.network.clone(),
-        ..Default::default()
-    };
+    let request = v1::WatchRequest { network: target.network.clone(), ..Default::default() };
     let response = session.api()?.resolver().watch(session.ask(request)).await?;
     let mut stream = response.into_inner();
     while let Some(message) = stream.message().await? {
@@ -206,10 +195,7 @@ async fn needs_service_identity(session: &Session, target: &Target, refusal: Fai
         Ok(resolution) => resolution.slug,
         Err(_) => target.tenant.clone(),
     };
-    let nodes = session
-        .meant()
-        .map(|meant| meant.nodes.join(","))
-        .unwrap_or_default();
+    let nodes = session.meant().map(|meant| meant.nodes.join(",")).unwrap_or_default();
     let (new_context, last) = match session.context() {
         Ok((name, _)) if session.flags().cert.is_none() => (sql_context(&name), String::new()),
         _ => ("sql".to_owned(), format!("\n    reeve psql {slug} --context sql")),

@@ -97,10 +97,7 @@ pub async fn psql(args: Psql, session: &Session) -> Result<(), Failure> {
     if let Some(personal) = args.personal.create(session, &args.target).await? {
         let ended = psql::run(&personal.login, &args.arguments).await;
         personal.release(session).await;
-        session
-            .renew()
-            .await
-            .unwrap_or_else(|warning| session.say(&warning));
+        session.renew().await.unwrap_or_else(|warning| session.say(&warning));
         #[allow(
             clippy::disallowed_methods,
             reason = "psql's exit code is this command's, and nothing is left to do"

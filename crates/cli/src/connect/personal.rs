@@ -74,10 +74,7 @@ pub(super) async fn read_only(
     request: v1::CreateReadOnlyLoginRequest,
 ) -> Result<Personal, Failure> {
     let mut logins = session.api()?.logins();
-    let created = logins
-        .create_read_only_login(waiting(session, request))
-        .await?
-        .into_inner();
+    let created = logins.create_read_only_login(waiting(session, request)).await?.into_inner();
     if let Some(login) = &created.login
         && let Some(status) = login.status.as_ref().filter(|status| !status.warning.is_empty())
     {
@@ -94,10 +91,7 @@ async fn read_write(session: &Session, request: v1::CreateReadOnlyLoginRequest) 
         network: request.network,
     };
     let mut logins = session.api()?.logins();
-    let created = logins
-        .create_read_write_login(waiting(session, request))
-        .await?
-        .into_inner();
+    let created = logins.create_read_write_login(waiting(session, request)).await?.into_inner();
     Personal::new(created.login, created.password, created.resolution)
 }
 
@@ -117,10 +111,7 @@ impl Personal {
         let incomplete = || Failure::error("the registry named no server", "its answer is incomplete");
         let servers = primary_first(resolution.write.as_ref().ok_or_else(incomplete)?, &resolution);
         let login = Login {
-            servers: servers
-                .iter()
-                .map(|server| (server.host.clone(), server.port))
-                .collect(),
+            servers: servers.iter().map(|server| (server.host.clone(), server.port)).collect(),
             database: resolution.database.clone(),
             user: record.role.clone(),
             password: Zeroizing::new(password),
@@ -134,9 +125,7 @@ impl Personal {
         let id = &self.record.id;
         match release(session, id).await {
             Err(failure) if failure.reason != Some(v1::ErrorReason::BadField) => {
-                session.say(&format!(
-                    "warning: login {id} may stay open until it expires: {failure}"
-                ));
+                session.say(&format!("warning: login {id} may stay open until it expires: {failure}"));
             }
             _ => {}
         }

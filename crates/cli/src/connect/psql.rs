@@ -50,9 +50,7 @@ pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Fa
             let _ = kill_process(pid, received);
         }
     };
-    Ok(status
-        .code()
-        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default()))
+    Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()))
 }
 
 fn command(login: &Login, arguments: &[OsString]) -> Command {
@@ -62,9 +60,8 @@ fn command(login: &Login, arguments: &[OsString]) -> Command {
             psql.env_remove(name);
         }
     }
-    let (hosts, ports): (Vec<&str>, Vec<String>) = (login.servers.iter())
-        .map(|(host, port)| (host.as_str(), port.to_string()))
-        .unzip();
+    let (hosts, ports): (Vec<&str>, Vec<String>) =
+        (login.servers.iter()).map(|(host, port)| (host.as_str(), port.to_string())).unzip();
     psql.args(arguments)
         .env("PGHOST", hosts.join(","))
         .env("PGPORT", ports.join(","))

@@ -10,11 +10,7 @@ pub const CONNECT_TIMEOUT_S: &str = "3";
 /// libpq gives up at the first host that refuses the login, as a standby does that has not replayed the tenant or its
 /// password. A standby that keeps up has both, and is the one that a failover promotes.
 pub fn primary_first<'a>(primary: &'a v1::Endpoint, resolution: &'a v1::Resolution) -> Vec<&'a v1::Endpoint> {
-    let mut servers: Vec<_> = resolution
-        .members
-        .iter()
-        .filter(|member| *member != primary)
-        .collect();
+    let mut servers: Vec<_> = resolution.members.iter().filter(|member| *member != primary).collect();
     servers.sort_by_key(|member| !resolution.read.contains(member));
     servers.insert(0, primary);
     servers
@@ -26,18 +22,12 @@ mod tests {
 
     #[test]
     fn a_standby_that_is_behind_comes_last() {
-        let [behind, primary, current] = [1, 2, 3].map(|port| v1::Endpoint {
-            port,
-            ..Default::default()
-        });
+        let [behind, primary, current] = [1, 2, 3].map(|port| v1::Endpoint { port, ..Default::default() });
         let resolution = v1::Resolution {
             members: vec![behind.clone(), primary.clone(), current.clone()],
             read: vec![current.clone()],
             ..Default::default()
         };
-        assert_eq!(
-            primary_first(&primary, &resolution),
-            [&primary, &current, &behind]
-        );
+        assert_eq!(primary_first(&primary, &resolution), [&primary, &current, &behind]);
     }
 }

@@ -67,10 +67,7 @@ mod tests {
 
     fn login(servers: &[(&str, u32)]) -> Login {
         Login {
-            servers: servers
-                .iter()
-                .map(|(host, port)| ((*host).to_owned(), *port))
-                .collect(),
+            servers: servers.iter().map(|(host, port)| ((*host).to_owned(), *port)).collect(),
             database: "t_1".to_owned(),
             user: "t_1_a".to_owned(),
             password: "p@:/?#&=+% é".to_owned().into(),
@@ -81,10 +78,7 @@ mod tests {
     #[test]
     fn each_format_escapes_values_and_lists_the_servers_that_its_driver_can_use() {
         let login = login(&[("2001:db8::1", 5432), ("standby.example", 5433)]);
-        let (password, ca) = (
-            "p%40%3A%2F%3F%23%26%3D%2B%25%20%C3%A9",
-            "/my%20files/a%2Bb%26c.crt",
-        );
+        let (password, ca) = ("p%40%3A%2F%3F%23%26%3D%2B%25%20%C3%A9", "/my%20files/a%2Bb%26c.crt");
         let servers = "[2001:db8::1]:5432,standby.example:5433";
         assert_eq!(
             build(&login, Format::Libpq),
@@ -110,10 +104,7 @@ mod tests {
     fn one_server_needs_no_parameter_that_selects_the_primary() {
         for format in [Format::Libpq, Format::Jdbc] {
             let url = build(&login(&[("db.example", 5432)]), format);
-            assert!(
-                url.contains("db.example:5432/t_1?") && url.ends_with(".crt"),
-                "{url}"
-            );
+            assert!(url.contains("db.example:5432/t_1?") && url.ends_with(".crt"), "{url}");
         }
     }
 }

@@ -84,10 +84,7 @@ pub async fn run(args: Bundle, session: &Session) -> Result<(), Failure> {
     let packed = pack(&summaries, &parts)
         .map_err(|error| Failure::error("the bundle could not be created", error.to_string()))?;
     files::write_secret(&args.file, packed).map_err(failed)?;
-    session.print(&BundleResult {
-        file: args.file,
-        parts: summaries,
-    })
+    session.print(&BundleResult { file: args.file, parts: summaries })
 }
 
 fn is_bundle(content: &[u8]) -> bool {
@@ -100,10 +97,9 @@ fn is_bundle(content: &[u8]) -> bool {
 async fn parts(session: &Session) -> Vec<Part> {
     let picture = check::fetch_view(session).await;
     let (status, checked) = match &picture {
-        Ok(picture) => (
-            Ok(output::views::cluster::Cluster::from(picture).json()),
-            Ok(CheckReport::of(picture).json()),
-        ),
+        Ok(picture) => {
+            (Ok(output::views::cluster::Cluster::from(picture).json()), Ok(CheckReport::of(picture).json()))
+        }
         Err(failure) => {
             let again = || Failure::error("no node answered", failure.to_string());
             (Err(again()), Err(again()))
@@ -113,16 +109,8 @@ async fn parts(session: &Session) -> Vec<Part> {
     vec![
         ("status.json", "each node's status, and the alarms", status),
         ("check.json", "the results of `reeve cluster check`", checked),
-        (
-            "groups.json",
-            "groups of PostgreSQL instances, and their members",
-            groups,
-        ),
-        (
-            "client.json",
-            "this program's version and the nodes it uses",
-            Ok(client(session)),
-        ),
+        ("groups.json", "groups of PostgreSQL instances, and their members", groups),
+        ("client.json", "this program's version and the nodes it uses", Ok(client(session))),
     ]
 }
 
@@ -138,10 +126,7 @@ fn client(session: &Session) -> String {
 }
 
 fn pack(summaries: &[PartSummary], parts: &[Part]) -> std::io::Result<Vec<u8>> {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     let mut put = |name: &str, content: &str| {
         let mut header = tar::Header::new_gnu();

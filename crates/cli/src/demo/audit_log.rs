@@ -10,8 +10,7 @@ use crate::audit::{export, verify};
 
 impl Demo {
     pub(super) async fn chain(&mut self) -> Result<()> {
-        self.show
-            .stage("The audit log: export it, verify it offline, and detect a changed byte");
+        self.show.stage("The audit log: export it, verify it offline, and detect a changed byte");
         let file = self.fleet.dir().join("audit.jsonl");
         export::file(self.fleet.api(), &file).await.context("exporting")?;
         let summary = verify::file(&file, None).context("verifying the export")?;

@@ -29,15 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Demo {
     pub(super) async fn billing(&mut self) -> Result<()> {
-        self.show
-            .stage("A billing service receives a hospital's visits, also through a switchover");
+        self.show.stage("A billing service receives a hospital's visits, also through a switchover");
         let index = self.hospitals.iter().position(|one| one.region == REGION);
         let index = index.context("no hospital")?;
         let billing = Consumer::start().await?;
         let stream = self.subscribe(&self.hospitals[index], &billing).await?;
         let earlier = visits(&billing, &self.hospitals[index]).len();
-        self.show
-            .row("snapshot sent to billing", format!("{earlier} visits"));
+        self.show.row("snapshot sent to billing", format!("{earlier} visits"));
         self.add_standbys().await?;
 
         let (hospital, begun) = (&self.hospitals[index], Instant::now());
@@ -57,14 +55,9 @@ impl Demo {
         ensure!(gaps.is_empty(), "the stream had a gap: {gaps:?}");
         ensure!(replica.errors.is_empty(), "{:?}", replica.errors);
         let result = format!("{} new visits, 0 missing, 0 gaps", all - earlier);
-        self.show
-            .row_of("billing through a switchover", result, begun.elapsed());
+        self.show.row_of("billing through a switchover", result, begun.elapsed());
 
-        let request = DeleteStreamRequest {
-            request_id: request_id(),
-            stream,
-            ..Default::default()
-        };
+        let request = DeleteStreamRequest { request_id: request_id(), stream, ..Default::default() };
         self.fleet.api().cdc().delete_stream(request).await?;
         Ok(())
     }
@@ -88,9 +81,7 @@ impl Demo {
 
     async fn wait_for_stream(&self, id: &str, state: StreamState) -> Result<()> {
         until(&format!("the stream's state {state:?}"), TIMEOUT, async || {
-            let request = GetStreamRequest {
-                stream: id.to_owned(),
-            };
+            let request = GetStreamRequest { stream: id.to_owned() };
             let response = self.fleet.api().cdc().get_stream(request).await?;
             let stream = response.into_inner().stream.unwrap_or_default();
             ensure!(stream.state() == state, "{:?}: {}", stream.state(), stream.detail);
@@ -123,9 +114,7 @@ impl Demo {
         self.fleet.api().groups().manage_replication(request).await?;
         let new = self.fleet.primary(GROUP).await?.name();
         ensure!(new != old, "{old} is still the primary");
-        say(format!(
-            "{old} sent billing its last changes, and {new} took over"
-        ));
+        say(format!("{old} sent billing its last changes, and {new} took over"));
         wait_for_visits(billing, hospital).await
     }
 }
@@ -133,14 +122,8 @@ impl Demo {
 /// The ids of the visits that the service has.
 fn visits(billing: &Consumer, hospital: &Hospital) -> BTreeSet<i64> {
     let received = billing.received();
-    let rows = received
-        .replicas
-        .get(&hospital.tenant)
-        .map(|replica| replica.rows(TABLE));
-    rows.iter()
-        .flatten()
-        .filter_map(|row| row["id"].as_i64())
-        .collect()
+    let rows = received.replicas.get(&hospital.tenant).map(|replica| replica.rows(TABLE));
+    rows.iter().flatten().filter_map(|row| row["id"].as_i64()).collect()
 }
 
 async fn wait_for_visits(billing: &Consumer, hospital: &Hospital) -> Result<()> {

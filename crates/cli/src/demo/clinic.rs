@@ -17,8 +17,7 @@ impl Demo {
         let Some(program) = &self.program else {
             return Ok(());
         };
-        self.show
-            .stage("One web service for all hospitals: each request's host name selects the database");
+        self.show.stage("One web service for all hospitals: each request's host name selects the database");
         let clinic = Clinic::start(&self.fleet, program, &[]).await?;
         try_join_all(self.hospitals.iter().map(async |hospital| {
             for n in 0..VISITS {
@@ -27,17 +26,11 @@ impl Demo {
             anyhow::Ok(())
         }))
         .await?;
-        let message = format!(
-            "{} via {} hosts, none mixed up",
-            VISITS * self.hospitals.len(),
-            self.hospitals.len()
-        );
+        let message =
+            format!("{} via {} hosts, none mixed up", VISITS * self.hospitals.len(), self.hospitals.len());
         self.show.row("visits through the web service", message);
         let (status, answer) = clinic.ask("GET /visits", "nobody.example", None, "").await?;
-        ensure!(
-            status == 404,
-            "an unknown host got the response {status} {answer}"
-        );
+        ensure!(status == 404, "an unknown host got the response {status} {answer}");
         self.show.row("an unknown host", "404");
         self.clinic = Some(clinic);
         Ok(())
@@ -63,18 +56,10 @@ async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     let number = format!("{}-W{n:05}", hospital.mark());
     clinic.add_visit(&hospital.domain, &number).await?;
     let (answering, latest) = clinic.visits(&hospital.domain).await?;
-    ensure!(
-        answering == hospital.slug,
-        "{answering} answers for {}",
-        hospital.domain
-    );
+    ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
     // Others write meanwhile, past the web service; all of it bears this hospital's mark.
     let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
     ensure!(foreign.is_none(), "{} shows {foreign:?}", hospital.slug);
-    ensure!(
-        latest.contains(&number),
-        "{} has not seen {number}",
-        hospital.slug
-    );
+    ensure!(latest.contains(&number), "{} has not seen {number}", hospital.slug);
     Ok(())
 }

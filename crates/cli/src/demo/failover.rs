@@ -32,8 +32,7 @@ struct Writer<'a> {
 
 impl Demo {
     pub(super) async fn failover(&mut self) -> Result<()> {
-        self.show
-            .stage("A group with two standbys loses its primary's host while rows are written");
+        self.show.stage("A group with two standbys loses its primary's host while rows are written");
         self.add_standbys().await?;
 
         let hospitals = self.hospitals.iter().filter(|hospital| hospital.region == REGION);
@@ -52,17 +51,12 @@ impl Demo {
             let (record, present) = (writer.acked(), writer.present().await?);
             acked += record.len();
             lost += record.iter().filter(|(id, _)| !present.contains(id)).count();
-            gap = record
-                .windows(2)
-                .map(|pair| pair[1].1 - pair[0].1)
-                .fold(gap, Duration::max);
+            gap = record.windows(2).map(|pair| pair[1].1 - pair[0].1).fold(gap, Duration::max);
         }
-        self.show
-            .row_of("host lost: write downtime", format!("{new} replaced {old}"), gap);
+        self.show.row_of("host lost: write downtime", format!("{new} replaced {old}"), gap);
         let verdict = format!("{lost} acknowledged rows lost");
         ensure!(lost == 0, "{verdict}, of {acked}");
-        self.show
-            .row_of(&format!("{acked} rows acknowledged"), verdict, begun.elapsed());
+        self.show.row_of(&format!("{acked} rows acknowledged"), verdict, begun.elapsed());
         Ok(())
     }
 
@@ -76,8 +70,7 @@ impl Demo {
             self.fleet.add_member(GROUP, REGION).await?;
         }
         self.fleet.wait_replicated(GROUP).await?;
-        self.show
-            .row_of("standbys cloned and streaming", "2", begun.elapsed());
+        self.show.row_of("standbys cloned and streaming", "2", begun.elapsed());
         Ok(())
     }
 
@@ -87,11 +80,7 @@ impl Demo {
                      GRANT USAGE ON SCHEMA reeve_demo TO PUBLIC; GRANT SELECT, INSERT ON reeve_demo.write TO PUBLIC";
         let primary = self.fleet.primary(GROUP).await?;
         primary.postgres().ask(&hospital.tenant, table).await?;
-        Ok(Writer {
-            service: &self.service,
-            hospital,
-            acked: Mutex::default(),
-        })
+        Ok(Writer { service: &self.service, hospital, acked: Mutex::default() })
     }
 
     /// Returns the names of the old and the new primary.
@@ -99,9 +88,7 @@ impl Demo {
         wait_for_rows(writers).await?;
         let old = self.fleet.wait_replicated(GROUP).await?.name();
         self.fleet.lose_host(old)?;
-        say(format!(
-            "{old} was the primary: its processes are dead, and its links drop every packet"
-        ));
+        say(format!("{old} was the primary: its processes are dead, and its links drop every packet"));
         wait_for_rows(writers).await?;
         let new = self.fleet.primary(GROUP).await?.name();
         Ok((old.to_owned(), new.to_owned()))
@@ -152,23 +139,16 @@ impl Writer<'_> {
 
     async fn present(&self) -> Result<BTreeSet<i64>> {
         let pool: PgPool = patients::pool(self.service, self.hospital).await?;
-        let ids = sqlx::query_scalar("SELECT id FROM reeve_demo.write")
-            .fetch_all(&pool)
-            .await;
+        let ids = sqlx::query_scalar("SELECT id FROM reeve_demo.write").fetch_all(&pool).await;
         Ok(ids.context("reading the rows back")?.into_iter().collect())
     }
 }
 
 async fn wait_for_rows(writers: &[Writer<'_>]) -> Result<()> {
-    let wanted: Vec<usize> = writers
-        .iter()
-        .map(|writer| writer.acked().len() + ROWS_AROUND)
-        .collect();
+    let wanted: Vec<usize> = writers.iter().map(|writer| writer.acked().len() + ROWS_AROUND).collect();
     until("acknowledged writes", TIMEOUT, async || {
         let mut pairs = writers.iter().zip(&wanted);
-        Ok(pairs
-            .all(|(writer, wanted)| writer.acked().len() >= *wanted)
-            .then_some(()))
+        Ok(pairs.all(|(writer, wanted)| writer.acked().len() >= *wanted).then_some(()))
     })
     .await
 }

@@ -57,15 +57,9 @@ impl Hospital {
 
 /// So many hospitals, spread over the regions in turn.
 pub fn draw(count: usize, regions: &[String]) -> Vec<Hospital> {
-    let name = |n: usize| {
-        NAMES
-            .get(n)
-            .map_or_else(|| format!("clinic-{:03}", n + 1), |name| (*name).to_owned())
-    };
-    (0..count)
-        .zip(regions.iter().cycle())
-        .map(|(n, region)| Hospital::named(&name(n), region))
-        .collect()
+    let name =
+        |n: usize| NAMES.get(n).map_or_else(|| format!("clinic-{:03}", n + 1), |name| (*name).to_owned());
+    (0..count).zip(regions.iter().cycle()).map(|(n, region)| Hospital::named(&name(n), region)).collect()
 }
 
 /// Orders one with this schema channel and follows it to its end.
@@ -81,9 +75,7 @@ pub async fn onboard(
     let operation = tenants::create(api, order).await?;
     hospital.tenant.clone_from(&operation.tenant_id);
     let follow = tenants::follow(api, &operation.id, TIMEOUT, |now| line.tell(&progress_text(now)));
-    let ended = follow
-        .await
-        .with_context(|| format!("onboarding {}", hospital.slug))?;
+    let ended = follow.await.with_context(|| format!("onboarding {}", hospital.slug))?;
     line.end(&verdict(&ended), begun.elapsed());
     Ok(ended)
 }
@@ -95,12 +87,8 @@ pub async fn onboard_all(
     channel: &str,
     live: &ProgressDisplay,
 ) -> Result<()> {
-    let ended = try_join_all(
-        hospitals
-            .iter_mut()
-            .map(|hospital| onboard(api, hospital, channel, live)),
-    )
-    .await?;
+    let ended =
+        try_join_all(hospitals.iter_mut().map(|hospital| onboard(api, hospital, channel, live))).await?;
     ended.iter().try_for_each(ensure_done)
 }
 
@@ -118,15 +106,9 @@ pub fn ensure_done(operation: &Operation) -> Result<()> {
 }
 
 fn progress_text(operation: &Operation) -> String {
-    let done = operation
-        .steps
-        .iter()
-        .filter(|step| step.state() == step::State::Done)
-        .count();
-    let at = operation
-        .steps
-        .iter()
-        .find(|step| matches!(step.state(), step::State::Open | step::State::Undoing));
+    let done = operation.steps.iter().filter(|step| step.state() == step::State::Done).count();
+    let at =
+        operation.steps.iter().find(|step| matches!(step.state(), step::State::Open | step::State::Undoing));
     let at = at.map_or("", |step| step.name.as_str());
     format!("{done}/{} {at}", operation.steps.len())
 }

@@ -40,26 +40,14 @@ impl Demo {
         ));
         let scoped = self.fleet.service_client("one-hospital", &[&home.slug]).await?;
         let own = tenants::wait_resolved(&scoped, &home.domain).await?;
-        let request = GetCredentialRequest {
-            tenant_id: home.tenant.clone(),
-            ..Default::default()
-        };
-        let credential = scoped
-            .api()
-            .resolver()
-            .get_credential(request)
-            .await?
-            .into_inner();
+        let request = GetCredentialRequest { tenant_id: home.tenant.clone(), ..Default::default() };
+        let credential = scoped.api().resolver().get_credential(request).await?.into_inner();
 
         let tries = by_sql(&TenantLogin::new(&own, &credential)?, &other).await?;
-        self.show
-            .row("access through SQL", format!("{tries} attempts, {tries} refused"));
+        self.show.row("access through SQL", format!("{tries} attempts, {tries} refused"));
         let mut tries = by_api(&scoped.api(), &home, &other).await?;
         tries += self.as_nobody(&other).await?;
-        self.show.row(
-            "access through the API",
-            format!("{tries} attempts, {tries} refused"),
-        );
+        self.show.row("access through the API", format!("{tries} attempts, {tries} refused"));
         scoped.close().await;
         Ok(())
     }
@@ -67,17 +55,9 @@ impl Demo {
     /// Without any certificate.
     async fn as_nobody(&self, other: &Hospital) -> Result<usize> {
         let root = std::fs::read_to_string(self.fleet.admin_files().ca)?;
-        let api = Api::over(
-            &self.fleet.addresses(),
-            &pinned(join::pin_of(&root)?)?,
-            &Tuning::default(),
-        )?;
+        let api = Api::over(&self.fleet.addresses(), &pinned(join::pin_of(&root)?)?, &Tuning::default())?;
         let answer = api.resolver().resolve(ask(other)).await;
-        refused(
-            "resolve, without a certificate",
-            answer,
-            &[ErrorReason::Unauthenticated],
-        )
+        refused("resolve, without a certificate", answer, &[ErrorReason::Unauthenticated])
     }
 }
 
@@ -112,12 +92,8 @@ impl TenantLogin {
 
 async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
     let own = key.options.clone().database(&key.database);
-    let mut inside = open(&own)
-        .await
-        .context("it must be able to connect to its own database")?;
-    let whoami: String = sqlx::query_scalar("SELECT current_user::text")
-        .fetch_one(&mut inside)
-        .await?;
+    let mut inside = open(&own).await.context("it must be able to connect to its own database")?;
+    let whoami: String = sqlx::query_scalar("SELECT current_user::text").fetch_one(&mut inside).await?;
     say(format!("it connects to its own database as {whoami}"));
 
     let mut tries = 0;
@@ -125,33 +101,15 @@ async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
         let opened = open(&key.options.clone().database(database)).await;
         tries += shut(&format!("connect to {}", named(database, other)), opened)?;
     }
-    tries += shut(
-        "connect without TLS",
-        open(&own.clone().ssl_mode(PgSslMode::Disable)).await,
-    )?;
-    for (what, mode) in [
-        ("stream the whole instance", "true"),
-        ("stream its own database", "database"),
-    ] {
+    tries += shut("connect without TLS", open(&own.clone().ssl_mode(PgSslMode::Disable)).await)?;
+    for (what, mode) in [("stream the whole instance", "true"), ("stream its own database", "database")] {
         tries += replicate(key, what, mode).await?;
     }
     for (what, sql) in [
-        (
-            "become the neighbour's role",
-            format!("SET ROLE {}", other.tenant),
-        ),
-        (
-            "read the password table",
-            "SELECT rolpassword FROM pg_authid".to_owned(),
-        ),
-        (
-            "run a program on the host",
-            "COPY (SELECT 1) TO PROGRAM 'id'".to_owned(),
-        ),
-        (
-            "read a file of the host",
-            "SELECT pg_read_file('postgresql.conf')".to_owned(),
-        ),
+        ("become the neighbour's role", format!("SET ROLE {}", other.tenant)),
+        ("read the password table", "SELECT rolpassword FROM pg_authid".to_owned()),
+        ("run a program on the host", "COPY (SELECT 1) TO PROGRAM 'id'".to_owned()),
+        ("read a file of the host", "SELECT pg_read_file('postgresql.conf')".to_owned()),
     ] {
         let done = sqlx::query(AssertSqlSafe(sql)).execute(&mut inside).await;
         tries += shut(what, done)?;
@@ -162,18 +120,12 @@ async fn by_sql(key: &TenantLogin, other: &Hospital) -> Result<usize> {
 
 async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     let connecting = PgConnection::connect_with(options);
-    tokio::time::timeout(TIMEOUT, connecting)
-        .await
-        .unwrap_or(Err(sqlx::Error::PoolTimedOut))
+    tokio::time::timeout(TIMEOUT, connecting).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
 /// A database's name as the audience knows it.
 fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
-    if database == other.tenant {
-        &other.slug
-    } else {
-        database
-    }
+    if database == other.tenant { &other.slug } else { database }
 }
 
 /// One try that must have been refused by PostgreSQL itself; anything else is a hole or a broken test.
@@ -197,53 +149,30 @@ async fn replicate(key: &TenantLogin, what: &str, mode: &str) -> Result<usize> {
         key.port, key.role, key.database
     );
     let mut command = Command::new("psql");
-    command
-        .args(["-X", "-w", "-c", "IDENTIFY_SYSTEM"])
-        .arg(conninfo)
-        .env("PGPASSWORD", &key.password);
-    let output = command
-        .kill_on_drop(true)
-        .output()
-        .await
-        .context("starting psql")?;
+    command.args(["-X", "-w", "-c", "IDENTIFY_SYSTEM"]).arg(conninfo).env("PGPASSWORD", &key.password);
+    let output = command.kill_on_drop(true).output().await.context("starting psql")?;
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     let is_refused = !output.status.success() && stderr.contains("FATAL:");
     ensure!(is_refused, "{what}: it was not refused: {stderr}");
-    let reason = stderr
-        .split_once("FATAL:")
-        .map_or(stderr.as_str(), |(_, reason)| reason);
+    let reason = stderr.split_once("FATAL:").map_or(stderr.as_str(), |(_, reason)| reason);
     say(format!("{what:<28} FATAL  {}", first_line(reason)));
     Ok(1)
 }
 
 async fn by_api(api: &Api, home: &Hospital, other: &Hospital) -> Result<usize> {
     use ErrorReason::{PermissionDenied, TenantNotFound};
-    let mut tries = refused(
-        "resolve",
-        api.resolver().resolve(ask(other)).await,
-        &[TenantNotFound],
-    )?;
-    let request = GetCredentialRequest {
-        tenant_id: other.tenant.clone(),
-        ..Default::default()
-    };
+    let mut tries = refused("resolve", api.resolver().resolve(ask(other)).await, &[TenantNotFound])?;
+    let request = GetCredentialRequest { tenant_id: other.tenant.clone(), ..Default::default() };
     let answer = api.resolver().get_credential(request).await;
     tries += refused("get its password", answer, &[TenantNotFound, PermissionDenied])?;
-    let request = GetTenantRequest {
-        tenant: other.tenant.clone(),
-        ..Default::default()
-    };
+    let request = GetTenantRequest { tenant: other.tenant.clone(), ..Default::default() };
     tries += refused(
         "get its record",
         api.tenants().get_tenant(request).await,
         &[PermissionDenied, TenantNotFound],
     )?;
     let order = tenants::order("trojan", "trojan.example", &other.region, "ehr");
-    tries += refused(
-        "create a tenant",
-        api.tenants().create_tenant(order).await,
-        &[PermissionDenied],
-    )?;
+    tries += refused("create a tenant", api.tenants().create_tenant(order).await, &[PermissionDenied])?;
     let seen = watched(api).await?;
     ensure!(seen == [home.tenant.as_str()], "a watch shows {seen:?}");
     say(format!("{:<28} shows only {}", "watch everything", home.slug));
@@ -251,28 +180,17 @@ async fn by_api(api: &Api, home: &Hospital, other: &Hospital) -> Result<usize> {
 }
 
 fn ask(hospital: &Hospital) -> ResolveRequest {
-    let claim = Claim {
-        kind: claim::Kind::Domain.into(),
-        key: hospital.domain.clone(),
-    };
-    ResolveRequest {
-        claim: Some(claim),
-        ..Default::default()
-    }
+    let claim = Claim { kind: claim::Kind::Domain.into(), key: hospital.domain.clone() };
+    ResolveRequest { claim: Some(claim), ..Default::default() }
 }
 
 fn refused<T>(what: &str, answer: Result<T, Status>, allowed: &[ErrorReason]) -> Result<usize> {
-    let Err(status) = answer else {
-        bail!("{what}: succeeded, but must be refused")
-    };
+    let Err(status) = answer else { bail!("{what}: succeeded, but must be refused") };
     let Some(found) = reason(&status).filter(|found| allowed.contains(found)) else {
         bail!("{what}: refused for another reason: {status}");
     };
     let reason_name = reeve_proto::error::reason_name(found);
-    say(format!(
-        "{what:<28} {reason_name}  {}",
-        first_line(status.message())
-    ));
+    say(format!("{what:<28} {reason_name}  {}", first_line(status.message())));
     Ok(1)
 }
 
@@ -290,9 +208,7 @@ async fn watched(api: &Api) -> Result<Vec<String>> {
         }
         bail!("the listing was interrupted")
     };
-    tokio::time::timeout(TIMEOUT, listing)
-        .await
-        .context("the listing never ended")??;
+    tokio::time::timeout(TIMEOUT, listing).await.context("the listing never ended")??;
     Ok(seen)
 }
 

@@ -39,22 +39,13 @@ pub(super) struct RequestStats {
 impl Demo {
     pub(super) async fn storm(&mut self) -> Result<()> {
         let has_patients = self.schema.is_none();
-        let load = if has_patients {
-            "rows are written"
-        } else {
-            "queries run"
-        };
-        self.show.stage(&format!(
-            "kill -9 of the registry's leader, while hospitals are created and {load}"
-        ));
+        let load = if has_patients { "rows are written" } else { "queries run" };
+        self.show.stage(&format!("kill -9 of the registry's leader, while hospitals are created and {load}"));
         let mut newcomers = hospitals::draw(self.hospitals.len() + NEWCOMERS, &self.regions());
         newcomers.drain(..self.hospitals.len());
         let seen = RequestStats::default();
-        let serving = try_join_all(
-            self.hospitals
-                .iter()
-                .map(|h| serve(&self.service, h, has_patients, &seen)),
-        );
+        let serving =
+            try_join_all(self.hospitals.iter().map(|h| serve(&self.service, h, has_patients, &seen)));
         let web = self.clinic.as_ref();
         let browsing = try_join_all(self.hospitals.iter().map(|h| clinic::serve(web, h, &seen)));
         let killing = async {
@@ -66,14 +57,10 @@ impl Demo {
         let (_, _, (dead, gap)) = tokio::try_join!(serving, browsing, killing)?;
         let requests = seen.requests.load(Ordering::Relaxed);
         let slowest = Duration::from_millis(seen.slowest_ms.load(Ordering::Relaxed));
-        self.show
-            .row_of("leader killed: writes resume", format!("node {dead}"), gap);
-        self.show
-            .row("service requests meanwhile", format!("{requests}, 0 failed"));
-        self.show
-            .row_of("the slowest of them", format!("of {requests}"), slowest);
-        self.show
-            .row("hospitals onboarded meanwhile", format!("{NEWCOMERS}, all done"));
+        self.show.row_of("leader killed: writes resume", format!("node {dead}"), gap);
+        self.show.row("service requests meanwhile", format!("{requests}, 0 failed"));
+        self.show.row_of("the slowest of them", format!("of {requests}"), slowest);
+        self.show.row("hospitals onboarded meanwhile", format!("{NEWCOMERS}, all done"));
         self.fleet.node(dead)?.start()?;
         Ok(())
     }
@@ -106,11 +93,7 @@ impl Demo {
     }
 
     fn regions(&self) -> Vec<String> {
-        self.fleet
-            .agents()
-            .iter()
-            .map(|agent| agent.region().to_owned())
-            .collect()
+        self.fleet.agents().iter().map(|agent| agent.region().to_owned()).collect()
     }
 }
 
@@ -128,12 +111,7 @@ async fn serve(service: &Fleet, hospital: &Hospital, has_patients: bool, seen: &
             continue;
         }
         let writing = patients::write(&pool, hospital, row, 1);
-        seen.request(async {
-            writing
-                .await
-                .with_context(|| format!("a row of {}", hospital.slug))
-        })
-        .await?;
+        seen.request(async { writing.await.with_context(|| format!("a row of {}", hospital.slug)) }).await?;
         seen.request(read(&pool, hospital, row)).await?;
     }
     Ok(())
@@ -144,8 +122,7 @@ impl RequestStats {
     pub(super) async fn request(&self, request: impl Future<Output = Result<()>>) -> Result<()> {
         let begun = Instant::now();
         request.await?;
-        self.slowest_ms
-            .fetch_max(u64::try_from(begun.elapsed().as_millis())?, Ordering::Relaxed);
+        self.slowest_ms.fetch_max(u64::try_from(begun.elapsed().as_millis())?, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -163,38 +140,20 @@ async fn read(pool: &PgPool, hospital: &Hospital, row: usize) -> Result<()> {
 
 /// A query that works with any schema.
 async fn check_database(pool: &PgPool, hospital: &Hospital) -> Result<()> {
-    let database: String = sqlx::query_scalar("SELECT current_database()::text")
-        .fetch_one(pool)
-        .await?;
-    ensure!(
-        database == hospital.tenant,
-        "{} was routed to database {database}",
-        hospital.slug
-    );
+    let database: String = sqlx::query_scalar("SELECT current_database()::text").fetch_one(pool).await?;
+    ensure!(database == hospital.tenant, "{} was routed to database {database}", hospital.slug);
     Ok(())
 }
 
 /// Asks the registry itself, past the client's cache.
 async fn resolve(api: &Api, hospital: &Hospital) -> Result<()> {
-    let claim = Claim {
-        kind: claim::Kind::Domain.into(),
-        key: hospital.domain.clone(),
-    };
-    let request = ResolveRequest {
-        claim: Some(claim),
-        ..Default::default()
-    };
+    let claim = Claim { kind: claim::Kind::Domain.into(), key: hospital.domain.clone() };
+    let request = ResolveRequest { claim: Some(claim), ..Default::default() };
     let answer = api.resolver().resolve(request).await;
-    let answer = answer
-        .with_context(|| format!("resolving {}", hospital.domain))?
-        .into_inner();
+    let answer = answer.with_context(|| format!("resolving {}", hospital.domain))?.into_inner();
     match answer.resolution {
         Some(found) if found.tenant_id == hospital.tenant => Ok(()),
-        other => bail!(
-            "{} was answered with {:?}",
-            hospital.domain,
-            other.map(|r| r.tenant_id)
-        ),
+        other => bail!("{} was answered with {:?}", hospital.domain, other.map(|r| r.tenant_id)),
     }
 }
 
@@ -208,10 +167,7 @@ async fn probe_writes(api: &Api) -> Result<()> {
     };
     let mut request = tonic::Request::new(order);
     request.set_timeout(TIMEOUT);
-    api.access()
-        .create_join_token(request)
-        .await
-        .context("the first write after the leader was killed")?;
+    api.access().create_join_token(request).await.context("the first write after the leader was killed")?;
     Ok(())
 }
 

@@ -89,13 +89,7 @@ async fn run_tour(args: &Args, schema: Option<UserSchema>) -> Result<()> {
         played = tour.play() => played,
         _ = &mut end => Err(anyhow!("interrupted")),
     };
-    let Demo {
-        fleet,
-        service,
-        show,
-        clinic,
-        ..
-    } = tour;
+    let Demo { fleet, service, show, clinic, .. } = tour;
     drop(clinic);
     service.close().await;
     let left = fleet.shutdown().await;
@@ -159,32 +153,18 @@ impl Demo {
     }
 
     async fn onboard(&mut self) -> Result<()> {
-        let what = if self.schema.is_some() {
-            "your schema"
-        } else {
-            "the whole EHR schema"
-        };
-        self.show.stage(&format!(
-            "Eight hospitals, each with a database of its own and {what}"
-        ));
+        let what = if self.schema.is_some() { "your schema" } else { "the whole EHR schema" };
+        self.show.stage(&format!("Eight hospitals, each with a database of its own and {what}"));
         if let Some(schema) = &self.schema {
             schema.push(&self.fleet).await?;
         }
         let channel = self.channel().to_owned();
-        hospitals::onboard_all(
-            self.fleet.api(),
-            &mut self.hospitals,
-            &channel,
-            &ProgressDisplay::new(),
-        )
-        .await?;
+        hospitals::onboard_all(self.fleet.api(), &mut self.hospitals, &channel, &ProgressDisplay::new())
+            .await?;
         for hospital in &self.hospitals {
             tenants::wait_resolved(&self.service, &hospital.domain).await?;
         }
-        self.show.row(
-            "hospitals onboarded",
-            format!("{} in 2 regions", self.hospitals.len()),
-        );
+        self.show.row("hospitals onboarded", format!("{} in 2 regions", self.hospitals.len()));
         Ok(())
     }
 }

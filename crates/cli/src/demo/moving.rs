@@ -37,8 +37,7 @@ struct Requests {
 
 impl Demo {
     pub(super) async fn move_hospital(&mut self) -> Result<()> {
-        self.show
-            .stage("A hospital moves to another server while its requests go on");
+        self.show.stage("A hospital moves to another server while its requests go on");
         let index = self.hospitals.iter().rposition(|one| one.region == REGION);
         let index = index.context("no hospital")?;
         let hospital = &self.hospitals[index];
@@ -55,19 +54,11 @@ impl Demo {
         };
         let (_, status) = tokio::try_join!(writers, moving)?;
 
-        let (sent, arrived) = (
-            requests.acknowledged.get(),
-            self.count_patients(hospital).await? - before,
-        );
-        ensure!(
-            arrived == sent,
-            "{sent} new patients were acknowledged, and {arrived} are there"
-        );
+        let (sent, arrived) = (requests.acknowledged.get(), self.count_patients(hospital).await? - before);
+        ensure!(arrived == sent, "{sent} new patients were acknowledged, and {arrived} are there");
         let paused = short_time(status.paused_ms.context("no pause was recorded")?);
-        self.show.row(
-            "online move",
-            format!("{} to {}, paused {paused}", status.from_group, status.to_group),
-        );
+        self.show
+            .row("online move", format!("{} to {}, paused {paused}", status.from_group, status.to_group));
         self.show.row_of(
             "its slowest request",
             format!("{sent} requests, 0 failed, 0 rows lost"),
@@ -78,10 +69,7 @@ impl Demo {
     }
 
     async fn allow_target_region(&self, hospital: &Hospital) -> Result<()> {
-        say(format!(
-            "reeve tenant set {} --allow-region {TARGET_REGION}",
-            hospital.slug
-        ));
+        say(format!("reeve tenant set {} --allow-region {TARGET_REGION}", hospital.slug));
         let request = v1::UpdateTenantRequest {
             request_id: request_id(),
             tenant: Some(v1::Tenant {
@@ -100,10 +88,7 @@ impl Demo {
     }
 
     async fn move_online(&self, hospital: &Hospital) -> Result<v1::MoveStatus> {
-        say(format!(
-            "reeve tenant move {} --to {TARGET_REGION} --queue",
-            hospital.slug
-        ));
+        say(format!("reeve tenant move {} --to {TARGET_REGION} --queue", hospital.slug));
         let request = v1::MoveTenantRequest {
             request_id: request_id(),
             tenant: hospital.slug.clone(),
@@ -116,10 +101,7 @@ impl Demo {
         let operation = response.into_inner().operation.context("no operation")?;
         let mut phase = v1::MovePhase::Unspecified;
         let show_phase = |now: &v1::Operation| {
-            let progress = now
-                .move_status
-                .as_ref()
-                .and_then(|status| status.progress.as_ref());
+            let progress = now.move_status.as_ref().and_then(|status| status.progress.as_ref());
             if let Some(progress) = progress.filter(|progress| progress.phase() != phase) {
                 phase = progress.phase();
                 say(progress_line(progress));
@@ -151,11 +133,7 @@ impl Demo {
     async fn count_patients(&self, hospital: &Hospital) -> Result<usize> {
         let count: i64 = until("a session", TIMEOUT, async || {
             let pool = patients::pool(&self.service, hospital).await?;
-            Ok(Some(
-                sqlx::query_scalar("SELECT count(*) FROM patient")
-                    .fetch_one(&pool)
-                    .await?,
-            ))
+            Ok(Some(sqlx::query_scalar("SELECT count(*) FROM patient").fetch_one(&pool).await?))
         })
         .await?;
         Ok(usize::try_from(count)?)
@@ -165,9 +143,11 @@ impl Demo {
 impl Requests {
     async fn wait_for_more(&self) -> Result<()> {
         let wanted = self.acknowledged.get() + REQUESTS_AROUND;
-        until("acknowledged requests", TIMEOUT, async || {
-            Ok((self.acknowledged.get() >= wanted).then_some(()))
-        })
+        until(
+            "acknowledged requests",
+            TIMEOUT,
+            async || Ok((self.acknowledged.get() >= wanted).then_some(())),
+        )
         .await
     }
 }

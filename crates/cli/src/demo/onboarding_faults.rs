@@ -17,8 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Demo {
     pub(super) async fn trouble(&mut self) -> Result<()> {
-        self.show
-            .stage("A migration that breaks, and an agent that dies half-way");
+        self.show.stage("A migration that breaks, and an agent that dies half-way");
         self.broken().await?;
         self.orphaned().await
     }
@@ -28,53 +27,31 @@ impl Demo {
         let api = self.fleet.api();
         let mut hospital = Hospital::named("ill-fated", "vn");
         let ended = hospitals::onboard(api, &mut hospital, "ehr-broken", &ProgressDisplay::new()).await?;
-        ensure!(
-            ended.state() == State::Undone,
-            "the broken onboarding ended {:?}",
-            ended.state()
-        );
+        ensure!(ended.state() == State::Undone, "the broken onboarding ended {:?}", ended.state());
         let failed = ended.steps.iter().find(|step| !step.error.is_empty());
         if let Some(step) = failed {
-            say(format!(
-                "{} failed: {}",
-                step.name,
-                step.error.lines().next().unwrap_or_default()
-            ));
+            say(format!("{} failed: {}", step.name, step.error.lines().next().unwrap_or_default()));
         }
         let left = left_in(self.fleet.postgres("vn-1")?, &hospital.tenant).await?;
         ensure!(left.is_empty(), "the undone onboarding left {left}");
         self.is_forgotten(api, &hospital).await?;
         say("none of its databases, roles, HBA rules or names remain");
-        self.show
-            .row_of("broken migration: undone, nothing left", "1", begun.elapsed());
+        self.show.row_of("broken migration: undone, nothing left", "1", begun.elapsed());
         Ok(())
     }
 
     /// Nobody holds its name: not as a tenant, not as a claim, and a new order for it would be taken.
     async fn is_forgotten(&self, api: &Api, hospital: &Hospital) -> Result<()> {
-        let request = GetTenantRequest {
-            tenant: hospital.tenant.clone(),
-            ..Default::default()
-        };
-        let status = api
-            .tenants()
-            .get_tenant(request)
-            .await
-            .err()
-            .context("the undone tenant is still listed")?;
+        let request = GetTenantRequest { tenant: hospital.tenant.clone(), ..Default::default() };
+        let status =
+            api.tenants().get_tenant(request).await.err().context("the undone tenant is still listed")?;
         let reason = reeve_client::grpc::reason(&status);
-        ensure!(
-            reason == Some(ErrorReason::TenantNotFound),
-            "the undone tenant is answered with {status}"
-        );
+        ensure!(reason == Some(ErrorReason::TenantNotFound), "the undone tenant is answered with {status}");
         let resolved = self.service.resolve(&Selector::domain(&hospital.domain)?).await;
         ensure!(resolved.is_err(), "the undone tenant still resolves");
         let mut again = tenants::order(&hospital.slug, &hospital.domain, &hospital.region, "ehr");
         again.validate_only = true;
-        api.tenants()
-            .create_tenant(again)
-            .await
-            .context("its name is still taken")?;
+        api.tenants().create_tenant(again).await.context("its name is still taken")?;
         Ok(())
     }
 
@@ -98,11 +75,8 @@ impl Demo {
         killed?;
         let died_at = died_at.context("the onboarding finished before its agent could be killed")?;
         hospitals::ensure_done(&ended)?;
-        say(format!(
-            "agent eu-1 was killed during {died_at}, restarted, and resumed the operation"
-        ));
-        self.show
-            .row_of("agent killed half-way: done", "1", begun.elapsed());
+        say(format!("agent eu-1 was killed during {died_at}, restarted, and resumed the operation"));
+        self.show.row_of("agent killed half-way: done", "1", begun.elapsed());
         Ok(())
     }
 }

@@ -14,29 +14,17 @@ const VISITS_PER_PATIENT: usize = 2;
 
 impl Demo {
     pub(super) async fn patients(&mut self) -> Result<()> {
-        self.show
-            .stage("Writing patients and encounters to all hospitals at once, routed by domain name");
+        self.show.stage("Writing patients and encounters to all hospitals at once, routed by domain name");
         let (service, count) = (&self.service, self.patients);
-        try_join_all(
-            self.hospitals
-                .iter()
-                .map(|hospital| fill(service, hospital, count)),
-        )
-        .await?;
+        try_join_all(self.hospitals.iter().map(|hospital| fill(service, hospital, count))).await?;
         let rows = self.hospitals.len() * count;
         let written = format!("{rows} patients, {} encounters", rows * VISITS_PER_PATIENT);
         self.show.row("written through the client", written);
 
         let begun = Instant::now();
-        try_join_all(
-            self.hospitals
-                .iter()
-                .map(|hospital| check(service, hospital, count)),
-        )
-        .await?;
+        try_join_all(self.hospitals.iter().map(|hospital| check(service, hospital, count))).await?;
         let message = format!("{} hospitals, only their own rows", self.hospitals.len());
-        self.show
-            .row_of("read back and counted", message, begun.elapsed());
+        self.show.row_of("read back and counted", message, begun.elapsed());
         Ok(())
     }
 }
@@ -55,9 +43,7 @@ pub(super) async fn write(
     from: usize,
     count: usize,
 ) -> Result<(), sqlx::Error> {
-    let numbers: Vec<String> = (from..from + count)
-        .map(|n| format!("{}-{n:06}", hospital.mark()))
-        .collect();
+    let numbers: Vec<String> = (from..from + count).map(|n| format!("{}-{n:06}", hospital.mark())).collect();
     let names: Vec<String> = (from..from + count).map(|n| format!("Patient {n}")).collect();
     let mut change = pool.begin().await?;
     sqlx::query(
@@ -85,12 +71,8 @@ pub(super) async fn write(
 
 async fn fill(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()> {
     let pool = pool(service, hospital).await?;
-    let batches = (0..count)
-        .step_by(BATCH)
-        .map(|from| write(&pool, hospital, from, BATCH.min(count - from)));
-    try_join_all(batches)
-        .await
-        .with_context(|| format!("writing for {}", hospital.slug))?;
+    let batches = (0..count).step_by(BATCH).map(|from| write(&pool, hospital, from, BATCH.min(count - from)));
+    try_join_all(batches).await.with_context(|| format!("writing for {}", hospital.slug))?;
     Ok(())
 }
 
@@ -108,11 +90,7 @@ async fn check(service: &Fleet, hospital: &Hospital, count: usize) -> Result<()>
     .bind(&hospital.slug)
     .fetch_one(&pool)
     .await?;
-    ensure!(
-        database == hospital.tenant,
-        "{} was routed to database {database}",
-        hospital.slug
-    );
+    ensure!(database == hospital.tenant, "{} was routed to database {database}", hospital.slug);
     let wanted = (i64::try_from(count)?, i64::try_from(count * VISITS_PER_PATIENT)?);
     ensure!(
         (patients, visits) == wanted && (strangers, odd) == (0, 0),

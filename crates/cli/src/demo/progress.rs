@@ -21,15 +21,8 @@ impl ProgressDisplay {
     /// Draws on standard output when that is a terminal.
     pub fn new() -> ProgressDisplay {
         let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        let target = if is_terminal {
-            ProgressDrawTarget::stdout()
-        } else {
-            ProgressDrawTarget::hidden()
-        };
-        ProgressDisplay {
-            lines: MultiProgress::with_draw_target(target),
-            is_terminal,
-        }
+        let target = if is_terminal { ProgressDrawTarget::stdout() } else { ProgressDrawTarget::hidden() };
+        ProgressDisplay { lines: MultiProgress::with_draw_target(target), is_terminal }
     }
 
     /// Begins a line.
@@ -41,11 +34,7 @@ impl ProgressDisplay {
         let name = format!("{name} ({location})");
         bar.set_prefix(name.clone());
         bar.enable_steady_tick(Duration::from_millis(120));
-        ProgressLine {
-            bar,
-            name,
-            is_terminal: self.is_terminal,
-        }
+        ProgressLine { bar, name, is_terminal: self.is_terminal }
     }
 }
 

@@ -20,12 +20,7 @@ struct Row {
 
 impl DemoReport {
     pub(super) fn new() -> DemoReport {
-        DemoReport {
-            begun: Instant::now(),
-            stage: Instant::now(),
-            number: 0,
-            rows: Vec::new(),
-        }
+        DemoReport { begun: Instant::now(), stage: Instant::now(), number: 0, rows: Vec::new() }
     }
 
     /// Begins a stage.
@@ -44,26 +39,16 @@ impl DemoReport {
     pub(super) fn row_of(&mut self, what: &str, how_many: impl Into<String>, took: Duration) {
         let how_many = how_many.into();
         say!("    ✓ {what}: {how_many} ({:.2} s)", took.as_secs_f64());
-        self.rows.push(Row {
-            what: what.to_owned(),
-            how_many,
-            took,
-        });
+        self.rows.push(Row { what: what.to_owned(), how_many, took });
     }
 
     /// The table, and the last line.
     pub(super) fn end(self) {
         let mut table = Table::new();
-        table
-            .load_style(presets::UTF8_FULL_CONDENSED)
-            .set_content_arrangement(ContentArrangement::Disabled);
+        table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
         table.set_header(["step", "result", "seconds"]);
         for row in &self.rows {
-            table.add_row([
-                row.what.clone(),
-                row.how_many.clone(),
-                format!("{:.2}", row.took.as_secs_f64()),
-            ]);
+            table.add_row([row.what.clone(), row.how_many.clone(), format!("{:.2}", row.took.as_secs_f64())]);
         }
         table.add_row([
             "total".to_owned(),

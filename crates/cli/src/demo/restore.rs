@@ -37,11 +37,7 @@ impl Demo {
             failed = try_join_all(writers) => return failed.map(drop),
             restored = self.delete_and_restore(hospital) => restored?,
         };
-        self.show.row_of(
-            "point-in-time restore",
-            format!("{count} patients are back"),
-            took,
-        );
+        self.show.row_of("point-in-time restore", format!("{count} patients are back"), took);
         let result = format!("{} writes, none failed", written.get());
         self.show.row("the other hospitals meanwhile", result);
         Ok(())
@@ -50,21 +46,9 @@ impl Demo {
     /// The window opens when the group's first base backup is complete.
     async fn wait_for_window(&self, hospital: &Hospital) -> Result<()> {
         until("the first base backup", TIMEOUT, async || {
-            let request = ListBackupsRequest {
-                tenant: hospital.slug.clone(),
-                ..Default::default()
-            };
-            let list = self
-                .fleet
-                .api()
-                .backups()
-                .list_backups(request)
-                .await?
-                .into_inner();
-            let window = list
-                .summary
-                .and_then(|summary| summary.window)
-                .unwrap_or_default();
+            let request = ListBackupsRequest { tenant: hospital.slug.clone(), ..Default::default() };
+            let list = self.fleet.api().backups().list_backups(request).await?.into_inner();
+            let window = list.summary.and_then(|summary| summary.window).unwrap_or_default();
             if window.ranges.is_empty() || !window.closed_reason.is_empty() {
                 bail!("{}", window.closed_reason);
             }
@@ -81,22 +65,15 @@ impl Demo {
         tokio::time::sleep(Duration::from_secs(1)).await;
         sqlx::raw_sql(MISTAKE).execute(&pool).await?;
         let (slug, left) = (&hospital.slug, self.digest(hospital).await?.0);
-        say(format!(
-            "{slug}: {MISTAKE}; {left} of {} patients are left",
-            before.0
-        ));
+        say(format!("{slug}: {MISTAKE}; {left} of {} patients are left", before.0));
 
-        say(format!(
-            "reeve restore {slug} --time {target:.6} --confirm {slug}"
-        ));
+        say(format!("reeve restore {slug} --time {target:.6} --confirm {slug}"));
         let begun = Instant::now();
         let request = RestoreTenantRequest {
             request_id: request_id(),
             tenant: slug.clone(),
             source: Some(RestoreSource {
-                source: Some(restore_source::Source::Time(time::from_micros(
-                    target.as_microsecond(),
-                ))),
+                source: Some(restore_source::Source::Time(time::from_micros(target.as_microsecond()))),
             }),
             confirm: slug.clone(),
             ..Default::default()
@@ -109,14 +86,8 @@ impl Demo {
         ended.steps.iter().flat_map(|step| &step.proof).for_each(say);
 
         // The swap has ended the sessions of this hospital's pool.
-        let after = until("a new session", TIMEOUT, async || {
-            self.digest(hospital).await.map(Some)
-        })
-        .await?;
-        ensure!(
-            after == before,
-            "the restored patients differ: {after:?}, and before {before:?}"
-        );
+        let after = until("a new session", TIMEOUT, async || self.digest(hospital).await.map(Some)).await?;
+        ensure!(after == before, "the restored patients differ: {after:?}, and before {before:?}");
         Ok((after.0, took))
     }
 

@@ -24,8 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Demo {
     pub(super) async fn rollout(&mut self) -> Result<()> {
-        self.show
-            .stage("A migration whose canary fails and stops the rollout, then its correction");
+        self.show.stage("A migration whose canary fails and stops the rollout, then its correction");
         let total = self.hospitals.len();
         self.push_with(BROKEN).await?;
         let start = StartRolloutRequest {
@@ -72,20 +71,14 @@ impl Demo {
     async fn push_with(&self, sql: &str) -> Result<()> {
         let dir = self.fleet.schema_dir(self.channel())?;
         let mut folder = Folder::read(dir, &Options::default())?;
-        let file = File {
-            path: format!("{NAME}.sql"),
-            bytes: sql.into(),
-        };
+        let file = File { path: format!("{NAME}.sql"), bytes: sql.into() };
         let migration = Migration::parse(folder.layout, Kind::Version, NAME.to_owned(), file, None)?;
         say(format!("pushing: {sql}"));
         for warning in lint(&migration.file, &migration.up) {
             say(format!("warning: {}", warning.message));
         }
         folder.versions.push(migration);
-        let options = PushOptions {
-            replace: true,
-            ..Default::default()
-        };
+        let options = PushOptions { replace: true, ..Default::default() };
         let pushed = push_folder(self.fleet.api(), self.channel(), &folder, &options).await;
         pushed.map(drop).map_err(|failure| anyhow!("{failure}"))
     }
@@ -93,10 +86,7 @@ impl Demo {
     /// Waits until the rollout stops running, and checks how it stopped.
     async fn rollout_reaches(&self, expected: State) -> Result<Rollout> {
         let rollout = until("the rollout to stop", TIMEOUT, async || {
-            let request = GetRolloutRequest {
-                rollout: self.channel().to_owned(),
-                ..Default::default()
-            };
+            let request = GetRolloutRequest { rollout: self.channel().to_owned(), ..Default::default() };
             let response = self.fleet.api().migrations().get_rollout(request).await?;
             let rollout = response.into_inner().rollout;
             Ok(rollout.filter(|rollout| rollout.state() != State::Running))

@@ -16,8 +16,7 @@ const NAMES_PER_LINE: usize = 4;
 
 impl Demo {
     pub(super) async fn tables(&mut self) -> Result<()> {
-        self.show
-            .stage("The tables of each hospital, as its own login sees them");
+        self.show.stage("The tables of each hospital, as its own login sees them");
         let lists = try_join_all(self.hospitals.iter().map(async |hospital| {
             let pool = patients::pool(&self.service, hospital).await?;
             let tables: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&pool).await?;
@@ -29,12 +28,7 @@ impl Demo {
             say(names.join(", "));
         }
         for (hospital, tables) in self.hospitals.iter().zip(&lists) {
-            ensure!(
-                tables == first,
-                "{} has other tables: {}",
-                hospital.slug,
-                tables.join(", ")
-            );
+            ensure!(tables == first, "{} has other tables: {}", hospital.slug, tables.join(", "));
         }
         let count = format!("{} in each of {} hospitals", first.len(), lists.len());
         self.show.row("tables", count);

@@ -201,20 +201,10 @@ async fn serve(
     let tenants = tenants(fleet).await?;
     let sample = tenants.iter().find(|tenant| {
         tenant.state() == v1::tenant::State::Active
-            && tenant
-                .schema
-                .as_ref()
-                .is_some_and(|schema| schema.channel == channel)
+            && tenant.schema.as_ref().is_some_and(|schema| schema.channel == channel)
     });
     let sample = sample.map(|tenant| tenant.slug.as_str());
-    banner(
-        fleet,
-        external,
-        channel,
-        sample,
-        &environment,
-        sign_in_link(fleet).await,
-    );
+    banner(fleet, external, channel, sample, &environment, sign_in_link(fleet).await);
     renew.await;
     std::future::pending().await
 }
@@ -233,25 +223,14 @@ async fn onboard_samples(fleet: &Fleet, args: &Args, channel: &str) -> Result<()
 }
 
 async fn tenants(fleet: &Fleet) -> Result<Vec<v1::Tenant>> {
-    let request = v1::ListTenantsRequest {
-        page_size: 1000,
-        ..Default::default()
-    };
-    Ok(fleet
-        .api()
-        .tenants()
-        .list_tenants(request)
-        .await?
-        .into_inner()
-        .tenants)
+    let request = v1::ListTenantsRequest { page_size: 1000, ..Default::default() };
+    Ok(fleet.api().tenants().list_tenants(request).await?.into_inner().tenants)
 }
 
 /// None while a fleet that was kept from an earlier release has yet to raise its cluster version.
 async fn sign_in_link(fleet: &Fleet) -> Option<String> {
     let ttl = Duration::from_millis(reeve_domain::identity::session::LINK_TTL_MS_MAX);
-    let request = v1::CreateSignInLinkRequest {
-        ttl: Some(reeve_convert::time::duration(ttl)),
-    };
+    let request = v1::CreateSignInLinkRequest { ttl: Some(reeve_convert::time::duration(ttl)) };
     let mut client = fleet.nodes().first()?.api().identities();
     let link = client.create_sign_in_link(request).await.ok()?.into_inner();
     Some(format!("{}{}", link.url, link.token))

@@ -46,20 +46,14 @@ impl UserSchema {
     /// Pushes it as `reeve schema push` does.
     pub(crate) async fn push(&self, fleet: &Fleet) -> Result<()> {
         // In a persisted fleet, a migration that failed may have been corrected since. Applied ones are never replaced.
-        let options = PushOptions {
-            replace: true,
-            ..Default::default()
-        };
+        let options = PushOptions { replace: true, ..Default::default() };
         let deadline = Instant::now() + UPGRADE_TIMEOUT;
         loop {
             let Err(failure) = push_folder(fleet.api(), &self.channel, &self.folder, &options).await else {
                 return Ok(());
             };
             if failure.reason != Some(ErrorReason::ClusterVersionTooLow) || Instant::now() > deadline {
-                bail!(
-                    "{}",
-                    failure.doing(format!("schema {} was not pushed", self.channel))
-                );
+                bail!("{}", failure.doing(format!("schema {} was not pushed", self.channel)));
             }
             tokio::time::sleep(UPGRADE_POLL).await;
         }
@@ -80,19 +74,12 @@ pub(crate) fn parse(text: &str) -> Result<SchemaArg, String> {
         (Ok(below), Some(home)) => home.join(below),
         _ => dir.into(),
     };
-    Ok(SchemaArg {
-        channel: channel.to_owned(),
-        dir,
-    })
+    Ok(SchemaArg { channel: channel.to_owned(), dir })
 }
 
 /// Reads every folder, so that a bad one fails before anything is started.
 pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSchema>, Failure> {
-    let mut options = Options {
-        layout: first.layout,
-        seed: first.seed.clone(),
-        ..Options::default()
-    };
+    let mut options = Options { layout: first.layout, seed: first.seed.clone(), ..Options::default() };
     let mut schemas: Vec<UserSchema> = Vec::new();
     for SchemaArg { channel, dir } in args {
         if schemas.iter().any(|schema| schema.channel == *channel) {
@@ -103,10 +90,7 @@ pub(crate) fn read(args: &[SchemaArg], first: &FolderArgs) -> Result<Vec<UserSch
         for warning in &folder.warnings {
             say!("  warning: {warning}");
         }
-        schemas.push(UserSchema {
-            channel: channel.clone(),
-            folder,
-        });
+        schemas.push(UserSchema { channel: channel.clone(), folder });
     }
     Ok(schemas)
 }
@@ -116,9 +100,7 @@ pub(crate) fn with_examples(mut builder: Builder, dir: Option<&Path>) -> Result<
     let Some(dir) = dir else {
         return Ok(builder.builtin_examples());
     };
-    let present = EXAMPLE_CHANNELS
-        .into_iter()
-        .filter(|channel| dir.join(channel).exists());
+    let present = EXAMPLE_CHANNELS.into_iter().filter(|channel| dir.join(channel).exists());
     let present: Vec<&str> = present.collect();
     ensure!(
         !present.is_empty(),

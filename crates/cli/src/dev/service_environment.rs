@@ -35,10 +35,7 @@ pub(super) async fn prepare(fleet: &Fleet, service: &str) -> Result<ServiceEnvir
 
 impl ServiceEnvironment {
     pub(super) fn print(&self) {
-        say!(
-            "\n  For a Node or Python service (also in {}):",
-            self.file.display()
-        );
+        say!("\n  For a Node or Python service (also in {}):", self.file.display());
         for assignment in &self.assignments {
             say!("    export {assignment}");
         }

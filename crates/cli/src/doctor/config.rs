@@ -26,10 +26,7 @@ pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
         Ok(path) => of_file(&path, flags.context.as_deref()),
         Err(error) => {
             let fix = "set REEVE_CONFIG to the context file";
-            (
-                vec![Check::failed("context_file", FILE, error.to_string(), fix)],
-                false,
-            )
+            (vec![Check::failed("context_file", FILE, error.to_string(), fix)], false)
         }
     };
     let checks = checks.into_iter().map(|check| check.about(ABOUT)).collect();
@@ -42,16 +39,8 @@ pub fn diagnose(session: &Session) -> (Vec<Check>, Option<Context>) {
 pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     let shown = path.display();
     let enroll = "start a fleet with `reeve dev`, or enroll with `reeve cluster enroll`";
-    let rest = [
-        ("context_mode", MODE),
-        ("context_parses", PARSES),
-        ("context", NAMED),
-    ];
-    let rest = |from: usize| {
-        rest.into_iter()
-            .skip(from)
-            .map(|(kind, what)| Check::skipped(kind, what))
-    };
+    let rest = [("context_mode", MODE), ("context_parses", PARSES), ("context", NAMED)];
+    let rest = |from: usize| rest.into_iter().skip(from).map(|(kind, what)| Check::skipped(kind, what));
     let about = match fs::metadata(path) {
         Ok(about) => about,
         Err(error) => {
@@ -59,10 +48,8 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
             return ([failed].into_iter().chain(rest(0)).collect(), false);
         }
     };
-    let mut checks = vec![
-        Check::ok("context_file", FILE, shown.to_string()),
-        mode(path, about.permissions().mode()),
-    ];
+    let mut checks =
+        vec![Check::ok("context_file", FILE, shown.to_string()), mode(path, about.permissions().mode())];
     let contexts = match Contexts::load(path) {
         Ok(contexts) => contexts,
         Err(error) => {
@@ -114,11 +101,6 @@ fn mode(path: &Path, mode: u32) -> Check {
         open if open & 0o022 == 0 => Check::new("context_mode", MODE, Level::Warning)
             .message(format!("{message}: others can read it"))
             .fix(fix),
-        _ => Check::failed(
-            "context_mode",
-            MODE,
-            format!("{message}: others can write it"),
-            fix,
-        ),
+        _ => Check::failed("context_mode", MODE, format!("{message}: others can write it"), fix),
     }
 }

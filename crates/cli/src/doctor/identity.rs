@@ -121,9 +121,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
     let message = format!("{} left", length(left));
     match left < soon.min(life.saturating_sub(SKEW) / 2) {
-        true => Check::new(kind, question, Level::Warning)
-            .message(message)
-            .fix(renew),
+        true => Check::new(kind, question, Level::Warning).message(message).fix(renew),
         false => Check::ok(kind, question, message),
     }
 }
@@ -167,10 +165,7 @@ fn together(chain: &str, key: &str, root: &str) -> (Check, Option<Credentials>) 
     let error = match Credentials::from_pem(chain, key, root) {
         Ok(credentials) => {
             let who = credentials.spiffe().to_string();
-            return (
-                Check::ok(kind, MATCH, format!("you are {who}")),
-                Some(credentials),
-            );
+            return (Check::ok(kind, MATCH, format!("you are {who}")), Some(credentials));
         }
         Err(error) => error,
     };

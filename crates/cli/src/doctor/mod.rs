@@ -93,9 +93,7 @@ impl Check {
         message: impl Into<String>,
         fix: impl Into<String>,
     ) -> Check {
-        Check::new(kind, question, Level::Failure)
-            .message(message)
-            .fix(fix)
+        Check::new(kind, question, Level::Failure).message(message).fix(fix)
     }
 
     fn message(mut self, message: impl Into<String>) -> Check {
@@ -122,10 +120,7 @@ pub struct DoctorReport {
 
 impl DoctorReport {
     fn of(checks: Vec<Check>) -> DoctorReport {
-        DoctorReport {
-            passed: checks.iter().all(|check| check.result != Level::Failure),
-            checks,
-        }
+        DoctorReport { passed: checks.iter().all(|check| check.result != Level::Failure), checks }
     }
 }
 
@@ -133,10 +128,7 @@ impl Show for DoctorReport {
     fn page(&self) -> Page {
         let mut page = Page::default();
         for group in self.checks.chunk_by(|one, next| one.about == next.about) {
-            let about = group
-                .first()
-                .map(|check| check.about.as_str())
-                .unwrap_or_default();
+            let about = group.first().map(|check| check.about.as_str()).unwrap_or_default();
             page = page.and(ticks(group.iter().map(tick_of)).under(about));
         }
         page.and(verdict(self.checks.iter().map(|check| check.result.as_str())))
@@ -179,10 +171,7 @@ async fn examine(session: &Session) -> DoctorReport {
     };
     let (identity_checks, credentials) = identity::diagnose(&context, SystemTime::now());
     checks.extend(identity_checks);
-    let nodes = context
-        .nodes
-        .iter()
-        .map(|address| node::diagnose(address, credentials.as_ref()));
+    let nodes = context.nodes.iter().map(|address| node::diagnose(address, credentials.as_ref()));
     checks.extend(join_all(nodes).await.into_iter().flatten());
     DoctorReport::of(checks)
 }

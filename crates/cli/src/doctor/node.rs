@@ -51,12 +51,7 @@ async fn walk(address: &str, credentials: Option<&Credentials>) -> Vec<Check> {
     let mut checks = Vec::new();
     let Some((host, port)) = parts(address) else {
         let fix = "write it as host:port";
-        return vec![Check::failed(
-            "node_name",
-            NAME,
-            format!("{address:?} is not a valid address"),
-            fix,
-        )];
+        return vec![Check::failed("node_name", NAME, format!("{address:?} is not a valid address"), fix)];
     };
     let mut steps = async || {
         checks.push(name(host, port).await?);
@@ -87,9 +82,7 @@ async fn name(host: &str, port: u16) -> Result<Check, Check> {
     let found = timeout(TIMEOUT, lookup_host((host, port))).await;
     let found = found.map_err(|_| failed(format!("{host}: the DNS lookup timed out")))?;
     let mut found = found.map_err(|error| failed(format!("{host}: {error}")))?;
-    let first = found
-        .next()
-        .ok_or_else(|| failed(format!("{host} has no address")))?;
+    let first = found.next().ok_or_else(|| failed(format!("{host} has no address")))?;
     Ok(Check::ok("node_name", NAME, first.ip().to_string()))
 }
 
@@ -97,10 +90,9 @@ async fn check_port(host: &str, port: u16) -> Result<Check, Check> {
     let failed = |message: &str, fix: &str| Check::failed("node_port", PORT_OPEN, message, fix);
     match timeout(TIMEOUT, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => Ok(Check::ok("node_port", PORT_OPEN, "")),
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(failed(
-            "connection refused",
-            "check that the node is running and that this is its API port",
-        )),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            Err(failed("connection refused", "check that the node is running and that this is its API port"))
+        }
         Ok(Err(error)) => Err(failed(&error.to_string(), "check the network")),
         Err(_) => Err(failed(
             "no answer within 3 s",
@@ -114,10 +106,7 @@ async fn proof(host: &str, port: u16, credentials: &Credentials) -> Result<Check
     let failed = |(message, fix): (String, &str)| Check::failed(kind, PROOF, message, fix);
     let connector = connector(credentials, ExpectedNode::AnyNode);
     let connector = connector.map_err(|error| failed((error.to_string(), "")))?;
-    let mut stream = connector
-        .dial(host, port)
-        .await
-        .map_err(|error| failed(story(&error)))?;
+    let mut stream = connector.dial(host, port).await.map_err(|error| failed(story(&error)))?;
     // A caller who is not welcome is told so behind the handshake.
     let mut byte = [0];
     match timeout(REFUSAL_TIMEOUT, stream.read(&mut byte)).await {
@@ -150,10 +139,9 @@ fn story(error: &Error) -> (String, &'static str) {
                 (format!("its certificate is not valid yet: {bad}"), clock)
             }
             Bad::Other(why) => (format!("it has another identity: {}", why.0), other),
-            Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => (
-                "it has another identity: its certificate is not a node certificate".to_owned(),
-                other,
-            ),
+            Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => {
+                ("it has another identity: its certificate is not a node certificate".to_owned(), other)
+            }
             bad => (format!("its certificate is refused: {bad}"), other),
         },
         Some(rustls::Error::AlertReceived(alert)) => (
@@ -169,27 +157,17 @@ fn story(error: &Error) -> (String, &'static str) {
 /// What it says to this identity. A role that may not ask for more is told so.
 async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
     let failed = |failure: Failure| {
-        let message = [failure.what, failure.why]
-            .into_iter()
-            .filter(|part| !part.is_empty());
+        let message = [failure.what, failure.why].into_iter().filter(|part| !part.is_empty());
         let message = message.collect::<Vec<_>>().join(": ");
         Check::failed("node_knows_you", KNOWS, message, failure.fix)
     };
     let api = Api::connect(&[address.to_owned()], credentials).map_err(|error| failed(error.into()))?;
     let mut request = Request::new(v1::WhoAmIRequest {});
     request.set_timeout(TIMEOUT);
-    let answer = api
-        .access()
-        .who_am_i(request)
-        .await
-        .map_err(|status| failed(status.into()))?;
+    let answer = api.access().who_am_i(request).await.map_err(|status| failed(status.into()))?;
     let who = answer.into_inner().principal.unwrap_or_default();
     let role = plain(who.role().as_str_name(), "ROLE_");
-    let mut checks = vec![Check::ok(
-        "node_knows_you",
-        KNOWS,
-        format!("as {role} {}", who.id),
-    )];
+    let mut checks = vec![Check::ok("node_knows_you", KNOWS, format!("as {role} {}", who.id))];
 
     let mut request = Request::new(stale());
     request.set_timeout(TIMEOUT);

@@ -34,12 +34,7 @@ impl TestCluster {
         let then = SystemTime::now() - 30 * DAY;
         let root = ca::root(name, then).unwrap();
         let issuing = ca::issuing(&root, name, then).unwrap();
-        let hospital = TestCluster {
-            name,
-            root,
-            issuing,
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let hospital = TestCluster { name, root, issuing, dir: tempfile::tempdir().unwrap() };
         hospital.give("person/ann", 30 * DAY, SystemTime::now());
         hospital
     }
@@ -88,21 +83,14 @@ impl TestCluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let config = server_config(&credentials, ClientAuth::Required).unwrap();
-        let mut inside = Box::pin(incoming(
-            listener,
-            config,
-            &credentials,
-            ConnectionLimits::default(),
-        ));
+        let mut inside = Box::pin(incoming(listener, config, &credentials, ConnectionLimits::default()));
         tokio::spawn(async move { while inside.next().await.is_some() {} });
         address
     }
 }
 
 fn node_usage() -> Usage {
-    Usage::Node {
-        hosts: vec!["127.0.0.1".into()],
-    }
+    Usage::Node { hosts: vec!["127.0.0.1".into()] }
 }
 
 fn of<'a>(checks: &'a [Check], kind: &str) -> &'a Check {
@@ -117,18 +105,12 @@ fn only(checks: &[Check], kind: &str, level: Level, message: &str) {
     assert!(found.told.contains(message), "{found:?}");
     assert!(!found.fix.is_empty(), "{found:?} does not say what to do");
     for other in checks.iter().filter(|other| other.kind != kind) {
-        assert!(
-            matches!(other.result, Level::Ok | Level::Skipped),
-            "{other:?} beside {kind}"
-        );
+        assert!(matches!(other.result, Level::Ok | Level::Skipped), "{other:?} beside {kind}");
     }
 }
 
 fn all_well(checks: &[Check]) {
-    assert!(
-        checks.iter().all(|check| check.result == Level::Ok),
-        "{checks:#?}"
-    );
+    assert!(checks.iter().all(|check| check.result == Level::Ok), "{checks:#?}");
 }
 
 #[test]
@@ -136,10 +118,7 @@ fn an_identity_that_is_well_is_said_to_be_and_nothing_of_its_key_is_told() {
     let hospital = TestCluster::founded("hospital");
     let checks = hospital.run_checks();
     all_well(&checks);
-    assert_eq!(
-        of(&checks, "identity_matches").told,
-        "you are spiffe://hospital/person/ann"
-    );
+    assert_eq!(of(&checks, "identity_matches").told, "you are spiffe://hospital/person/ann");
     assert_eq!(of(&checks, "certificate_lives").told, "29 days left");
     let key = fs::read_to_string(hospital.context().key).unwrap();
     let message = DoctorReport::of(checks).json();
@@ -156,36 +135,13 @@ fn a_certificate_that_ended_or_ends_soon_or_begins_later_is_told() {
         hospital.give("person/ann", ttl, at);
         hospital.run_checks()
     };
-    only(
-        &aged(DAY, now - 2 * DAY),
-        "certificate_lives",
-        Level::Failure,
-        "it expired 24 h ago",
-    );
+    only(&aged(DAY, now - 2 * DAY), "certificate_lives", Level::Failure, "it expired 24 h ago");
     let context = hospital.context();
-    assert!(
-        identity::diagnose(&context, now).1.is_none(),
-        "nobody is asked with one that is over"
-    );
-    only(
-        &aged(30 * DAY, now - 25 * DAY),
-        "certificate_lives",
-        Level::Warning,
-        "4 days left",
-    );
-    only(
-        &aged(8 * HOUR, now - 5 * HOUR),
-        "certificate_lives",
-        Level::Warning,
-        "left",
-    );
+    assert!(identity::diagnose(&context, now).1.is_none(), "nobody is asked with one that is over");
+    only(&aged(30 * DAY, now - 25 * DAY), "certificate_lives", Level::Warning, "4 days left");
+    only(&aged(8 * HOUR, now - 5 * HOUR), "certificate_lives", Level::Warning, "left");
     all_well(&aged(8 * HOUR, now - 3 * HOUR));
-    only(
-        &aged(DAY, now + 5 * HOUR),
-        "certificate_lives",
-        Level::Failure,
-        "not valid for another",
-    );
+    only(&aged(DAY, now + 5 * HOUR), "certificate_lives", Level::Failure, "not valid for another");
     // The root is the same, with more time to do something about it.
     let root = identity::diagnose(&context, now + (3_650 - 30 - 60) * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Warning);
@@ -198,12 +154,7 @@ fn a_key_that_others_may_read_is_told() {
     let hospital = TestCluster::founded("hospital");
     for mode in [0o640, 0o604, 0o620] {
         fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(mode)).unwrap();
-        only(
-            &hospital.run_checks(),
-            "key_mode",
-            Level::Failure,
-            &format!("{mode:04o}"),
-        );
+        only(&hospital.run_checks(), "key_mode", Level::Failure, &format!("{mode:04o}"));
     }
     fs::set_permissions(hospital.context().key, fs::Permissions::from_mode(0o400)).unwrap();
     all_well(&hospital.run_checks());
@@ -213,20 +164,13 @@ fn a_key_that_others_may_read_is_told() {
 fn files_that_are_not_there_or_are_none_of_theirs_are_told() {
     let hospital = TestCluster::founded("hospital");
     let context = hospital.context();
-    for (path, kind) in [
-        (&context.ca, "root"),
-        (&context.cert, "certificate"),
-        (&context.key, "key"),
-    ] {
+    for (path, kind) in [(&context.ca, "root"), (&context.cert, "certificate"), (&context.key, "key")] {
         let whole = fs::read(path).unwrap();
         fs::remove_file(path).unwrap();
         only(&hospital.run_checks(), kind, Level::Failure, "No such file");
         crate::files::write_secret(path, "not PEM").unwrap();
         only(&hospital.run_checks(), kind, Level::Failure, "(PEM)");
-        assert_eq!(
-            of(&hospital.run_checks(), "identity_matches").result,
-            Level::Skipped
-        );
+        assert_eq!(of(&hospital.run_checks(), "identity_matches").result, Level::Skipped);
         crate::files::write_secret(path, whole).unwrap();
     }
     all_well(&hospital.run_checks());
@@ -240,25 +184,12 @@ fn files_that_do_not_go_together_are_told_with_the_odd_one() {
     fs::copy(other.context().key, &context.key).unwrap();
     let checks = hospital.run_checks();
     only(&checks, "identity_matches", Level::Failure, "do not match");
-    assert!(
-        of(&checks, "identity_matches")
-            .fix
-            .starts_with("the key belongs to another")
-    );
+    assert!(of(&checks, "identity_matches").fix.starts_with("the key belongs to another"));
     fs::write(&context.key, key).unwrap();
     fs::copy(other.context().ca, &context.ca).unwrap();
     let checks = hospital.run_checks();
-    only(
-        &checks,
-        "identity_matches",
-        Level::Failure,
-        "was not issued by one of the given root CAs",
-    );
-    assert!(
-        of(&checks, "identity_matches")
-            .fix
-            .starts_with("the root certificate belongs to another")
-    );
+    only(&checks, "identity_matches", Level::Failure, "was not issued by one of the given root CAs");
+    assert!(of(&checks, "identity_matches").fix.starts_with("the root certificate belongs to another"));
 }
 
 fn configured(dir: &Path, text: &str, mode: u32) -> std::path::PathBuf {
@@ -290,30 +221,9 @@ fn a_context_file_is_there_and_private_and_readable_and_names_a_fleet() {
     };
     bad(&good, 0o644, None, "context_mode", Level::Warning, "0644");
     bad(&good, 0o660, None, "context_mode", Level::Failure, "0660");
-    bad(
-        "curent = \"x\"",
-        0o600,
-        None,
-        "context_parses",
-        Level::Failure,
-        "curent",
-    );
-    bad(
-        &good,
-        0o600,
-        Some("clinic"),
-        "context",
-        Level::Failure,
-        "no context clinic",
-    );
-    bad(
-        "[contexts]",
-        0o600,
-        None,
-        "context",
-        Level::Failure,
-        "no current context",
-    );
+    bad("curent = \"x\"", 0o600, None, "context_parses", Level::Failure, "curent");
+    bad(&good, 0o600, Some("clinic"), "context", Level::Failure, "no context clinic");
+    bad("[contexts]", 0o600, None, "context", Level::Failure, "no current context");
     let nobody = good.replace("\"n1:7400\"", "");
     bad(&nobody, 0o600, None, "context", Level::Failure, "names no node");
     let (checks, has_context) = config::of_file(&dir.path().join("none.toml"), None);
@@ -328,12 +238,7 @@ async fn a_port_that_is_closed_or_a_name_that_is_none_is_told() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = closed.local_addr().unwrap().to_string();
     drop(closed);
-    only(
-        &node::diagnose(&address, Some(&credentials)).await,
-        "node_port",
-        Level::Failure,
-        "refused",
-    );
+    only(&node::diagnose(&address, Some(&credentials)).await, "node_port", Level::Failure, "refused");
     let unknown = node::diagnose("no-such-host.invalid:7400", Some(&credentials)).await;
     only(&unknown, "node_name", Level::Failure, "no-such-host.invalid");
     for odd in ["n1", ":7400", "n1:port"] {
@@ -369,60 +274,24 @@ async fn a_node_of_another_root_or_of_another_name_or_too_old_is_told() {
     let now = SystemTime::now();
     let diagnose = async |at: SocketAddr| node::diagnose(&at.to_string(), Some(&credentials)).await;
 
-    let stranger = TestCluster::founded("hospital")
-        .node("node/1", &node_usage(), HOUR, now)
-        .await;
-    only(
-        &diagnose(stranger).await,
-        "node_certificate",
-        Level::Failure,
-        "not issued by your root CA",
-    );
+    let stranger = TestCluster::founded("hospital").node("node/1", &node_usage(), HOUR, now).await;
+    only(&diagnose(stranger).await, "node_certificate", Level::Failure, "not issued by your root CA");
     let old = hospital.node("node/1", &node_usage(), DAY, now - 2 * DAY).await;
-    only(
-        &diagnose(old).await,
-        "node_certificate",
-        Level::Failure,
-        "has expired",
-    );
+    only(&diagnose(old).await, "node_certificate", Level::Failure, "has expired");
     let early = hospital.node("node/1", &node_usage(), DAY, now + 5 * HOUR).await;
-    only(
-        &diagnose(early).await,
-        "node_certificate",
-        Level::Failure,
-        "not valid yet",
-    );
+    only(&diagnose(early).await, "node_certificate", Level::Failure, "not valid yet");
     let agent = hospital.node("agent/vn-1", &Usage::Client, DAY, now).await;
-    only(
-        &diagnose(agent).await,
-        "node_certificate",
-        Level::Failure,
-        "it has another identity",
-    );
+    only(&diagnose(agent).await, "node_certificate", Level::Failure, "it has another identity");
     let usage = node_usage();
     let clinic = hospital.node("spiffe://clinic/node/1", &usage, HOUR, now).await;
-    only(
-        &diagnose(clinic).await,
-        "node_certificate",
-        Level::Failure,
-        "belongs to cluster \"clinic\"",
-    );
+    only(&diagnose(clinic).await, "node_certificate", Level::Failure, "belongs to cluster \"clinic\"");
     let person = hospital.node("person/eve", &usage, HOUR, now).await;
-    only(
-        &diagnose(person).await,
-        "node_certificate",
-        Level::Failure,
-        "where a node was expected",
-    );
+    only(&diagnose(person).await, "node_certificate", Level::Failure, "where a node was expected");
     // Of this cluster, and fit: what it does not say is the next check's.
     let fit = hospital.node("node/1", &node_usage(), HOUR, now).await;
     let checks = diagnose(fit).await;
     assert_eq!(of(&checks, "node_certificate").result, Level::Ok);
-    assert_eq!(
-        of(&checks, "node_knows_you").result,
-        Level::Failure,
-        "{checks:#?}"
-    );
+    assert_eq!(of(&checks, "node_knows_you").result, Level::Failure, "{checks:#?}");
 }
 
 #[tokio::test]
@@ -439,12 +308,7 @@ async fn a_node_that_turns_this_certificate_away_is_told() {
     let both = format!("{}{}", other.root.cert_pem, hospital.root.cert_pem);
     crate::files::write_secret(&other.context().ca, both).unwrap();
     let checks = node::diagnose(&address, Some(&other.credentials())).await;
-    only(
-        &checks,
-        "node_certificate",
-        Level::Failure,
-        "rejects your certificate",
-    );
+    only(&checks, "node_certificate", Level::Failure, "rejects your certificate");
 }
 
 #[test]
@@ -452,21 +316,11 @@ fn clocks_that_differ_and_versions_that_differ_are_told() {
     let now = SystemTime::now();
     let clock = |theirs: SystemTime| node::clock(Some(theirs.into()), now, now + Duration::from_secs(2));
     assert_eq!(clock(now).result, Level::Ok);
-    assert_eq!(
-        clock(now + Duration::from_secs(6)).result,
-        Level::Ok,
-        "the answer took two of them"
-    );
+    assert_eq!(clock(now + Duration::from_secs(6)).result, Level::Ok, "the answer took two of them");
     let ahead = clock(now + Duration::from_secs(9));
-    assert_eq!(
-        (ahead.result, ahead.told.as_str()),
-        (Level::Warning, "7.0 s apart")
-    );
+    assert_eq!((ahead.result, ahead.told.as_str()), (Level::Warning, "7.0 s apart"));
     let behind = clock(now - Duration::from_secs(60));
-    assert_eq!(
-        (behind.result, behind.told.as_str()),
-        (Level::Warning, "60.0 s apart")
-    );
+    assert_eq!((behind.result, behind.told.as_str()), (Level::Warning, "60.0 s apart"));
     assert_eq!(node::clock(None, now, now).result, Level::Note);
     assert_eq!(node::version(env!("CARGO_PKG_VERSION")).result, Level::Ok);
     only(&[node::version("9.9.9")], "node_version", Level::Warning, "9.9.9");
@@ -474,12 +328,7 @@ fn clocks_that_differ_and_versions_that_differ_are_told() {
 
 #[test]
 fn a_page_has_a_mark_for_each_and_a_warning_is_no_failure() {
-    let check = |kind, result| {
-        Check::new(kind, "is it", result)
-            .message("seen")
-            .fix("do")
-            .about("identity")
-    };
+    let check = |kind, result| Check::new(kind, "is it", result).message("seen").fix("do").about("identity");
     let examined = DoctorReport::of(vec![
         check("a", Level::Ok),
         check("b", Level::Warning),

@@ -85,10 +85,7 @@ pub fn run(args: &Explain, session: &Session) -> Result<(), Failure> {
             let failure = Failure::usage("a list has no -o env", "-o env prints a single reason");
             return Err(failure.fix("name one reason, or use -o json"));
         }
-        return session.print(&Reasons {
-            reasons: all(),
-            operation_reasons: operation::codes(),
-        });
+        return session.print(&Reasons { reasons: all(), operation_reasons: operation::codes() });
     }
     let wanted = args.reason.trim().replace('-', "_").to_uppercase();
     if let Some(one) = all().into_iter().find(|one| one.reason == wanted) {
@@ -109,9 +106,7 @@ fn unknown(wanted: &str) -> Failure {
     let codes = operation::codes().into_iter().map(|one| one.reason);
     let known = codes.chain(all().into_iter().map(|one| one.reason.to_owned()));
     let near = known.map(|reason| (alike(&reason), reason));
-    let near = near
-        .filter(|(alike, _)| *alike > 0)
-        .max_by_key(|(alike, _)| *alike);
+    let near = near.filter(|(alike, _)| *alike > 0).max_by_key(|(alike, _)| *alike);
     let fix = match near {
         Some((_, reason)) => format!("did you mean {reason}? `reeve explain list` shows all of them"),
         None => "`reeve explain list` shows all of them".to_owned(),
@@ -122,9 +117,7 @@ fn unknown(wanted: &str) -> Failure {
 /// Every reason, in the order of docs/reference/errors.md.
 fn all() -> Vec<Explanation> {
     let reasons = reasons::SECTIONS.iter().flat_map(|(_, reasons)| *reasons);
-    reasons
-        .map(|(reason, meaning)| explained(*reason, meaning))
-        .collect()
+    reasons.map(|(reason, meaning)| explained(*reason, meaning)).collect()
 }
 
 fn explained(reason: ErrorReason, meaning: &str) -> Explanation {
@@ -219,20 +212,12 @@ impl Show for Reasons {
     }
 
     fn lines(&self) -> Vec<String> {
-        [
-            crate::output::lines(&self.reasons),
-            crate::output::lines(&self.operation_reasons),
-        ]
-        .concat()
+        [crate::output::lines(&self.reasons), crate::output::lines(&self.operation_reasons)].concat()
     }
 
     fn names(&self) -> Vec<String> {
         let operations = self.operation_reasons.iter().map(|one| one.reason.clone());
-        self.reasons
-            .iter()
-            .map(|one| one.reason.to_owned())
-            .chain(operations)
-            .collect()
+        self.reasons.iter().map(|one| one.reason.to_owned()).chain(operations).collect()
     }
 }
 
@@ -267,9 +252,8 @@ mod tests {
             }
             page += &current[end.context("no heading for failed operations")?..];
             for (heading, rows) in tables {
-                let rows = rows
-                    .iter()
-                    .map(|(code, meaning, fix)| format!("| `{code}` | {meaning} | {fix} |"));
+                let rows =
+                    rows.iter().map(|(code, meaning, fix)| format!("| `{code}` | {meaning} | {fix} |"));
                 page = docs::with_rows(&page, heading, rows)?;
             }
             Ok(page)
@@ -290,10 +274,7 @@ mod tests {
     fn each_says_what_it_means_what_to_do_and_whether_to_ask_again() {
         for one in all() {
             assert!(one.meaning.len() > 15, "{one:?}");
-            assert!(
-                !one.meaning.contains("](") && !one.meaning.contains("##"),
-                "{one:?}"
-            );
+            assert!(!one.meaning.contains("](") && !one.meaning.contains("##"), "{one:?}");
             assert!(!one.fix.is_empty(), "{one:?}");
             assert!(one.exit > 0, "{one:?}");
             // What a program may send again as it is, is what a script sees as 6; a full region is a conflict to it.
@@ -305,10 +286,7 @@ mod tests {
     #[test]
     fn a_link_is_its_text() {
         let text = "Mend it ([isolation.md](isolation.md)); `claims[2].key` [stays";
-        assert_eq!(
-            without_links(text),
-            "Mend it (isolation.md); `claims[2].key` [stays"
-        );
+        assert_eq!(without_links(text), "Mend it (isolation.md); `claims[2].key` [stays");
         let code = "metadata `claims[2]`, see [limits.md](limits.md)";
         assert_eq!(without_links(code), "metadata `claims[2]`, see limits.md");
     }

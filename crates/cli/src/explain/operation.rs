@@ -25,9 +25,7 @@ pub(super) fn codes() -> Vec<OperationReason> {
 /// A code or a SQLSTATE that has a row of its own; any other SQLSTATE by its class.
 pub(super) fn find(wanted: &str) -> Option<OperationReason> {
     let mut listed = rows(CODES).chain(rows(SQLSTATES));
-    listed
-        .find(|row| row.reason == wanted)
-        .or_else(|| by_class(wanted))
+    listed.find(|row| row.reason == wanted).or_else(|| by_class(wanted))
 }
 
 fn by_class(wanted: &str) -> Option<OperationReason> {
@@ -58,10 +56,7 @@ impl Show for OperationReason {
         let meaning = table([wrap("")], [vec![self.meaning.clone()]]);
         let rows = [
             ["what to do", self.fix.as_str()],
-            [
-                "details",
-                "`reeve op get ID` shows the step that failed and its message",
-            ],
+            ["details", "`reeve op get ID` shows the step that failed and its message"],
         ];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
         meaning.under(&self.reason).and(table([col(""), wrap("")], rows))

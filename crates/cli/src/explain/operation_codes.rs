@@ -219,11 +219,7 @@ pub(super) const CODES: &[Row] = &[
          No database was replaced.",
         "Use another backup, or remove what the message names from the dump.",
     ),
-    (
-        "NEEDS_PRIMARY",
-        "A standby could not take the backup.",
-        "Nothing: the primary takes it.",
-    ),
+    ("NEEDS_PRIMARY", "A standby could not take the backup.", "Nothing: the primary takes it."),
     (
         "NO_SPACE",
         "PostgreSQL's disk has no space for a second copy of the database, so the load was stopped and \
@@ -595,11 +591,7 @@ pub(super) const CODES: &[Row] = &[
         "The agent found no supported PostgreSQL installation.",
         "Install PostgreSQL, or set `postgres.bin_dir`.",
     ),
-    (
-        "INITDB",
-        "`initdb` failed to create the instance.",
-        "Fix what its output in the message says.",
-    ),
+    ("INITDB", "`initdb` failed to create the instance.", "Fix what its output in the message says."),
     (
         "RUN_AS",
         "The user that should run PostgreSQL does not exist, or is root.",
@@ -610,11 +602,7 @@ pub(super) const CODES: &[Row] = &[
         "PostgreSQL did not accept connections in time after it was started.",
         "Read the log that the message names.",
     ),
-    (
-        "STOP",
-        "PostgreSQL's shutdown made no progress for 30 s.",
-        "Read its log, and check its disk.",
-    ),
+    ("STOP", "PostgreSQL's shutdown made no progress for 30 s.", "Read its log, and check its disk."),
     (
         "CONTROL_FILE",
         "`pg_controldata` could not read the data directory's control file.",

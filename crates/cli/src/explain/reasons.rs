@@ -80,10 +80,7 @@ const CALLER: &[(R, &str)] = &[
          it. The node's log has the details. Open sessions, API tokens and enrolled certificates keep \
          working.",
     ),
-    (
-        R::SessionNotFound,
-        "No open session has this id. `reeve session ls` lists them.",
-    ),
+    (R::SessionNotFound, "No open session has this id. `reeve session ls` lists them."),
     (
         R::Unauthenticated,
         "The caller sent no certificate, or one whose identity this cluster does not know. Enroll with a join token.",
@@ -100,10 +97,7 @@ const CALLER: &[(R, &str)] = &[
          If that is refused too, you are revoked: contact an admin. If it succeeds, it lists your current \
          permissions; retry the request.",
     ),
-    (
-        R::PrincipalNotFound,
-        "No principal has this id. `AccessService.ListPrincipals` shows them.",
-    ),
+    (R::PrincipalNotFound, "No principal has this id. `AccessService.ListPrincipals` shows them."),
     (
         R::ApprovalRequired,
         "A [policy](../guides/policies.md) allows the request only with a second person's approval, and an \
@@ -114,22 +108,13 @@ const CALLER: &[(R, &str)] = &[
         R::ApprovalNotFound,
         "There is no such approval, or none that you may see. `reeve approval ls --all` lists them.",
     ),
-    (
-        R::PolicyNotFound,
-        "There is no access policy of this name. `reeve policy ls` lists them.",
-    ),
-    (
-        R::LastAdmin,
-        "The last admin cannot be revoked. Enroll another admin first.",
-    ),
+    (R::PolicyNotFound, "There is no access policy of this name. `reeve policy ls` lists them."),
+    (R::LastAdmin, "The last admin cannot be revoked. Enroll another admin first."),
     (
         R::TokenInvalid,
         "The join token does not exist, has the wrong secret, or was issued for another kind of identity. Ask an admin for a new one.",
     ),
-    (
-        R::TokenExpired,
-        "The join token has expired. Ask an admin for a new one.",
-    ),
+    (R::TokenExpired, "The join token has expired. Ask an admin for a new one."),
     (
         R::TokenUsed,
         "The join token was already used for another certificate request. Ask an admin for a new one, and \
@@ -171,20 +156,14 @@ const TENANTS: &[(R, &str)] = &[
          it. Fix it ([isolation.md](../isolation.md)), and retry when the next check, within a minute, has \
          closed it.",
     ),
-    (
-        R::AlreadyExists,
-        "A resource with this name already exists. Use it, or choose another name.",
-    ),
+    (R::AlreadyExists, "A resource with this name already exists. Use it, or choose another name."),
     (
         R::NoCapacity,
         "No group in the home region (metadata `region`) is ready, not silent, unfenced and has capacity \
          for this class of tenant. The message gives the reason for each group. Fix that, or add an agent \
          in the region.",
     ),
-    (
-        R::RegionUnknown,
-        "No region has this name. `GroupService.ListRegions` shows them.",
-    ),
+    (R::RegionUnknown, "No region has this name. `GroupService.ListRegions` shows them."),
     (
         R::GroupNotFound,
         "No group has this name, or the agent belongs to no group. `GroupService.ListGroups` shows them.",
@@ -196,10 +175,7 @@ const TENANTS: &[(R, &str)] = &[
          ([docs/guides/monitoring.md](../guides/monitoring.md#tenant-readiness)). Retry later, or without \
          `require_ready`.",
     ),
-    (
-        R::WebhookNotFound,
-        "There is no webhook of this name. `reeve webhook ls` lists them.",
-    ),
+    (R::WebhookNotFound, "There is no webhook of this name. `reeve webhook ls` lists them."),
     (
         R::AlertNotFound,
         "No open alert has this id, nor any of the last 500 resolved ones. `reeve alert ls --all` lists \
@@ -292,10 +268,7 @@ const REGISTRY: &[(R, &str)] = &[
         "This node cannot decrypt the secret, because its root key is missing or wrong. Retry on another \
          node, and notify an operator.",
     ),
-    (
-        R::NodeNotFound,
-        "No registry node has this id. `ClusterService.GetCluster` shows them.",
-    ),
+    (R::NodeNotFound, "No registry node has this id. `ClusterService.GetCluster` shows them."),
     (
         R::QuorumAtRisk,
         "Removing the node would leave too few healthy voters for a quorum, which would stop all writes; \
@@ -327,8 +300,5 @@ const REGISTRY: &[(R, &str)] = &[
         "The joining node runs a release that is too old or too new to read this cluster's log. Install \
          the release that the other nodes run.",
     ),
-    (
-        R::Internal,
-        "A bug in Reeve, or a failing disk. The node's log has the cause; please report it.",
-    ),
+    (R::Internal, "A bug in Reeve, or a failing disk. The node's log has the cause; please report it."),
 ];

@@ -73,22 +73,12 @@ pub(super) async fn run(config: Config, session: &Session) -> Result<(), Failure
     match config.verb {
         Verb::Get { group, names } => {
             let config = wait::fetch(session, &group).await?;
-            session.print(&if names.is_empty() {
-                config
-            } else {
-                config.only(&names)
-            })
+            session.print(&if names.is_empty() { config } else { config.only(&names) })
         }
-        Verb::Set {
-            group,
-            settings,
-            options,
-        } => update(&group, settings, Vec::new(), options, session).await,
-        Verb::Unset {
-            group,
-            names,
-            options,
-        } => {
+        Verb::Set { group, settings, options } => {
+            update(&group, settings, Vec::new(), options, session).await
+        }
+        Verb::Unset { group, names, options } => {
             let before = wait::fetch(session, &group).await?;
             for name in names.iter().filter(|name| !before.settings.contains_key(*name)) {
                 session.say(&format!("{name} is not set in group {group}"));
@@ -114,23 +104,16 @@ async fn update(
         reason: options.reason,
         validate_only: options.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .groups()
-        .update_group_config(session.ask(request))
-        .await;
+    let answer = session.api()?.groups().update_group_config(session.ask(request)).await;
     let unchanged = format!("the settings of {group} were not changed");
-    let answer = answer
-        .map_err(|status| without_position(status.into()).doing(unchanged))?
-        .into_inner();
+    let answer = answer.map_err(|status| without_position(status.into()).doing(unchanged))?.into_inner();
     let config = GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members);
     if options.trial.dry_run || options.no_wait {
         let would = format!("the agents of {group} would apply this, if PostgreSQL accepts it");
         return options.trial.print(session, would, config.only(&names));
     }
-    let config = wait::until_done(session, config, |member| member.behind, "has reported")
-        .await?
-        .only(&names);
+    let config =
+        wait::until_done(session, config, |member| member.behind, "has reported").await?.only(&names);
     session.print(&config)?;
     verdict(&config)
 }
@@ -169,18 +152,12 @@ fn verdict(config: &GroupConfig) -> Result<(), Failure> {
 
 /// Reads `KEY=VALUE`, also as it is copied from postgresql.conf: `work_mem = '32MB'`.
 fn assignment(text: &str) -> Result<v1::PostgresSetting, String> {
-    let (name, value) = text
-        .split_once('=')
-        .ok_or("write KEY=VALUE, such as work_mem=32MB")?;
+    let (name, value) = text.split_once('=').ok_or("write KEY=VALUE, such as work_mem=32MB")?;
     let name = setting_name(name.trim()).map_err(|error| error.to_string())?;
     let value = value.trim();
     let value = match value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')) {
         Some(quoted) => quoted.replace("''", "'"),
         None => value.to_owned(),
     };
-    Ok(v1::PostgresSetting {
-        name,
-        value,
-        revision: 0,
-    })
+    Ok(v1::PostgresSetting { name, value, revision: 0 })
 }

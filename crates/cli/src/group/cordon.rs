@@ -21,14 +21,8 @@ pub struct Cordon {
 pub async fn run(args: Cordon, cordoned: bool, session: &Session) -> Result<(), Failure> {
     let group = args.group;
     let (stays, would) = match cordoned {
-        true => (
-            format!("{group} was not cordoned"),
-            format!("{group} would take no new tenants"),
-        ),
-        false => (
-            format!("{group} was not uncordoned"),
-            format!("{group} would take new tenants again"),
-        ),
+        true => (format!("{group} was not cordoned"), format!("{group} would take no new tenants")),
+        false => (format!("{group} was not uncordoned"), format!("{group} would take new tenants again")),
     };
     let request = v1::CordonGroupRequest {
         request_id: session.request_id(),

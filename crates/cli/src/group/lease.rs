@@ -33,11 +33,7 @@ pub struct Lease {
 }
 
 pub(super) async fn run(args: Lease, session: &Session) -> Result<(), Failure> {
-    let Lease {
-        group,
-        length,
-        options,
-    } = &args;
+    let Lease { group, length, options } = &args;
     let change = Change {
         group,
         // The parser allows at most a year, which fits.

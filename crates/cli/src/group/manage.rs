@@ -135,12 +135,7 @@ impl Change<'_> {
             accept_data_loss: self.accept_data_loss,
             action: Some(self.action.clone()),
         };
-        match session
-            .api()?
-            .groups()
-            .manage_replication(session.ask(request))
-            .await
-        {
+        match session.api()?.groups().manage_replication(session.ask(request)).await {
             Ok(answer) => Ok(answer.into_inner().status.unwrap_or_default()),
             Err(status) => {
                 Err(with_next_command(status.into(), self.group, &self.action).doing(&self.unchanged))
@@ -167,8 +162,7 @@ impl Change<'_> {
             }),
             false => Replication::from(status),
         });
-        self.trial
-            .print(session, would, GroupDetail { group, replication })
+        self.trial.print(session, would, GroupDetail { group, replication })
     }
 
     /// Sends the change, waits until `pending` names nothing that is left to do, and prints the group.
@@ -246,9 +240,7 @@ pub(super) async fn resume(args: Resume, session: &Session) -> Result<(), Failur
 }
 
 pub(super) async fn durability(args: Durability, session: &Session) -> Result<(), Failure> {
-    let Durability {
-        group, mode, options, ..
-    } = &args;
+    let Durability { group, mode, options, .. } = &args;
     let durability = match mode {
         Mode::Strict => v1::Durability::Strict,
         Mode::Available => v1::Durability::Available,
@@ -271,12 +263,7 @@ pub(super) async fn remove_member(
     RemoveMember { standby }: RemoveMember,
     session: &Session,
 ) -> Result<(), Failure> {
-    let Standby {
-        group,
-        member,
-        options,
-        ..
-    } = &standby;
+    let Standby { group, member, options, .. } = &standby;
     let would = format!("{member} would leave group {group}, and its agent would be revoked");
     let change = standby.confirmed(Action::RemoveMember(member.clone()), "removed", &would)?;
     change.run(session, would, options.no_wait, quorum_pending).await

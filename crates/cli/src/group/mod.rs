@@ -146,10 +146,7 @@ pub async fn run(group: Group, session: &Session) -> Result<(), Failure> {
 
 /// One group.
 pub async fn get(name: &str, session: &Session) -> Result<Option<Shown>, Failure> {
-    let request = v1::GetGroupRequest {
-        group: name.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetGroupRequest { group: name.to_owned(), ..Default::default() };
     let answer = session.api()?.groups().get_group(session.ask(request)).await?;
     Ok(answer.into_inner().group.map(Shown::from))
 }
@@ -224,18 +221,8 @@ pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) 
     let mut groups = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = v1::ListGroupsRequest {
-            page_size: 1000,
-            page_token,
-            region: region.to_owned(),
-            read,
-        };
-        let answer = session
-            .api()?
-            .groups()
-            .list_groups(session.ask(request))
-            .await?
-            .into_inner();
+        let request = v1::ListGroupsRequest { page_size: 1000, page_token, region: region.to_owned(), read };
+        let answer = session.api()?.groups().list_groups(session.ask(request)).await?.into_inner();
         groups.extend(answer.groups.into_iter().map(Into::into));
         page_token = answer.next_page_token;
         if page_token.is_empty() {

@@ -44,11 +44,7 @@ pub async fn run(args: Offline, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .groups()
-        .set_offline_limit(session.ask(request))
-        .await;
+    let response = session.api()?.groups().set_offline_limit(session.ask(request)).await;
     let response =
         response.map_err(|status| Failure::from(status).doing(format!("{name} was not changed")))?;
     let group = response.into_inner().group;

@@ -75,9 +75,7 @@ fn priority(text: &str) -> Result<u8, String> {
 
 /// In lower case, and empty if it is the word that removes the value.
 fn value(text: &str, removes: &str) -> String {
-    Some(text.to_ascii_lowercase())
-        .filter(|text| text != removes)
-        .unwrap_or_default()
+    Some(text.to_ascii_lowercase()).filter(|text| text != removes).unwrap_or_default()
 }
 
 pub(super) async fn set_member(args: SetMember, session: &Session) -> Result<(), Failure> {
@@ -118,11 +116,9 @@ pub(super) async fn send(
     };
     change.send(session).await?;
     match trial.dry_run {
-        true => dry_run::tell(
-            session,
-            format!("{what} would be changed"),
-            serde_json::json!({ "group": group }),
-        ),
+        true => {
+            dry_run::tell(session, format!("{what} would be changed"), serde_json::json!({ "group": group }))
+        }
         false => super::status::show(group, session).await,
     }
 }

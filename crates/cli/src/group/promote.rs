@@ -82,19 +82,13 @@ pub(super) async fn failover(args: Failover, session: &Session) -> Result<(), Fa
         to: args.promotion.to.clone().unwrap_or_default(),
         accept_data_loss: args.accept_data_loss,
         // `run` asks for it before it sends this.
-        confirm: if args.accept_data_loss {
-            args.promotion.group.clone()
-        } else {
-            String::new()
-        },
+        confirm: if args.accept_data_loss { args.promotion.group.clone() } else { String::new() },
     });
     run(args.promotion, action, session).await
 }
 
 async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), Failure> {
-    let Promotion {
-        group, to, options, ..
-    } = &args;
+    let Promotion { group, to, options, .. } = &args;
     let change = Change {
         group,
         action,
@@ -103,12 +97,9 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
         accept_data_loss: false,
         unchanged: format!("the primary of {group} was not changed"),
     };
-    let old = primary(session, group)
-        .await
-        .map_err(|failure| failure.doing(&change.unchanged))?;
-    let before = status::replication(session, group)
-        .await
-        .map_err(|failure| failure.doing(&change.unchanged))?;
+    let old = primary(session, group).await.map_err(|failure| failure.doing(&change.unchanged))?;
+    let before =
+        status::replication(session, group).await.map_err(|failure| failure.doing(&change.unchanged))?;
     review_risk(&args, &change, &old, &before, session)?;
 
     let begun = change.send(session).await?;
@@ -144,10 +135,7 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
 }
 
 pub(super) async fn primary(session: &Session, group: &str) -> Result<String, Failure> {
-    Ok(super::get(group, session)
-        .await?
-        .map(|group| group.primary)
-        .unwrap_or_default())
+    Ok(super::get(group, session).await?.map(|group| group.primary).unwrap_or_default())
 }
 
 /// Shows the candidates and asks for a confirmation, if commits may be lost or the primary moves to another region.
@@ -158,18 +146,10 @@ fn review_risk(
     status: &ReplicationStatus,
     session: &Session,
 ) -> Result<(), Failure> {
-    let region_of = |name: &str| {
-        status
-            .members
-            .iter()
-            .find(|member| member.name == name)
-            .map(|member| &member.region)
-    };
-    let other_region = args
-        .to
-        .as_deref()
-        .and_then(region_of)
-        .filter(|region| Some(*region) != region_of(old));
+    let region_of =
+        |name: &str| status.members.iter().find(|member| member.name == name).map(|member| &member.region);
+    let other_region =
+        args.to.as_deref().and_then(region_of).filter(|region| Some(*region) != region_of(old));
     let warning = match (&change.action, other_region) {
         _ if status.members.len() < 2 => return Ok(()),
         (Action::Failover(failover), _) if failover.accept_data_loss => {
@@ -178,10 +158,7 @@ fn review_risk(
         (_, None) => return Ok(()),
         // The registry refuses this one.
         (Action::Failover(_), Some(_)) => None,
-        (_, Some(region)) => Some(format!(
-            "the primary of {} would move to region {region}",
-            args.group
-        )),
+        (_, Some(region)) => Some(format!("the primary of {} would move to region {region}", args.group)),
     };
     session.complain(&Replication::from(status).candidates(old).plain());
     session.complain(&format!(
@@ -192,11 +169,7 @@ fn review_risk(
     let Some(warning) = warning else {
         return Ok(());
     };
-    let stake = Confirmation {
-        expected: &args.group,
-        stays: change.unchanged.clone(),
-        warning,
-    };
+    let stake = Confirmation { expected: &args.group, stays: change.unchanged.clone(), warning };
     confirm(args.confirm.clone(), &stake, change.trial)
 }
 
@@ -229,12 +202,8 @@ fn verdict(
         }
         _ if new == old => {
             let why = "no standby could take over safely";
-            Err(Failure::new(
-                Exit::RolledBack,
-                format!("{old} is the primary of {group} again"),
-                why,
-            )
-            .fix(hint))
+            Err(Failure::new(Exit::RolledBack, format!("{old} is the primary of {group} again"), why)
+                .fix(hint))
         }
         Some(wanted) => {
             let what = format!("{new} became the primary of {group}, not {wanted}");
@@ -262,15 +231,8 @@ mod tests {
             (Some("b"), "c", false, Some(Exit::Conflict)),
         ] {
             let failure = verdict("g", "a", wanted, new, is_cancelled).err();
-            assert_eq!(
-                failure.as_ref().map(|failure| failure.exit),
-                exit,
-                "{wanted:?}, {new}"
-            );
-            assert_eq!(
-                failure.is_some_and(|failure| failure.what.contains("cancelled")),
-                is_cancelled
-            );
+            assert_eq!(failure.as_ref().map(|failure| failure.exit), exit, "{wanted:?}, {new}");
+            assert_eq!(failure.is_some_and(|failure| failure.what.contains("cancelled")), is_cancelled);
         }
     }
 }

@@ -54,32 +54,23 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
     if is_rolling {
         session.say(&format!("restarting {group}{order}"));
     }
-    let after = wait::until_done(
-        session,
-        before.clone(),
-        |member| member.restart_requested,
-        "has restarted",
-    )
-    .await?;
+    let after =
+        wait::until_done(session, before.clone(), |member| member.restart_requested, "has restarted").await?;
     if is_rolling {
         let status = status::replication(session, &group).await?;
         wait::for_replication(session, &group, status, promote::primary_pending).await?;
-        session.say(&format!(
-            "{} is the primary",
-            promote::primary(session, &group).await?
-        ));
+        session.say(&format!("{} is the primary", promote::primary(session, &group).await?));
     }
     if let Some(old) = after.members.iter().find(|member| !member.supported) {
         let why = format!("agent {} is too old to restart PostgreSQL on request", old.name);
         return Err(
-            Failure::new(Exit::Conflict, format!("{group} was not restarted"), why).fix("upgrade the agent"),
+            Failure::new(Exit::Conflict, format!("{group} was not restarted"), why).fix("upgrade the agent")
         );
     }
     session.say(&format!("restarted {group}"));
     session.print(&after)?;
-    let earlier: Vec<_> = rejections(&before)
-        .map(|(member, setting)| (&member.name, &setting.name))
-        .collect();
+    let earlier: Vec<_> =
+        rejections(&before).map(|(member, setting)| (&member.name, &setting.name)).collect();
     match rejections(&after).find(|(member, setting)| !earlier.contains(&(&member.name, &setting.name))) {
         None => Ok(()),
         Some((member, Setting { name, message, .. })) => {
@@ -91,7 +82,5 @@ pub(super) async fn run(Restart { group, options }: Restart, session: &Session) 
 }
 
 fn rejections(config: &GroupConfig) -> impl Iterator<Item = (&Member, &Setting)> {
-    config
-        .rows()
-        .filter(|(_, setting)| setting.state == State::Rejected)
+    config.rows().filter(|(_, setting)| setting.state == State::Rejected)
 }

@@ -62,13 +62,7 @@ mod tests {
 
     #[test]
     fn a_threshold_is_a_duration_a_number_of_milliseconds_or_off() {
-        for (text, ms) in [
-            ("500ms", 500),
-            ("250", 250),
-            ("1.5s", 1_500),
-            ("1h", 3_600_000),
-            ("OFF", 0),
-        ] {
+        for (text, ms) in [("500ms", 500), ("250", 250), ("1.5s", 1_500), ("1h", 3_600_000), ("OFF", 0)] {
             assert_eq!(threshold(text), Ok(Duration::from_millis(ms)), "{text}");
         }
         // In PostgreSQL, 0 means every statement, so it must not silently mean off.

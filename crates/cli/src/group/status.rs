@@ -32,9 +32,7 @@ pub async fn replication_now(session: &Session, group: &str) -> Result<v1::Repli
 }
 
 fn request_for(group: &str) -> v1::GetReplicationRequest {
-    v1::GetReplicationRequest {
-        group: group.to_owned(),
-    }
+    v1::GetReplicationRequest { group: group.to_owned() }
 }
 
 async fn fetch(
@@ -47,10 +45,8 @@ async fn fetch(
 
 pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     let read = async |level| -> Result<Group, Failure> {
-        let request = v1::GetGroupRequest {
-            group: name.to_owned(),
-            read: Some(v1::ReadLevel { level: Some(level) }),
-        };
+        let request =
+            v1::GetGroupRequest { group: name.to_owned(), read: Some(v1::ReadLevel { level: Some(level) }) };
         let answer = session.api()?.groups().get_group(brief(session, request)).await?;
         Ok(answer.into_inner().group.unwrap_or_default().into())
     };
@@ -65,10 +61,7 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
         Ok(group) => match replication_now(session, name).await {
             Ok(status) => (group, Some(Replication::from(&status))),
             Err(failure) => {
-                session.complain(&format!(
-                    "warning: {}",
-                    failure.doing("roles and lag are not known")
-                ));
+                session.complain(&format!("warning: {}", failure.doing("roles and lag are not known")));
                 (group, None)
             }
         },
@@ -77,10 +70,7 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
             session.complain(
                 "warning: the registry's leader does not answer, so this may be out of date; see `reeve cluster status`",
             );
-            return session.print(&GroupDetail {
-                group,
-                replication: None,
-            });
+            return session.print(&GroupDetail { group, replication: None });
         }
         Err(failure) => return Err(failure),
     };
@@ -90,15 +80,8 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
 
 /// Empty if the registry does not answer, or is too old to know it.
 async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageResponse, Failure> {
-    let request = v1::GetGroupUsageRequest {
-        group: group.to_owned(),
-    };
-    match session
-        .api()?
-        .usage()
-        .get_group_usage(brief(session, request))
-        .await
-    {
+    let request = v1::GetGroupUsageRequest { group: group.to_owned() };
+    match session.api()?.usage().get_group_usage(brief(session, request)).await {
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(Default::default()),
         Err(status) => {
@@ -111,7 +94,5 @@ async fn usage(session: &Session, group: &str) -> Result<v1::GetGroupUsageRespon
 
 pub(super) async fn history(group: &str, session: &Session) -> Result<(), Failure> {
     let history = replication(session, group).await?.history;
-    session.print(&History {
-        promotions: history.into_iter().map(Into::into).collect(),
-    })
+    session.print(&History { promotions: history.into_iter().map(Into::into).collect() })
 }

@@ -16,21 +16,9 @@ const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The group's settings and their state now.
 pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig, Failure> {
-    let request = v1::GetGroupConfigRequest {
-        group: group.to_owned(),
-        ..Default::default()
-    };
-    let answer = session
-        .api()?
-        .groups()
-        .get_group_config(session.ask(request))
-        .await?
-        .into_inner();
-    Ok(GroupConfig::new(
-        group,
-        &answer.config.unwrap_or_default(),
-        &answer.members,
-    ))
+    let request = v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() };
+    let answer = session.api()?.groups().get_group_config(session.ask(request)).await?.into_inner();
+    Ok(GroupConfig::new(group, &answer.config.unwrap_or_default(), &answer.members))
 }
 
 /// Polls until no member `is_busy`. An agent that is too old to answer is not waited for. In a group with standbys, it
@@ -45,13 +33,8 @@ pub(super) async fn until_done(
     let polling = async {
         let mut notice_at = Some(tokio::time::Instant::now() + NOTICE_AFTER);
         while let Some(member) = config.members.iter().find(|m| m.supported && is_busy(m)) {
-            if notice_at
-                .take_if(|at| *at <= tokio::time::Instant::now())
-                .is_some()
-            {
-                let seen = member
-                    .last_seen_ms
-                    .map(|ms| format!("last seen {} s ago", ms / 1000));
+            if notice_at.take_if(|at| *at <= tokio::time::Instant::now()).is_some() {
+                let seen = member.last_seen_ms.map(|ms| format!("last seen {} s ago", ms / 1000));
                 let seen = seen.as_deref().unwrap_or("not connected");
                 session.say(&format!("waiting for agent {} ({seen})", member.name));
             }
@@ -84,11 +67,7 @@ pub(super) async fn for_replication(
     let polling = async {
         let (mut printed, mut has_leader) = (String::new(), true);
         while let Some(what) = pending(&status) {
-            let what = if has_leader {
-                what
-            } else {
-                "the registry's leader".to_owned()
-            };
+            let what = if has_leader { what } else { "the registry's leader".to_owned() };
             if what != printed {
                 session.say(&format!("waiting for {what}"));
                 printed = what;
@@ -128,9 +107,7 @@ pub(super) async fn for_rejoin(
 
 fn is_rejoining(status: &v1::ReplicationStatus, name: &str) -> bool {
     let mut members = status.members.iter();
-    let primary = members
-        .clone()
-        .find(|member| member.role() == v1::MemberRole::Primary);
+    let primary = members.clone().find(|member| member.role() == v1::MemberRole::Primary);
     let (Some(primary), Some(member)) = (primary, members.find(|member| member.name == name)) else {
         return false;
     };

@@ -103,11 +103,7 @@ impl ExternalArgs {
         if self.allow_passwordless {
             set("allow_passwordless", true.into());
         }
-        Ok(Some(ExternalServer {
-            settings,
-            ca_pem: self.ca_pem(&url)?,
-            unused: url.unused,
-        }))
+        Ok(Some(ExternalServer { settings, ca_pem: self.ca_pem(&url)?, unused: url.unused }))
     }
 
     fn user<'a>(&'a self, url: &'a ServerUrl) -> Result<&'a str, Failure> {
@@ -128,11 +124,8 @@ impl ExternalArgs {
             return Err(failure.fix("download the provider's CA bundle, and add --server-ca FILE"));
         };
         reeve_pki::server_ca::read(file).map_err(|error| {
-            Failure::usage(
-                format!("{} cannot be used as the server's CA", file.display()),
-                error.to_string(),
-            )
-            .fix("give --server-ca a file on this machine with the provider's CA certificates")
+            Failure::usage(format!("{} cannot be used as the server's CA", file.display()), error.to_string())
+                .fix("give --server-ca a file on this machine with the provider's CA certificates")
         })
     }
 
@@ -148,15 +141,17 @@ impl ExternalArgs {
             (Some(path), ..) if Path::new(path).is_absolute() && !is_pipe(path) => {
                 Ok(("password_file", path.into()))
             }
-            (Some(_), ..) => Err(unusable("--password-file", "it is not the absolute path of a file")
-                .fix("give the path that the file has on the agent's machine; the agent reads it again and again")),
+            (Some(_), ..) => Err(unusable("--password-file", "it is not the absolute path of a file").fix(
+                "give the path that the file has on the agent's machine; the agent reads it again and again",
+            )),
             (_, Some(name), _) if is_variable(name) => Ok(("password_env", name.into())),
-            (_, Some(_), _) => Err(unusable("--password-env", "it is not a variable's name, or begins with REEVE_AGENT_")
-                .fix("give the name without `$`, such as DB_PASSWORD")),
-            (.., Some(vault)) => Ok(("vault", vault.into())),
-            (None, None, None) => {
-                Err(Failure::usage("the agent needs the account's password", "").fix(format!("add {PASSWORD_FLAGS}")))
+            (_, Some(_), _) => {
+                Err(unusable("--password-env", "it is not a variable's name, or begins with REEVE_AGENT_")
+                    .fix("give the name without `$`, such as DB_PASSWORD"))
             }
+            (.., Some(vault)) => Ok(("vault", vault.into())),
+            (None, None, None) => Err(Failure::usage("the agent needs the account's password", "")
+                .fix(format!("add {PASSWORD_FLAGS}"))),
         }
     }
 
@@ -177,9 +172,7 @@ impl ExternalArgs {
             ("namespace", self.vault_namespace.clone()),
             ("ca_file", self.vault_ca_file.clone()),
         ];
-        let given = given
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
+        let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
         let mut table: Table = given.collect();
         let flag = |key: &str| match key {
             "path" | "field" => "--password-vault".to_owned(),
@@ -192,13 +185,7 @@ impl ExternalArgs {
             };
         };
         let (path, field) = secret.split_once('#').unwrap_or((secret, "password"));
-        let text = |key: &str| {
-            table
-                .get(key)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned()
-        };
+        let text = |key: &str| table.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let provider = Provider {
             kind: ProviderKind::Vault,
             key: path.to_owned(),

@@ -88,10 +88,7 @@ mod tests {
     use super::*;
 
     fn stored(commit: &str, file: &str) -> Invitation {
-        let archive = format!(
-            "{}/../../tests/releases/{commit}.tar.gz",
-            env!("CARGO_MANIFEST_DIR")
-        );
+        let archive = format!("{}/../../tests/releases/{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let mut tar = std::process::Command::new("tar");
         let output = tar.args(["-xzOf", &archive, file]).output().unwrap();
         Invitation::parse(&output.stdout).unwrap()
@@ -102,13 +99,7 @@ mod tests {
         for commit in ["32243215", "a5b9de59", "36594f30"] {
             let invitation = stored(commit, "./agent.invitation");
             assert_eq!(invitation.settings["name"].as_str(), Some("db4"));
-            assert!(matches!(
-                invitation.role,
-                Role::Agent {
-                    is_primary: false,
-                    ..
-                }
-            ));
+            assert!(matches!(invitation.role, Role::Agent { is_primary: false, .. }));
         }
         let external = stored("36594f30", "./external.invitation");
         assert_eq!(external.settings["external"]["user"].as_str(), Some("admin"));
@@ -120,32 +111,18 @@ mod tests {
 
     #[test]
     fn only_an_external_agents_invitation_has_a_format_that_release_0_2_refuses() {
-        let own = Role::Agent {
-            token: String::new(),
-            is_primary: false,
-        };
-        let external = Role::ExternalAgent {
-            token: String::new(),
-            server_ca: String::new(),
-        };
+        let own = Role::Agent { token: String::new(), is_primary: false };
+        let external = Role::ExternalAgent { token: String::new(), server_ca: String::new() };
         for (role, format) in [(own, 1), (external, 2)] {
             let text = Invitation::new(toml::Table::new(), role).text().unwrap();
-            assert_eq!(
-                Invitation::parse(text.as_bytes()).unwrap().reeve_invitation,
-                format
-            );
+            assert_eq!(Invitation::parse(text.as_bytes()).unwrap().reeve_invitation, format);
         }
     }
 
     #[test]
     fn a_bad_invitation_is_explained_without_its_content() {
-        let role = Role::Node {
-            root_key: "secret".into(),
-            token: "secret".into(),
-        };
-        let text = Invitation::new(toml::toml! { cluster = "hospital" }, role)
-            .text()
-            .unwrap();
+        let role = Role::Node { root_key: "secret".into(), token: "secret".into() };
+        let text = Invitation::new(toml::toml! { cluster = "hospital" }, role).text().unwrap();
         let saved_on_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let read = Invitation::parse(saved_on_windows.as_bytes()).unwrap();
         assert_eq!(read.text().unwrap(), text);

@@ -131,10 +131,7 @@ fn check_output(args: &CommonArgs) -> Result<(), Failure> {
         }
         None if io::stdout().is_terminal() && !args.trial.dry_run => {
             let failure = Failure::usage("an invitation is not shown on a terminal", "it contains secrets");
-            Err(failure.fix(format!(
-                "add `| ssh {} sudo reeve host join`, or --out FILE",
-                args.host
-            )))
+            Err(failure.fix(format!("add `| ssh {} sudo reeve host join`, or --out FILE", args.host)))
         }
         None => Ok(()),
     }
@@ -165,11 +162,7 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     if is_pending {
         let pending: serde_json::Value = serde_json::from_str(&read(&bootstrap)?).unwrap_or_default();
         if pending["cluster_id"] != cluster.cluster_id.as_str() {
-            let what = format!(
-                "{} is not the folder of cluster {}",
-                args.dir.display(),
-                cluster.cluster
-            );
+            let what = format!("{} is not the folder of cluster {}", args.dir.display(), cluster.cluster);
             let failure = Failure::usage(what, "the context names another cluster");
             return Err(failure.fix("choose the right one with --dir or --context"));
         }
@@ -185,25 +178,15 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
         let bound = common.bind.map(|ip| SocketAddr::new(ip, port).to_string());
         bound.unwrap_or_else(|| listen(None, advertised))
     });
-    let order = v1::CreateJoinTokenRequest {
-        role: v1::Role::Node.into(),
-        ..Default::default()
-    };
+    let order = v1::CreateJoinTokenRequest { role: v1::Role::Node.into(), ..Default::default() };
     let token = token(order, common, session).await?;
-    for id in cluster
-        .nodes
-        .iter()
-        .filter(|node| node.api_address == api)
-        .map(|node| node.id)
-    {
+    for id in cluster.nodes.iter().filter(|node| node.api_address == api).map(|node| node.id) {
         session.say(&format!(
             "node {id} has this address; if its data is lost, run `reeve cluster remove-node {id}` after the host has joined"
         ));
     }
     let (seeds, name) = (api_addresses(&cluster), cluster.cluster);
-    let http = common
-        .http
-        .map_or("127.0.0.1:7403".to_owned(), |http| http.to_string());
+    let http = common.http.map_or("127.0.0.1:7403".to_owned(), |http| http.to_string());
     let settings = toml! {
         cluster = name
         [listen]
@@ -225,25 +208,16 @@ fn first_node(args: &NodeArgs, root_key: String, session: &Session) -> Result<In
     let mut settings: Table =
         toml::from_str(&read(&config)?).with_context(|| config.display().to_string())?;
     settings.retain(|key, _| !matches!(key, "node_id" | "data_dir" | "identity" | "keys"));
-    let api = settings
-        .get("advertise")
-        .and_then(|table| table.get("api")?.as_str());
-    let first = api
-        .and_then(|api| host(api.rsplit_once(':')?.0).ok())
-        .unwrap_or_default();
+    let api = settings.get("advertise").and_then(|table| table.get("api")?.as_str());
+    let first = api.and_then(|api| host(api.rsplit_once(':')?.0).ok()).unwrap_or_default();
     if first != common.host {
         let why = format!("the cluster's first node, {first}, does not answer");
         let failure = Failure::new(Exit::Unavailable, format!("{} was not invited", common.host), why);
-        return Err(failure.fix(format!(
-            "invite {first} first; if it has joined, run `reeve doctor`"
-        )));
+        return Err(failure.fix(format!("invite {first} first; if it has joined, run `reeve doctor`")));
     }
     if let Some(toml::Value::Table(listen)) = settings.get_mut("listen") {
         for (key, value) in listen {
-            let port = value
-                .as_str()
-                .and_then(|at| at.parse::<SocketAddr>().ok())
-                .map(|at| at.port());
+            let port = value.as_str().and_then(|at| at.parse::<SocketAddr>().ok()).map(|at| at.port());
             let chosen = match key.as_str() {
                 "http" => common.http,
                 _ => common.bind.zip(port).map(SocketAddr::from),
@@ -299,9 +273,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
     let (host, port) = (common.host.clone(), i64::from(args.port));
     let listen = common.bind.or(ip).map_or("*".to_owned(), |ip| ip.to_string());
     let allowed: Vec<String> = args.allow.iter().map(Cidr::to_string).collect();
-    let http = common
-        .http
-        .map_or("127.0.0.1:7413".to_owned(), |http| http.to_string());
+    let http = common.http.map_or("127.0.0.1:7413".to_owned(), |http| http.to_string());
     let mut settings = toml! {
         name = name
         [registry]
@@ -309,12 +281,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
         [http]
         listen = http
     };
-    let Some(ExternalServer {
-        settings: external,
-        ca_pem: server_ca,
-        unused,
-    }) = external
-    else {
+    let Some(ExternalServer { settings: external, ca_pem: server_ca, unused }) = external else {
         settings.extend(toml! {
             [postgres]
             listen = listen
@@ -335,10 +302,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
         host = host
         listen = listen
     });
-    Ok(Invitation::new(
-        settings,
-        Role::ExternalAgent { token, server_ca },
-    ))
+    Ok(Invitation::new(settings, Role::ExternalAgent { token, server_ca }))
 }
 
 async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failure> {
@@ -388,11 +352,7 @@ async fn cluster(session: &Session) -> Result<v1::GetClusterResponse, Failure> {
 }
 
 fn api_addresses(cluster: &v1::GetClusterResponse) -> Vec<String> {
-    let mut addresses: Vec<String> = cluster
-        .nodes
-        .iter()
-        .map(|node| node.api_address.clone())
-        .collect();
+    let mut addresses: Vec<String> = cluster.nodes.iter().map(|node| node.api_address.clone()).collect();
     addresses.retain(|address| !address.is_empty());
     addresses.sort();
     addresses.dedup();
@@ -426,18 +386,12 @@ fn address(host: &str, port: u16) -> String {
 
 pub(super) fn host(text: &str) -> Result<String, String> {
     let text = text.trim().trim_end_matches('.').to_ascii_lowercase();
-    if let Ok(ip) = text
-        .trim_start_matches('[')
-        .trim_end_matches(']')
-        .parse::<IpAddr>()
-    {
+    if let Ok(ip) = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         return Ok(ip.to_string());
     }
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     match text.split('.').all(is_label) {
         true => Ok(text),
@@ -449,8 +403,7 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 
 fn name(text: &str) -> Result<String, String> {
     let name = Name::parse(&text.trim().to_ascii_lowercase());
-    name.map(|name| name.to_string())
-        .map_err(|error| error.to_string())
+    name.map(|name| name.to_string()).map_err(|error| error.to_string())
 }
 
 fn cidr(text: &str) -> Result<Cidr, String> {

@@ -79,11 +79,8 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         layout.root_key = absolute(path)?;
     }
     let program = reeve_local::program(service.program()).map_err(|error| {
-        Failure::error(
-            format!("{} is not installed", service.program()),
-            format!("{error:#}"),
-        )
-        .fix(format!("install the package {}", service.name()))
+        Failure::error(format!("{} is not installed", service.program()), format!("{error:#}"))
+            .fix(format!("install the package {}", service.name()))
     })?;
 
     let existing = existing_config(&layout.config, &invitation.settings)?;
@@ -93,11 +90,7 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         merge(&mut config, &layout.paths());
         config
     });
-    let host = Host {
-        layout,
-        program,
-        config,
-    };
+    let host = Host { layout, program, config };
     let is_member = host.is_member(&invitation.role)?;
     if !is_member {
         host.check_postgres(&invitation.role)?;
@@ -164,15 +157,9 @@ fn existing_config(path: &Path, invited: &Table) -> Result<Option<Table>, Failur
         return Ok(None);
     };
     let config: Table = toml::from_str(&text).with_context(|| format!("cannot read {}", path.display()))?;
-    match IDENTIFYING
-        .iter()
-        .find(|key| get(&config, key) != get(invited, key))
-    {
+    match IDENTIFYING.iter().find(|key| get(&config, key) != get(invited, key)) {
         Some(key) => Err(conflict(
-            format!(
-                "{} exists, and its `{key}` differs from the invitation's",
-                path.display()
-            ),
+            format!("{} exists, and its `{key}` differs from the invitation's", path.display()),
             "check that this is the right host; if the file is no longer needed, move it away",
         )),
         None => Ok(Some(config)),
@@ -219,10 +206,7 @@ impl Host {
         }
         if *is_primary {
             return Err(conflict(
-                format!(
-                    "this agent is its group's primary, but {} holds no data",
-                    data_dir.display()
-                ),
+                format!("this agent is its group's primary, but {} holds no data", data_dir.display()),
                 "mount its disk; or wait for a standby to take over (`reeve group get`), and invite it again",
             ));
         }
@@ -256,9 +240,7 @@ impl Host {
             )),
             None => {
                 // Some hosts keep /etc in git.
-                path.parent()
-                    .map(reeve_bootstrap::files::ignore_keys)
-                    .transpose()?;
+                path.parent().map(reeve_bootstrap::files::ignore_keys).transpose()?;
                 write(&path, key, self.layout.owner)
             }
         }
@@ -297,10 +279,8 @@ impl Host {
             }
         }
         if !holds_ca(&ca_file, pem) {
-            session.say(&format!(
-                "{} is kept, though it differs from the invitation's CA",
-                ca_file.display()
-            ));
+            session
+                .say(&format!("{} is kept, though it differs from the invitation's CA", ca_file.display()));
         }
         Ok(())
     }
@@ -315,18 +295,8 @@ impl Host {
         let data_dir = self.path("data_dir")?;
         fs::create_dir_all(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
         let (token, nodes_key) = match &invitation.role {
-            Role::FirstNode {
-                cert,
-                key,
-                ca,
-                bootstrap,
-                ..
-            } => {
-                for (setting, text) in [
-                    ("identity.cert", cert),
-                    ("identity.key", key),
-                    ("identity.ca", ca),
-                ] {
+            Role::FirstNode { cert, key, ca, bootstrap, .. } => {
+                for (setting, text) in [("identity.cert", cert), ("identity.key", key), ("identity.ca", ca)] {
                     write(&self.path(setting)?, text, None)?;
                 }
                 write(&data_dir.join("bootstrap.json"), bootstrap, None)?;
@@ -351,10 +321,7 @@ impl Host {
                 .stderr(Stdio::piped())
                 .spawn()?;
             // If it exits before it has read the token, its own error is the one to show.
-            let _ = child
-                .stdin
-                .take()
-                .map(|mut stdin| stdin.write_all(token.as_bytes()));
+            let _ = child.stdin.take().map(|mut stdin| stdin.write_all(token.as_bytes()));
             child.wait_with_output()
         };
         let output = run().with_context(|| format!("cannot run {}", self.program.display()))?;
@@ -362,10 +329,7 @@ impl Host {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
         let why = String::from_utf8_lossy(&output.stderr);
-        let failure = Failure::error(
-            "this host has not joined",
-            why.trim().trim_start_matches("Error: "),
-        );
+        let failure = Failure::error("this host has not joined", why.trim().trim_start_matches("Error: "));
         Err(failure.fix("run the command again, with a new invitation if this one is used or has expired"))
     }
 
@@ -382,9 +346,7 @@ fn systemctl(verb: &str, unit: &str) -> Result<(), Failure> {
         Err(error) => format!("cannot run systemctl: {error}"),
     };
     let failure = Failure::error(format!("this host has joined, but {unit} is not running"), why);
-    Err(failure.fix(format!(
-        "read `journalctl -u {unit}`, then run `systemctl enable --now {unit}`"
-    )))
+    Err(failure.fix(format!("read `journalctl -u {unit}`, then run `systemctl enable --now {unit}`")))
 }
 
 fn conflict(why: String, fix: &str) -> Failure {
@@ -401,9 +363,7 @@ fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
 fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read
-            .map(Some)
-            .with_context(|| format!("cannot read {}", path.display())),
+        read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
     }
 }
 
@@ -419,9 +379,6 @@ fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Failure> {
-    let written = AtomicWrite::new(path)
-        .owner(owner)
-        .create_folder()
-        .write(text.as_bytes());
+    let written = AtomicWrite::new(path).owner(owner).create_folder().write(text.as_bytes());
     Ok(written.with_context(|| format!("cannot write {}", path.display()))?)
 }

@@ -74,11 +74,8 @@ impl Layout {
             return Err(failure.fix("run it with sudo, or choose a folder of your own with --dir"));
         }
         let owner = id("-u", user).zip(id("-g", user)).ok_or_else(|| {
-            Failure::error(
-                format!("{name} was not set up"),
-                format!("there is no user {user}"),
-            )
-            .fix(format!("install the package {name}; see docs/guides/install.md"))
+            Failure::error(format!("{name} was not set up"), format!("there is no user {user}"))
+                .fix(format!("install the package {name}; see docs/guides/install.md"))
         })?;
         Ok(Layout {
             service,
@@ -136,9 +133,7 @@ impl Layout {
             // An agent that runs as root starts PostgreSQL as another user, who must get to its data directory.
             let mode = if self.owner.is_some() { 0o700 } else { 0o711 };
             DirBuilder::new().recursive(true).mode(mode).create(dir)?;
-            let is_empty = fs::read_dir(dir)?
-                .flatten()
-                .all(|entry| entry.file_name() == "lost+found");
+            let is_empty = fs::read_dir(dir)?.flatten().all(|entry| entry.file_name() == "lost+found");
             match self.owner {
                 Some((uid, gid)) if is_empty => chown(dir, Some(uid), Some(gid)),
                 _ => io::Result::Ok(()),

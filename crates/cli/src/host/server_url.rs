@@ -44,17 +44,12 @@ impl ServerUrl {
     /// Takes a URL, `[USER@]HOST[:PORT]`, or libpq's `host=… user=…`.
     pub fn parse(text: &str) -> Result<ServerUrl, Error> {
         let text = text.trim().trim_matches(['"', '\'']);
-        let is_keywords = text
-            .find(['=', ':', '?', '@'])
-            .is_some_and(|at| text[at..].starts_with('='));
+        let is_keywords = text.find(['=', ':', '?', '@']).is_some_and(|at| text[at..].starts_with('='));
         let parameters = match is_keywords {
             true => pairs(text.split_whitespace()).map(unquote).collect(),
             false => of_url(text)?,
         };
-        if parameters
-            .iter()
-            .any(|(key, value)| key == "password" && !value.is_empty())
-        {
+        if parameters.iter().any(|(key, value)| key == "password" && !value.is_empty()) {
             return Err(Error::Password);
         }
         let mut url = ServerUrl::default();
@@ -112,20 +107,13 @@ fn of_url(text: &str) -> Result<Parameters, Error> {
     }
     let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
     if address.contains(',') {
-        return Err(Error::Invalid(
-            "it names several hosts; give the one address that follows the primary",
-        ));
+        return Err(Error::Invalid("it names several hosts; give the one address that follows the primary"));
     }
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, port),
         _ => (address, ""),
     };
-    let parts = [
-        ("host", host),
-        ("port", port),
-        ("user", user),
-        ("dbname", database),
-    ];
+    let parts = [("host", host), ("port", port), ("user", user), ("dbname", database)];
     let all = parts.into_iter().chain(pairs(query.split('&')));
     all.map(|(key, value)| {
         let value = percent_decode_str(value).decode_utf8();
@@ -151,52 +139,17 @@ mod tests {
     #[test]
     fn the_forms_of_consoles_are_read() {
         for (typed, host, port, user) in [
-            (
-                "postgres://admin@db.example:6000",
-                "db.example",
-                Some(6000),
-                Some("admin"),
-            ),
-            (
-                " 'PostgreSQL://Admin:@DB.example./' ",
-                "db.example",
-                None,
-                Some("Admin"),
-            ),
-            (
-                "postgresql://a%40srv@srv.example/postgres?sslmode=require",
-                "srv.example",
-                None,
-                Some("a@srv"),
-            ),
-            (
-                "postgres://a+b@srv@srv.example:5432",
-                "srv.example",
-                Some(5432),
-                Some("a+b@srv"),
-            ),
-            (
-                "jdbc:postgresql://db:1/postgres?user=a@srv&ssl=true",
-                "db",
-                Some(1),
-                Some("a@srv"),
-            ),
-            (
-                "postgres://admin@[FD00::1]:5433",
-                "fd00::1",
-                Some(5433),
-                Some("admin"),
-            ),
+            ("postgres://admin@db.example:6000", "db.example", Some(6000), Some("admin")),
+            (" 'PostgreSQL://Admin:@DB.example./' ", "db.example", None, Some("Admin")),
+            ("postgresql://a%40srv@srv.example/postgres?sslmode=require", "srv.example", None, Some("a@srv")),
+            ("postgres://a+b@srv@srv.example:5432", "srv.example", Some(5432), Some("a+b@srv")),
+            ("jdbc:postgresql://db:1/postgres?user=a@srv&ssl=true", "db", Some(1), Some("a@srv")),
+            ("postgres://admin@[FD00::1]:5433", "fd00::1", Some(5433), Some("admin")),
             ("[fd00::1]", "fd00::1", None, None),
             ("fd00::1", "fd00::1", None, None),
             ("db.example:5432", "db.example", Some(5432), None),
             ("admin@10.0.0.7", "10.0.0.7", None, Some("admin")),
-            (
-                "host=db.example port=1 user='a@srv' sslmode=require",
-                "db.example",
-                Some(1),
-                Some("a@srv"),
-            ),
+            ("host=db.example port=1 user='a@srv' sslmode=require", "db.example", Some(1), Some("a@srv")),
         ] {
             let expected = ServerUrl {
                 host: host.to_owned(),
@@ -229,10 +182,7 @@ mod tests {
             ("postgres://admin@", "no host"),
         ] {
             let error = ServerUrl::parse(typed).unwrap_err().to_string();
-            assert!(
-                error.contains(why) && !error.contains("hunter2"),
-                "{typed}: {error}"
-            );
+            assert!(error.contains(why) && !error.contains("hunter2"), "{typed}: {error}");
         }
     }
 }

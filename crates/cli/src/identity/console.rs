@@ -39,19 +39,10 @@ impl Show for Link {
 }
 
 pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
-    let request = session.ask(v1::CreateSignInLinkRequest {
-        ttl: Some(wire_duration(args.ttl)),
-    });
-    let created = session
-        .api()?
-        .identities()
-        .create_sign_in_link(request)
-        .await?
-        .into_inner();
-    let link = Link {
-        url: format!("{}{}", created.url, created.token),
-        expire_time: time(created.expire_time),
-    };
+    let request = session.ask(v1::CreateSignInLinkRequest { ttl: Some(wire_duration(args.ttl)) });
+    let created = session.api()?.identities().create_sign_in_link(request).await?.into_inner();
+    let link =
+        Link { url: format!("{}{}", created.url, created.token), expire_time: time(created.expire_time) };
     let until = to_the_second(&link.expire_time);
     session.say(&format!("this link signs you in once, until {until}"));
     session.print(&link)?;
@@ -67,18 +58,10 @@ pub(super) fn open_browser(url: &str, session: &Session) {
     if !session.is_watched() || !(url.starts_with("https://") || url.starts_with("http://")) {
         return;
     }
-    let usual = if cfg!(target_os = "macos") {
-        "open"
-    } else {
-        "xdg-open"
-    };
+    let usual = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let program = std::env::var_os("BROWSER").unwrap_or_else(|| usual.into());
     let mut command = Command::new(program);
-    command
-        .arg(url)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match command.spawn() {
         Ok(mut browser) => drop(std::thread::spawn(move || browser.wait())),
         Err(_) => session.say("no browser could be started; open the link yourself"),

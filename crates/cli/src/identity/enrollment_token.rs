@@ -60,12 +60,7 @@ struct Create {
     #[arg(long, requires = "oidc_issuer", value_name = "FILE")]
     oidc_jwks_file: Option<PathBuf>,
     /// The CA of the issuer's HTTPS server, if it is not a public one (PEM)
-    #[arg(
-        long,
-        requires = "oidc_issuer",
-        conflicts_with = "oidc_jwks_file",
-        value_name = "FILE"
-    )]
+    #[arg(long, requires = "oidc_issuer", conflicts_with = "oidc_jwks_file", value_name = "FILE")]
     oidc_ca_file: Option<PathBuf>,
     #[command(flatten)]
     trial: DryRunArgs,
@@ -102,10 +97,7 @@ pub async fn run(args: EnrollmentTokenArgs, session: &Session) -> Result<(), Fai
 
 async fn create(args: Create, session: &Session) -> Result<(), Failure> {
     let read = |file: Option<&Path>| file.map_or(Ok(String::new()), files::read_text);
-    let (jwks, ca_pem) = (
-        read(args.oidc_jwks_file.as_deref())?,
-        read(args.oidc_ca_file.as_deref())?,
-    );
+    let (jwks, ca_pem) = (read(args.oidc_jwks_file.as_deref())?, read(args.oidc_ca_file.as_deref())?);
     let role = match args.role {
         Role::Service => v1::Role::Service,
         Role::Operator => v1::Role::Operator,
@@ -123,28 +115,14 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         }),
         validate_only: args.trial.dry_run,
     });
-    let created = session
-        .api()?
-        .identities()
-        .create_enrollment_token(request)
-        .await?
-        .into_inner();
+    let created = session.api()?.identities().create_enrollment_token(request).await?.into_inner();
     let details = Token::from(created.enrollment_token.unwrap_or_default());
     let (id, principal) = (details.id.clone(), details.principal_id.clone());
-    let result = NewToken {
-        token: created.token,
-        details,
-    };
+    let result = NewToken { token: created.token, details };
     if args.trial.dry_run {
-        return dry_run::tell(
-            session,
-            format!("a token for {principal} would be created"),
-            result,
-        );
+        return dry_run::tell(session, format!("a token for {principal} would be created"), result);
     }
-    session.say(&format!(
-        "token {id} enrolls {principal} until it is revoked; it is not shown again"
-    ));
+    session.say(&format!("token {id} enrolls {principal} until it is revoked; it is not shown again"));
     session.print(&result)
 }
 
@@ -154,18 +132,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
         page_size: reeve_domain::identity::enrollment::TOKENS_MAX as u32,
         ..Default::default()
     });
-    let page = session
-        .api()?
-        .identities()
-        .list_enrollment_tokens(request)
-        .await?
-        .into_inner();
+    let page = session.api()?.identities().list_enrollment_tokens(request).await?.into_inner();
     let mut tokens: Vec<Token> = page.enrollment_tokens.into_iter().map(Token::from).collect();
     tokens.sort_by_key(|token| (token.principal_id.clone(), token.create_time.clone()));
-    session.print(&Tokens {
-        tokens,
-        freshness: Freshness::of(page.freshness),
-    })
+    session.print(&Tokens { tokens, freshness: Freshness::of(page.freshness) })
 }
 
 async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
@@ -177,14 +147,9 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     });
-    session
-        .api()?
-        .identities()
-        .revoke_enrollment_token(request)
-        .await?;
+    session.api()?.identities().revoke_enrollment_token(request).await?;
     session.say("replicas that have enrolled keep their access; `reeve principal revoke` ends it");
-    args.trial
-        .print(session, format!("token {id} would be revoked"), Revoked { id })
+    args.trial.print(session, format!("token {id} would be revoked"), Revoked { id })
 }
 
 #[derive(Serialize)]
@@ -267,10 +232,7 @@ impl Show for Tokens {
                 token.id.clone(),
                 token.principal_id.clone(),
                 if token.outdated { "root replaced" } else { "active" }.to_owned(),
-                token
-                    .last_use_time
-                    .as_deref()
-                    .map_or("never".to_owned(), to_the_second),
+                token.last_use_time.as_deref().map_or("never".to_owned(), to_the_second),
                 token.oidc_subjects.join(","),
                 token.oidc_issuer.clone(),
                 match token.tenant_ids.is_empty() {

@@ -56,10 +56,7 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
 
     let request = session.ask(v1::StartDeviceSignInRequest {});
     let started = api.identities().start_device_sign_in(request).await?.into_inner();
-    session.complain(&format!(
-        "Open {} and confirm the code {}",
-        started.url, started.user_code
-    ));
+    session.complain(&format!("Open {} and confirm the code {}", started.url, started.user_code));
     if !args.no_browser {
         open_browser(&started.url, session);
     }
@@ -91,11 +88,7 @@ async fn wait(
     own: &KeyRequest,
     session: &Session,
 ) -> Result<v1::FinishDeviceSignInResponse, Failure> {
-    let mut interval = started
-        .interval
-        .as_ref()
-        .and_then(time::length)
-        .unwrap_or(INTERVAL);
+    let mut interval = started.interval.as_ref().and_then(time::length).unwrap_or(INTERVAL);
     let ttl = started.ttl.as_ref().and_then(time::length).unwrap_or_default();
     let deadline = Instant::now() + ttl.min(session.wait_timeout());
     while Instant::now() < deadline {
@@ -104,11 +97,7 @@ async fn wait(
             token: started.token.clone(),
             csr_pem: own.csr_pem.clone(),
         });
-        let answer = api
-            .identities()
-            .finish_device_sign_in(request)
-            .await?
-            .into_inner();
+        let answer = api.identities().finish_device_sign_in(request).await?.into_inner();
         if answer.session.is_some() {
             return Ok(answer);
         }
@@ -116,11 +105,7 @@ async fn wait(
             interval += INTERVAL;
         }
     }
-    let failure = Failure::new(
-        Exit::TimedOut,
-        "you are not signed in",
-        "the code was not confirmed in time",
-    );
+    let failure = Failure::new(Exit::TimedOut, "you are not signed in", "the code was not confirmed in time");
     Err(failure.fix("run `reeve login` again"))
 }
 
@@ -132,16 +117,9 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
         (Some(name), _) => name,
         (None, Some((name, context))) if is_from_login(&context.cert) => name.clone(),
         (None, Some((name, _))) => format!("{name}-sso"),
-        (None, None) => session
-            .flags()
-            .context
-            .clone()
-            .unwrap_or_else(|| "sso".to_owned()),
+        (None, None) => session.flags().context.clone().unwrap_or_else(|| "sso".to_owned()),
     };
-    if Path::new(&name)
-        .file_name()
-        .is_none_or(|last| last != name.as_str())
-    {
+    if Path::new(&name).file_name().is_none_or(|last| last != name.as_str()) {
         return Err(Failure::usage(
             format!("{name:?} cannot name a context"),
             "it must also be a folder's name",
@@ -153,10 +131,7 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
     let has_files = cert.exists() || key.exists() || ca.exists();
     if (has_files && !is_from_login(&cert)) || replaced.is_some_and(|context| !is_from_login(&context.cert)) {
         let what = format!("context {name} was not replaced");
-        let why = format!(
-            "it, or {}, holds an identity that is not from `reeve login`",
-            dir.display()
-        );
+        let why = format!("it, or {}, holds an identity that is not from `reeve login`", dir.display());
         return Err(Failure::usage(what, why).fix("choose another --name"));
     }
     let known: Option<&Context> = replaced.or(current.as_ref().map(|(_, context)| context));
@@ -166,20 +141,13 @@ fn target(name: Option<String>, session: &Session) -> Result<Target, Failure> {
     };
     let root = session.flags().ca.as_ref().or(known.map(|context| &context.ca));
     let Some((nodes, root)) = nodes.zip(root) else {
-        let failure = Failure::usage(
-            "no cluster is selected",
-            "a first sign-in needs a node and the root certificate",
-        );
+        let failure =
+            Failure::usage("no cluster is selected", "a first sign-in needs a node and the root certificate");
         return Err(failure.fix("ask an admin for both, and pass --nodes host:port --ca FILE"));
     };
     let root_pem = fs::read_to_string(root)
         .map_err(|error| Failure::error(format!("{} cannot be read", root.display()), error.to_string()))?;
-    Ok(Target {
-        name,
-        nodes,
-        root_pem,
-        dir,
-    })
+    Ok(Target { name, nodes, root_pem, dir })
 }
 
 /// Certificate, key and root.

@@ -61,17 +61,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let mut sessions = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = session.ask(v1::ListSessionsRequest {
-            page_size: 1000,
-            page_token,
-            read: None,
-        });
-        let page = session
-            .api()?
-            .identities()
-            .list_sessions(request)
-            .await?
-            .into_inner();
+        let request = session.ask(v1::ListSessionsRequest { page_size: 1000, page_token, read: None });
+        let page = session.api()?.identities().list_sessions(request).await?.into_inner();
         sessions.extend(page.sessions.into_iter().map(SignIn::from));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -100,10 +91,7 @@ async fn end(args: End, session: &Session) -> Result<(), Failure> {
 pub async fn logout(args: Logout, session: &Session) -> Result<(), Failure> {
     let (_, credentials) = session.endpoints()?;
     if !args.all && !matches!(credentials.spiffe().kind(), Kind::Sso(_)) {
-        let failure = Failure::usage(
-            "you are not signed in",
-            "this context has an enrolled certificate",
-        );
+        let failure = Failure::usage("you are not signed in", "this context has an enrolled certificate");
         return Err(failure.fix("`reeve logout --all` ends your browser sessions"));
     }
     let request = session.ask(v1::SignOutRequest { all: args.all });
@@ -112,9 +100,7 @@ pub async fn logout(args: Logout, session: &Session) -> Result<(), Failure> {
         true => "every session of yours",
         false => "your session",
     };
-    session.print(&Ended {
-        ended: ended.to_owned(),
-    })
+    session.print(&Ended { ended: ended.to_owned() })
 }
 
 #[derive(Serialize)]

@@ -92,12 +92,7 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         ttl: Some(wire_duration(args.ttl)),
         validate_only: args.trial.dry_run,
     });
-    let created = session
-        .api()?
-        .identities()
-        .create_api_token(request)
-        .await?
-        .into_inner();
+    let created = session.api()?.identities().create_api_token(request).await?.into_inner();
     let details = Token::from(created.api_token.unwrap_or_default());
     let until = to_the_second(&details.expire_time);
     if args.trial.dry_run {
@@ -105,27 +100,15 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
         return dry_run::tell(session, would, details);
     }
     session.say(&format!("valid until {until}; it is not shown again"));
-    session.print(&NewToken {
-        token: created.token,
-        details,
-    })
+    session.print(&NewToken { token: created.token, details })
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let mut tokens = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = session.ask(v1::ListApiTokensRequest {
-            page_size: 1000,
-            page_token,
-            read: None,
-        });
-        let page = session
-            .api()?
-            .identities()
-            .list_api_tokens(request)
-            .await?
-            .into_inner();
+        let request = session.ask(v1::ListApiTokensRequest { page_size: 1000, page_token, read: None });
+        let page = session.api()?.identities().list_api_tokens(request).await?.into_inner();
         tokens.extend(page.api_tokens.into_iter().map(Token::from));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -144,14 +127,8 @@ async fn revoke(args: Revoke, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     });
-    let revoked = session
-        .api()?
-        .identities()
-        .revoke_api_token(request)
-        .await?
-        .into_inner();
-    args.trial
-        .print(session, would, Token::from(revoked.api_token.unwrap_or_default()))
+    let revoked = session.api()?.identities().revoke_api_token(request).await?.into_inner();
+    args.trial.print(session, would, Token::from(revoked.api_token.unwrap_or_default()))
 }
 
 #[derive(Serialize)]
@@ -242,14 +219,7 @@ impl Show for Tokens {
                 token.tenants(),
             ]
         };
-        let head = [
-            col("NAME"),
-            col("ROLE"),
-            col("STATE"),
-            col("EXPIRES"),
-            cut("CREATOR"),
-            wide("TENANTS"),
-        ];
+        let head = [col("NAME"), col("ROLE"), col("STATE"), col("EXPIRES"), cut("CREATOR"), wide("TENANTS")];
         table(head, self.tokens.iter().map(row))
     }
 }

@@ -98,15 +98,8 @@ async fn findings(args: &ReportArgs, session: &Session) -> Result<Report, Failur
             include_closed: args.closed,
             ..Default::default()
         };
-        let answer = session
-            .api()?
-            .databases()
-            .list_findings(session.ask(request))
-            .await?
-            .into_inner();
-        report
-            .findings
-            .extend(answer.findings.into_iter().map(Into::into));
+        let answer = session.api()?.databases().list_findings(session.ask(request)).await?.into_inner();
+        report.findings.extend(answer.findings.into_iter().map(Into::into));
         report.audited = answer.audited.into_iter().map(Into::into).collect();
         report.freshness = Some(Freshness::of(answer.freshness));
         page_token = answer.next_page_token;
@@ -134,12 +127,9 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     if !unseen.is_empty() {
         let what = format!("not checked recently: {}", unseen.join(", "));
         let fix = "check with `reeve group ls` that the agent and its PostgreSQL are running";
-        return Err(Failure::new(
-            Exit::Found,
-            what,
-            "isolation is unverified until the check has run",
-        )
-        .fix(fix));
+        return Err(
+            Failure::new(Exit::Found, what, "isolation is unverified until the check has run").fix(fix)
+        );
     }
     Ok(())
 }
@@ -239,11 +229,7 @@ async fn scan_one(
 
 async fn begin(request: v1::ScanIsolationRequest, session: &Session) -> Result<v1::Operation, Failure> {
     let stays = format!("{} was not scanned", request.tenant);
-    let answer = session
-        .api()?
-        .databases()
-        .scan_isolation(session.ask(request))
-        .await;
+    let answer = session.api()?.databases().scan_isolation(session.ask(request)).await;
     let answer = answer.map_err(|status| Failure::from(status).doing(stays))?;
     let operation = answer.into_inner().operation;
     operation.ok_or_else(|| Failure::error("the registry returned no operation", "its answer is incomplete"))

@@ -47,18 +47,9 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     // After the scans: what they let open is in it.
     let report = findings(&ReportArgs::default(), session).await?;
     let suites = [
-        Suite {
-            name: "instances",
-            cases: instances(&report),
-        },
-        Suite {
-            name: "findings",
-            cases: open_findings(&report),
-        },
-        Suite {
-            name: "tenants",
-            cases: scanned,
-        },
+        Suite { name: "instances", cases: instances(&report) },
+        Suite { name: "findings", cases: open_findings(&report) },
+        Suite { name: "tenants", cases: scanned },
     ];
     if let Some(path) = &args.junit {
         let document = junit::document("reeve isolation", &suites).map_err(failed(path))?;
@@ -83,21 +74,14 @@ fn forget(path: &Path) -> std::io::Result<()> {
         verdict: Verdict::Unproved("it was interrupted, or failed before its first case".to_owned()),
         seen: Vec::new(),
     };
-    let begun = [Suite {
-        name: "run",
-        cases: vec![run],
-    }];
+    let begun = [Suite { name: "run", cases: vec![run] }];
     std::fs::write(path, junit::document("reeve isolation", &begun)?)
 }
 
 fn verdict(suites: &[Suite]) -> Result<(), Failure> {
     let all: usize = suites.iter().map(|suite| suite.cases.len()).sum();
     let bad: usize = suites.iter().map(Suite::bad).sum();
-    let empty: Vec<&str> = suites
-        .iter()
-        .filter(|s| s.cases.is_empty())
-        .map(|s| s.name)
-        .collect();
+    let empty: Vec<&str> = suites.iter().filter(|s| s.cases.is_empty()).map(|s| s.name).collect();
     if bad > 0 {
         let what = format!("{bad} of {all} cases did not pass");
         let fix = "docs/isolation.md explains each rule and how to fix it";
@@ -105,11 +89,7 @@ fn verdict(suites: &[Suite]) -> Result<(), Failure> {
     }
     if !empty.is_empty() {
         let what = format!("nothing was checked: {}", empty.join(", "));
-        return Err(Failure::new(
-            Exit::Found,
-            what,
-            "isolation is unverified until the check has run",
-        ));
+        return Err(Failure::new(Exit::Found, what, "isolation is unverified until the check has run"));
     }
     Ok(())
 }
@@ -122,19 +102,14 @@ fn instances(report: &Report) -> Vec<Case> {
             true => Verdict::Passed,
             false => Verdict::Unproved("no isolation check has completed in the last 3 min".to_owned()),
         },
-        seen: (one.not_checked.iter())
-            .map(|rule| format!("not checked: {rule}"))
-            .collect(),
+        seen: (one.not_checked.iter()).map(|rule| format!("not checked: {rule}")).collect(),
     };
     report.audited.iter().map(case).collect()
 }
 
 /// Each that is open, or that none is.
 fn open_findings(report: &Report) -> Vec<Case> {
-    let open = report
-        .findings
-        .iter()
-        .filter(|finding| finding.close_time.is_empty());
+    let open = report.findings.iter().filter(|finding| finding.close_time.is_empty());
     let mut cases: Vec<Case> = open
         .map(|finding| Case {
             name: format!("{} {}", finding.id, finding.rule),
@@ -157,24 +132,13 @@ fn open_findings(report: &Report) -> Vec<Case> {
 /// A tenant's scan. One that could not be made is a case, too, and the others go on, unless somebody left.
 async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure> {
     let began = Instant::now();
-    let scanned = scan_one(
-        &tenant,
-        SchedulingArgs::queued(),
-        reeve_client::request_id(),
-        session,
-    )
-    .await;
+    let scanned = scan_one(&tenant, SchedulingArgs::queued(), reeve_client::request_id(), session).await;
     let (verdict, seen) = match scanned {
         Ok(scan) => verdict_of(scan),
         Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
         Err(failure) => (Verdict::Unproved(failure.to_string()), Vec::new()),
     };
-    Ok(Case {
-        name: tenant,
-        seconds: began.elapsed().as_secs_f64(),
-        verdict,
-        seen,
-    })
+    Ok(Case { name: tenant, seconds: began.elapsed().as_secs_f64(), verdict, seen })
 }
 
 /// A refusal between two successes is a pass, what was found is a failure, and all else proves nothing.
@@ -216,35 +180,19 @@ impl Cases {
                     Verdict::Failed(why) => ("failed", why.clone()),
                     Verdict::Unproved(why) => ("unproved", why.clone()),
                 };
-                Row {
-                    suite: suite.name,
-                    name: case.name.clone(),
-                    verdict,
-                    why,
-                    seen: case.seen.clone(),
-                }
+                Row { suite: suite.name, name: case.name.clone(), verdict, why, seen: case.seen.clone() }
             })
         });
-        Cases {
-            cases: rows.collect(),
-        }
+        Cases { cases: rows.collect() }
     }
 }
 
 impl Show for Cases {
     fn page(&self) -> Page {
         let row = |one: &Row| {
-            vec![
-                one.suite.to_owned(),
-                one.name.clone(),
-                one.verdict.to_uppercase(),
-                one.why.clone(),
-            ]
+            vec![one.suite.to_owned(), one.name.clone(), one.verdict.to_uppercase(), one.why.clone()]
         };
-        table(
-            [col("SUITE"), col("CASE"), col("VERDICT"), wrap("WHY")],
-            self.cases.iter().map(row),
-        )
+        table([col("SUITE"), col("CASE"), col("VERDICT"), wrap("WHY")], self.cases.iter().map(row))
     }
 }
 
@@ -253,16 +201,8 @@ mod tests {
     use super::*;
 
     fn suite(name: &'static str, verdicts: Vec<Verdict>) -> Suite {
-        let case = |verdict| Case {
-            name: "x".into(),
-            seconds: 0.0,
-            verdict,
-            seen: Vec::new(),
-        };
-        Suite {
-            name,
-            cases: verdicts.into_iter().map(case).collect(),
-        }
+        let case = |verdict| Case { name: "x".into(), seconds: 0.0, verdict, seen: Vec::new() };
+        Suite { name, cases: verdicts.into_iter().map(case).collect() }
     }
 
     #[test]

@@ -85,13 +85,10 @@ impl Show for Keys {
                 key.needed_by.join(", "),
             ]
         };
-        let mut facts = vec![
-            ("provider", self.provider.clone()),
-            ("keep in a safe", self.keep_in_safe.clone()),
-        ];
+        let mut facts =
+            vec![("provider", self.provider.clone()), ("keep in a safe", self.keep_in_safe.clone())];
         facts.extend(
-            self.rotate_every_seconds
-                .map(|_| ("next rotation", to_the_second(&self.next_rotation_time))),
+            self.rotate_every_seconds.map(|_| ("next rotation", to_the_second(&self.next_rotation_time))),
         );
         facts.extend(self.waiting_for.iter().map(|what| ("waiting for", what.clone())));
         facts.extend(self.key_files.iter().map(|file| ("remove", file.clone())));

@@ -124,12 +124,7 @@ pub async fn run(args: Key, session: &Session) -> Result<(), Failure> {
                 validate_only: args.change.trial.dry_run,
             };
             let response = session.api()?.keys().rotate_key(session.ask(request)).await;
-            finish(
-                session,
-                &args.change,
-                response.map_err(refused)?.into_inner().generation,
-            )
-            .await
+            finish(session, &args.change, response.map_err(refused)?.into_inner().generation).await
         }
         Verb::Retire(args) => {
             let request = v1::RetireKeyRequest {
@@ -139,12 +134,7 @@ pub async fn run(args: Key, session: &Session) -> Result<(), Failure> {
                 validate_only: args.change.trial.dry_run,
             };
             let response = session.api()?.keys().retire_key(session.ask(request)).await;
-            finish(
-                session,
-                &args.change,
-                response.map_err(refused)?.into_inner().generation,
-            )
-            .await
+            finish(session, &args.change, response.map_err(refused)?.into_inner().generation).await
         }
         Verb::Schedule(args) => {
             let request = v1::SetKeyScheduleRequest {
@@ -163,11 +153,7 @@ pub async fn run(args: Key, session: &Session) -> Result<(), Failure> {
                 reason: args.reason,
                 validate_only: args.trial.dry_run,
             };
-            let response = session
-                .api()?
-                .keys()
-                .cancel_key_change(session.ask(request))
-                .await;
+            let response = session.api()?.keys().cancel_key_change(session.ask(request)).await;
             response.map_err(refused)?;
             show(session, args.trial.dry_run).await
         }
@@ -189,12 +175,7 @@ async fn list(session: &Session) -> Result<v1::ListKeysResponse, Failure> {
 
 /// Whether a new node needs the root.key that the cluster was created with.
 pub(crate) async fn needs_first_file(session: &Session) -> Result<bool, Failure> {
-    match session
-        .api()?
-        .keys()
-        .list_keys(session.ask(v1::ListKeysRequest {}))
-        .await
-    {
+    match session.api()?.keys().list_keys(session.ask(v1::ListKeysRequest {})).await {
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(true),
         response => Ok(response?.into_inner().first_file),
     }
@@ -220,11 +201,7 @@ async fn wait(session: &Session, generation: u64) -> Result<v1::ListKeysResponse
     loop {
         match list(session).await {
             Ok(keys) if keys.generation < generation && keys.pending_generation != generation => {
-                return Err(Failure::new(
-                    Exit::RolledBack,
-                    NOT_CHANGED,
-                    "the change was cancelled",
-                ));
+                return Err(Failure::new(Exit::RolledBack, NOT_CHANGED, "the change was cancelled"));
             }
             Ok(keys) if keys.waiting_for.is_empty() => return Ok(keys),
             Ok(keys) => {

@@ -110,12 +110,7 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
         key: args.key_name.unwrap_or_default(),
         secret_file: args.secret_file.or(default_file).unwrap_or_default(),
         address: args.address.unwrap_or_default(),
-        ca_pem: args
-            .ca_file
-            .as_ref()
-            .map(read_ca)
-            .transpose()?
-            .unwrap_or_default(),
+        ca_pem: args.ca_file.as_ref().map(read_ca).transpose()?.unwrap_or_default(),
         ca_file: args.node_ca_file.unwrap_or_default(),
         namespace: args.namespace.unwrap_or_default(),
         mount: args.mount.unwrap_or_default(),
@@ -143,10 +138,7 @@ pub(super) async fn run(args: Provider, session: &Session) -> Result<(), Failure
     if left.is_empty() {
         return Ok(());
     }
-    let failure = Failure::new(
-        Exit::Found,
-        "the provider was changed, but a key is still on a node's disk",
-        left,
-    );
+    let failure =
+        Failure::new(Exit::Found, "the provider was changed, but a key is still on a node's disk", left);
     Err(failure.fix("keep the recovery key in your safe, and remove these files with `shred -u`"))
 }

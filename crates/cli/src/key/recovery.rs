@@ -103,10 +103,7 @@ pub(super) async fn open_current(session: &Session, file: KeyFile) -> Result<Key
     }
     match keys.kid() == current.root_key_id {
         true => Ok(keys),
-        false => Err(wrong(format!(
-            "the cluster's root key is {}",
-            current.root_key_id
-        ))),
+        false => Err(wrong(format!("the cluster's root key is {}", current.root_key_id))),
     }
 }
 
@@ -125,10 +122,7 @@ pub(super) async fn create(args: Recovery, session: &Session) -> Result<(), Fail
             Failure::new(Exit::Conflict, format!("{out} exists already"), "").fix("name another file")
         );
     }
-    let new = written
-        .clone()
-        .map_or_else(RecoveryKey::generate, Ok)
-        .map_err(locked)?;
+    let new = written.clone().map_or_else(RecoveryKey::generate, Ok).map_err(locked)?;
     let send = async |validate_only| {
         let request = v1::SetRecoveryKeyRequest {
             proof: keys.proof(&recovery_subject(&new.public())),
@@ -170,11 +164,7 @@ fn written_before(path: &Path, text_of: impl Fn(&RecoveryKey) -> Zeroizing<Strin
 
 /// The key is on the disk before the cluster depends on it.
 fn write_new(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut file = std::fs::File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -201,11 +191,7 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
             older_ids.join(", ")
         ));
     }
-    session.print(&Done {
-        file: args.file.display().to_string(),
-        root_key: keys.kid(),
-        verb: "opens",
-    })
+    session.print(&Done { file: args.file.display().to_string(), root_key: keys.kid(), verb: "opens" })
 }
 
 /// The reason and the fix, if a file's recovery key is newer than the cluster's. `ids` are the file's, newest first.
@@ -226,22 +212,14 @@ pub(super) fn newer_than_cluster(path: &Path, ids: &[String], wanted: &str) -> O
 pub(super) async fn export(args: Export, session: &Session) -> Result<(), Failure> {
     let (current, file) = (fetch(session).await?, args.out.display().to_string());
     if current.ring_json.is_empty() {
-        let failure = Failure::new(
-            Exit::Conflict,
-            "there is no key ring yet",
-            "the keys were never changed",
-        );
+        let failure = Failure::new(Exit::Conflict, "there is no key ring yet", "the keys were never changed");
         return Err(failure.fix("give root.key to the offline commands"));
     }
     let is_ring = |bytes: &[u8]| serde_json::from_slice::<Ring>(bytes).is_ok();
     files::ensure_replaceable(&args.out, "a key ring", is_ring)
         .and_then(|()| files::write_secret(&args.out, &current.ring_json))
         .map_err(|error| Failure::error(format!("{file} was not written"), error.to_string()))?;
-    session.print(&Done {
-        file,
-        root_key: current.root_key_id,
-        verb: "holds",
-    })
+    session.print(&Done { file, root_key: current.root_key_id, verb: "holds" })
 }
 
 #[derive(Serialize)]
@@ -254,10 +232,6 @@ struct Done {
 
 impl Show for Done {
     fn page(&self) -> Page {
-        format!(
-            "{} {} the current key ring (root key {})",
-            self.file, self.verb, self.root_key
-        )
-        .into()
+        format!("{} {} the current key ring (root key {})", self.file, self.verb, self.root_key).into()
     }
 }

@@ -85,20 +85,15 @@ pub async fn run(args: Maintain, session: &Session) -> Result<(), Failure> {
 }
 
 async fn get(session: &Session, id: &str) -> Result<v1::Maintenance, Failure> {
-    let request = v1::GetMaintenanceRequest {
-        maintenance: id.to_ascii_lowercase(),
-        read: None,
-    };
+    let request = v1::GetMaintenanceRequest { maintenance: id.to_ascii_lowercase(), read: None };
     let mut client = session.api()?.maintenance();
     let response = client.get_maintenance(session.ask(request)).await?;
     Ok(response.into_inner().maintenance.unwrap_or_default())
 }
 
 async fn list(session: &Session, tenant: Option<String>) -> Result<(), Failure> {
-    let request = v1::ListMaintenanceRequest {
-        tenant: tenant.unwrap_or_default().to_ascii_lowercase(),
-        read: None,
-    };
+    let request =
+        v1::ListMaintenanceRequest { tenant: tenant.unwrap_or_default().to_ascii_lowercase(), read: None };
     let mut client = session.api()?.maintenance();
     let response = client.list_maintenance(session.ask(request)).await?.into_inner();
     session.print(&Runs {
@@ -132,9 +127,7 @@ async fn retry(Manage { run, answer }: Manage, session: &Session) -> Result<(), 
     let mut client = session.api()?.maintenance();
     let response = client.retry_maintenance(session.ask(request)).await?;
     let run = response.into_inner().maintenance.unwrap_or_default();
-    answer
-        .show(session, format!("{} would be retried", run.id), run)
-        .await
+    answer.show(session, format!("{} would be retried", run.id), run).await
 }
 
 impl AnswerArgs {

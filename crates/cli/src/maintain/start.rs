@@ -183,10 +183,7 @@ impl Reindex {
 
 impl Check {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let request = v1::StartMaintenanceRequest {
-            kind: Kind::Check.into(),
-            ..Default::default()
-        };
+        let request = v1::StartMaintenanceRequest { kind: Kind::Check.into(), ..Default::default() };
         self.common.start(session, request).await
     }
 }
@@ -226,8 +223,6 @@ impl Common {
         if self.answer.trial.dry_run {
             (run.id, run.create_time) = (String::new(), None);
         }
-        self.answer
-            .show(session, "this run would be started".to_owned(), run)
-            .await
+        self.answer.show(session, "this run would be started".to_owned(), run).await
     }
 }

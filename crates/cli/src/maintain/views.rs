@@ -96,12 +96,8 @@ impl Run {
     }
 
     fn counts(&self) -> String {
-        let others = [
-            (self.failed, "failed"),
-            (self.cancelled, "cancelled"),
-            (self.deleted, "deleted"),
-        ]
-        .into_iter();
+        let others =
+            [(self.failed, "failed"), (self.cancelled, "cancelled"), (self.deleted, "deleted")].into_iter();
         let others = others.filter(|(count, _)| *count > 0);
         let mut parts = vec![format!("{} of {} done", self.done, self.total)];
         parts.extend(others.map(|(count, what)| format!("{count} {what}")));
@@ -109,17 +105,9 @@ impl Run {
     }
 
     fn job(&self) -> String {
-        let flags = [
-            (self.freeze, "--freeze"),
-            (self.full, "--full"),
-            (self.analyze, "--analyze"),
-        ];
+        let flags = [(self.freeze, "--freeze"), (self.full, "--full"), (self.analyze, "--analyze")];
         let mut words = vec![self.kind.as_str()];
-        words.extend(
-            flags
-                .into_iter()
-                .filter_map(|(is_set, flag)| is_set.then_some(flag)),
-        );
+        words.extend(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         words.join(" ")
     }
 }
@@ -131,45 +119,23 @@ impl Show for Run {
             ("job", self.job()),
             ("tables", self.tables.join(", ")),
             // The result of a dry run has no id, and is not running.
-            (
-                "state",
-                if self.id.is_empty() {
-                    String::new()
-                } else {
-                    self.state.clone()
-                },
-            ),
+            ("state", if self.id.is_empty() { String::new() } else { self.state.clone() }),
             ("tenants", self.counts()),
             ("per group", self.per_group.to_string()),
             ("started", to_the_second(&self.create_time)),
             ("ended", to_the_second(&self.end_time)),
         ]);
-        let head = [
-            col("TENANT"),
-            col("GROUP"),
-            col("STATE"),
-            wide("OPERATION"),
-            wide("CODE"),
-            wrap("DETAIL"),
-        ];
+        let head =
+            [col("TENANT"), col("GROUP"), col("STATE"), wide("OPERATION"), wide("CODE"), wrap("DETAIL")];
         let row = |one: &Tenant| {
-            let cells = [
-                &one.slug,
-                &one.group,
-                &one.state,
-                &one.operation,
-                &one.code,
-                &one.detail,
-            ];
+            let cells = [&one.slug, &one.group, &one.state, &one.operation, &one.code, &one.detail];
             cells.into_iter().cloned().collect::<Vec<String>>()
         };
         let rows = table(head, self.tenants.iter().map(row));
-        page.and(
-            match ((self.total - self.deleted) as usize).saturating_sub(self.tenants.len()) {
-                0 => rows,
-                more => rows.over(format!("and {more} more")),
-            },
-        )
+        page.and(match ((self.total - self.deleted) as usize).saturating_sub(self.tenants.len()) {
+            0 => rows,
+            more => rows.over(format!("and {more} more")),
+        })
     }
 }
 
@@ -190,24 +156,10 @@ impl Show for Runs {
     }
 
     fn page(&self) -> Page {
-        let head = [
-            col("ID"),
-            col("JOB"),
-            col("STATE"),
-            cut("TENANTS"),
-            cut("STARTED"),
-            wide("BY"),
-        ];
+        let head = [col("ID"), col("JOB"), col("STATE"), cut("TENANTS"), cut("STARTED"), wide("BY")];
         let row = |one: &Run| {
             let started = to_the_second(&one.create_time);
-            vec![
-                one.id.clone(),
-                one.job(),
-                one.state.clone(),
-                one.counts(),
-                started,
-                one.actor.clone(),
-            ]
+            vec![one.id.clone(), one.job(), one.state.clone(), one.counts(), started, one.actor.clone()]
         };
         table(head, self.runs.iter().map(row))
             .or("no maintenance runs; start one with `reeve maintain vacuum TENANT`")

@@ -116,18 +116,10 @@ impl Show for TenantCopy {
 impl Show for Copies {
     fn page(&self) -> Page {
         let rows = self.copies.iter().map(|copy| {
-            let original = if copy.original_slug.is_empty() {
-                &copy.original_id
-            } else {
-                &copy.original_slug
-            };
+            let original =
+                if copy.original_slug.is_empty() { &copy.original_id } else { &copy.original_slug };
             let masked = if copy.masked { "yes" } else { "no" };
-            vec![
-                copy.slug.clone(),
-                original.clone(),
-                masked.to_owned(),
-                copy.expiry(),
-            ]
+            vec![copy.slug.clone(), original.clone(), masked.to_owned(), copy.expiry()]
         });
         table(["COPY", "OF", "MASKED", "EXPIRES"].map(col), rows).or("no copies")
     }
@@ -144,11 +136,7 @@ impl Show for Copies {
 pub async fn list(session: &Session) -> Result<(), Failure> {
     let (mut copies, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListCopiesRequest {
-            page_size: 1000,
-            page_token,
-            read: None,
-        };
+        let request = v1::ListCopiesRequest { page_size: 1000, page_token, read: None };
         let page = session.api()?.masks().list_copies(session.ask(request)).await;
         let page = page.map_err(refused("the copies cannot be listed"))?.into_inner();
         copies.extend(page.copies.into_iter().map(TenantCopy::from));
@@ -181,8 +169,7 @@ pub async fn expire(args: Expire, session: &Session) -> Result<(), Failure> {
     let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
     let copy = response.map_err(refused(confirmation.stays))?.into_inner().copy;
     let would = format!("the expiry of {slug} would be changed");
-    args.trial
-        .print(session, would, TenantCopy::from(copy.unwrap_or_default()))
+    args.trial.print(session, would, TenantCopy::from(copy.unwrap_or_default()))
 }
 
 pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
@@ -204,19 +191,12 @@ pub async fn go_live(args: GoLive, session: &Session) -> Result<(), Failure> {
     };
     let response = session.api()?.masks().set_copy_expiry(session.ask(request)).await;
     response.map_err(refused(confirmation.stays))?;
-    args.trial.print(
-        session,
-        format!("{slug} would go live"),
-        LiveTenant { tenant_id, slug },
-    )
+    args.trial.print(session, format!("{slug} would go live"), LiveTenant { tenant_id, slug })
 }
 
 /// An older registry would ignore the expiry of a plain copy, and keep it.
 pub async fn check_can_expire(session: &Session, not_done: &str) -> Result<(), Failure> {
-    let request = v1::ListCopiesRequest {
-        page_size: 1,
-        ..Default::default()
-    };
+    let request = v1::ListCopiesRequest { page_size: 1, ..Default::default() };
     let listed = session.api()?.masks().list_copies(session.ask(request)).await;
     listed.map_err(refused(not_done))?;
     check_cluster_version(session, RELEASE_0_2, not_done).await

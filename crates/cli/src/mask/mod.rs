@@ -128,11 +128,7 @@ struct Drafted {
 
 impl Show for Drafted {
     fn page(&self) -> Page {
-        let Drafted {
-            file,
-            tables,
-            to_review,
-        } = self;
+        let Drafted { file, tables, to_review } = self;
         format!("wrote {file} with rules for {tables} tables; read it before you use it, above all the {to_review} lines marked REVIEW").into()
     }
 }
@@ -174,8 +170,7 @@ async fn init(tenant: &str, path: &Path, session: &Session) -> Result<(), Failur
         Failure::error(format!("{} cannot be written", path.display()), error.to_string())
     };
     file.write_all(draft.as_bytes()).map_err(cannot_write)?;
-    file.persist_noclobber(path)
-        .map_err(|error| cannot_write(error.error))?;
+    file.persist_noclobber(path).map_err(|error| cannot_write(error.error))?;
     session.print(&Drafted {
         file: path.display().to_string(),
         tables: draft.matches("\n[tables.").count(),
@@ -187,22 +182,14 @@ async fn check(tenant: &str, path: &Path, session: &Session) -> Result<(), Failu
     let rules = rules_file::read(path)?;
     let text = ask_agent(session, tenant, Some(rules), "the rules were not checked").await?;
     let (not_checked, problems) = warn_of_unchecked(session, text.lines());
-    let checked = Checked {
-        problems,
-        not_checked,
-    };
+    let checked = Checked { problems, not_checked };
     session.print(&checked)?;
     if checked.problems.is_empty() {
         return Ok(());
     }
-    let failure = Failure::new(
-        Exit::Found,
-        format!("the rules in {} do not fit {tenant}", path.display()),
-        "",
-    );
-    Err(failure.fix(format!(
-        "`reeve mask init {tenant} -` prints a suggestion for each column"
-    )))
+    let failure =
+        Failure::new(Exit::Found, format!("the rules in {} do not fit {tenant}", path.display()), "");
+    Err(failure.fix(format!("`reeve mask init {tenant} -` prints a suggestion for each column")))
 }
 
 async fn ask_agent(
@@ -217,16 +204,8 @@ async fn ask_agent(
         rules,
         validate_only: false,
     };
-    let response = session
-        .api()?
-        .masks()
-        .draft_mask_rules(session.ask(request))
-        .await;
-    let operation = response
-        .map_err(refused(not_done))?
-        .into_inner()
-        .operation
-        .unwrap_or_default();
+    let response = session.api()?.masks().draft_mask_rules(session.ask(request)).await;
+    let operation = response.map_err(refused(not_done))?.into_inner().operation.unwrap_or_default();
     let mut text = Vec::new();
     let receive = async |agent| export::receive(session, agent, &mut text).await.map(drop);
     transfer::run(session, &operation.id, receive).await?;

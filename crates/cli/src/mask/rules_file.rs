@@ -59,14 +59,8 @@ fn parse(text: &str) -> Result<v1::MaskRules, String> {
     let empty: BTreeSet<String> = empty.map(|table| table.table.clone()).collect();
     tables.retain(|table| table.empty || !empty.contains(&table.table));
     let mut seen = BTreeSet::new();
-    if let Some(twice) = tables
-        .iter()
-        .find(|table| !table.empty && !seen.insert(&table.table))
-    {
-        return Err(format!(
-            "{}: it is in [keep] and has a section; delete one of them",
-            twice.table
-        ));
+    if let Some(twice) = tables.iter().find(|table| !table.empty && !seen.insert(&table.table)) {
+        return Err(format!("{}: it is in [keep] and has a section; delete one of them", twice.table));
     }
     Ok(v1::MaskRules { tables })
 }
@@ -80,9 +74,7 @@ fn kept_table(name: String, columns: &Value) -> Result<v1::MaskTable, String> {
             ..v1::MaskColumn::default()
         })
     };
-    let columns = columns
-        .as_array()
-        .and_then(|columns| columns.iter().map(kept).collect());
+    let columns = columns.as_array().and_then(|columns| columns.iter().map(kept).collect());
     Ok(v1::MaskTable {
         columns: columns.ok_or_else(|| format!("{name}: {KEEP_FORM}"))?,
         table: name,
@@ -95,10 +87,7 @@ fn table(name: String, columns: &Value) -> Result<v1::MaskTable, String> {
     let columns =
         columns.ok_or_else(|| format!("{name}: write a table's section as [tables.\"schema.table\"]"))?;
     let one = |(column, value): (&String, &Value)| match rule(value) {
-        Ok(rule) => Ok(v1::MaskColumn {
-            column: column.clone(),
-            ..rule
-        }),
+        Ok(rule) => Ok(v1::MaskColumn { column: column.clone(), ..rule }),
         Err(_) if column == "empty" && value.is_array() => {
             Err("`empty` must come before the first section".to_owned())
         }
@@ -128,9 +117,7 @@ fn json(paths: &Table) -> Result<v1::MaskColumn, String> {
         let rule =
             plain_rule(value).ok_or_else(|| bad(&format!("put a path with dots in quotes; {FORMS}")))?;
         if path.contains(['=', '\n', '\r']) || rule.value.contains(['\n', '\r']) {
-            return Err(bad(
-                "a path cannot hold = or a line break, nor its rule a line break",
-            ));
+            return Err(bad("a path cannot hold = or a line break, nor its rule a line break"));
         }
         if ["shift", "noise"].contains(&rule.rule.as_str()) {
             subjects.insert(rule.by);
@@ -211,12 +198,7 @@ mod tests {
         assert!(rules.tables[0].empty && rules.tables[1].table == "public.bệnh nhân");
         let shown = |c: &v1::MaskColumn| format!("{} {}{}{}", c.rule, c.value, c.days, c.by);
         assert_eq!(
-            rules.tables[1]
-                .columns
-                .iter()
-                .map(shown)
-                .collect::<Vec<_>>()
-                .join(","),
+            rules.tables[1].columns.iter().map(shown).collect::<Vec<_>>().join(","),
             "keep 0,constant 00,fake name0,shift 9a,constant 1.50,constant true0,constant 2000-01-010"
         );
     }
@@ -248,10 +230,7 @@ mod tests {
     fn a_mistake_is_named() {
         for (text, message) in [
             ("[tables.'a.b']\nc = 'kep'", "a.b.c: a rule is"),
-            (
-                "[tables.'a.b']\nc = { fake = 'name', shift = 3 }",
-                "a.b.c: a rule is",
-            ),
+            ("[tables.'a.b']\nc = { fake = 'name', shift = 3 }", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { shift = -3 }", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { by = 'd' }", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { fak = 'd' }", "a.b.c: a rule is"),
@@ -259,20 +238,14 @@ mod tests {
             ("[tables.a.b]\nc = 'keep'", "a: write a table's section as"),
             ("[tables.'a.b']\nc = { shift = 3, min = 1 }", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { json = { d.e = 'keep' } }", "in quotes"),
-            (
-                "[tables.'a.b']\nc = { json = { d = { constant = \"x\\ne=keep\" } } }",
-                "line break",
-            ),
+            ("[tables.'a.b']\nc = { json = { d = { constant = \"x\\ne=keep\" } } }", "line break"),
             (
                 "[tables.'a.b']\nc = { json = { d = { shift = 1, by = 'x' }, e = { shift = 1 } } }",
                 "the same `by`",
             ),
             ("keep = ['a.b']", "with its columns"),
             ("[keep]\n'a.b' = true", "with its columns"),
-            (
-                "[keep]\n'a.b' = ['c']\n[tables.'a.b']\nc = 'null'",
-                "delete one of them",
-            ),
+            ("[keep]\n'a.b' = ['c']\n[tables.'a.b']\nc = 'null'", "delete one of them"),
             ("empty = [1]", "by name"),
             ("[table]", "table: the file has only"),
             ("a = ", "line 1"),

@@ -92,16 +92,8 @@ mod tests {
         let file = dir.join("env");
         std::fs::write(&file, text).unwrap();
         let script = format!("set -eu; . ./env; printf %s \"${name}\"");
-        let ran = Command::new("/bin/sh")
-            .args(["-c", &script])
-            .current_dir(dir)
-            .output()
-            .unwrap();
-        assert!(
-            ran.status.success(),
-            "{}\n{text}",
-            String::from_utf8_lossy(&ran.stderr)
-        );
+        let ran = Command::new("/bin/sh").args(["-c", &script]).current_dir(dir).output().unwrap();
+        assert!(ran.status.success(), "{}\n{text}", String::from_utf8_lossy(&ran.stderr));
         String::from_utf8(ran.stdout).unwrap()
     }
 
@@ -134,10 +126,7 @@ mod tests {
             let name = key.split_once('=').unwrap().0;
             assert_eq!(sourced(&key, name, dir.path()), "held", "{key}");
         }
-        let left: Vec<_> = std::fs::read_dir(dir.path())
-            .unwrap()
-            .map(|f| f.unwrap().file_name())
-            .collect();
+        let left: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|f| f.unwrap().file_name()).collect();
         assert_eq!(left, ["env"], "something was done");
         assert!(env(json!({"value": "a\0b"})).is_err());
     }

@@ -253,12 +253,7 @@ pub fn forms(verb: &str) -> Vec<OutputFormat> {
     if SILENT.contains(&verb) {
         return vec![OutputFormat::Table, OutputFormat::Json];
     }
-    let mut forms = vec![
-        OutputFormat::Table,
-        OutputFormat::Wide,
-        OutputFormat::Json,
-        OutputFormat::Yaml,
-    ];
+    let mut forms = vec![OutputFormat::Table, OutputFormat::Wide, OutputFormat::Json, OutputFormat::Yaml];
     if NAMING.contains(&verb) || LISTING.contains(&verb) {
         forms.push(OutputFormat::Jsonl);
     }
@@ -287,9 +282,7 @@ pub fn refuse(verb: &str, form: OutputFormat, columns: &[String]) -> Option<Stri
     }
     if !NAMING.contains(&verb) && !TABULAR.contains(&verb) {
         let why = format!("`reeve {verb}` prints no table, so --columns does not apply");
-        return Some(format!(
-            "{why}\n  fix: use -o json and select the fields that you need"
-        ));
+        return Some(format!("{why}\n  fix: use -o json and select the fields that you need"));
     }
     match form {
         OutputFormat::Table | OutputFormat::Wide => None,
@@ -333,16 +326,8 @@ mod tests {
     fn columns_are_for_tables_and_nothing_is_done_before_that_is_said() {
         let columns = ["ID".to_owned()];
         assert_eq!(refuse("tenant ls", OutputFormat::Wide, &columns), None);
-        assert!(
-            refuse("tenant ls", OutputFormat::Json, &columns)
-                .unwrap()
-                .contains("not to -o json")
-        );
-        assert!(
-            refuse("tenant delete", OutputFormat::Table, &columns)
-                .unwrap()
-                .contains("no table")
-        );
+        assert!(refuse("tenant ls", OutputFormat::Json, &columns).unwrap().contains("not to -o json"));
+        assert!(refuse("tenant delete", OutputFormat::Table, &columns).unwrap().contains("no table"));
     }
 
     #[test]

@@ -10,9 +10,7 @@ pub fn plain(name: &str, prefix: &str) -> String {
 
 /// RFC 3339; empty for a time that is not known.
 pub fn time(time: Option<prost_types::Timestamp>) -> String {
-    time.and_then(instant)
-        .map(|at| at.to_string())
-        .unwrap_or_default()
+    time.and_then(instant).map(|at| at.to_string()).unwrap_or_default()
 }
 
 /// The same to the second, as tables have it.
@@ -62,11 +60,7 @@ pub fn bytes(size: u64) -> String {
         }
         (value, unit) = (value / 1024.0, next);
     }
-    if unit == "B" {
-        format!("{size} B")
-    } else {
-        format!("{value:.1} {unit}")
-    }
+    if unit == "B" { format!("{size} B") } else { format!("{value:.1} {unit}") }
 }
 
 fn instant(time: prost_types::Timestamp) -> Option<Timestamp> {

@@ -55,11 +55,7 @@ pub fn document(name: &str, suites: &[Suite]) -> io::Result<Vec<u8>> {
 fn write_suite(xml: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
     let failures = suite.count(|verdict| matches!(verdict, Verdict::Failed(_)));
     let errors = suite.count(|verdict| matches!(verdict, Verdict::Unproved(_)));
-    let (tests, failures, errors) = (
-        suite.cases.len().to_string(),
-        failures.to_string(),
-        errors.to_string(),
-    );
+    let (tests, failures, errors) = (suite.cases.len().to_string(), failures.to_string(), errors.to_string());
     let element = xml.create_element("testsuite").with_attributes([
         ("name", suite.name),
         ("tests", tests.as_str()),
@@ -67,10 +63,7 @@ fn write_suite(xml: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
         ("errors", errors.as_str()),
     ]);
     element.write_inner_content(|xml| {
-        suite
-            .cases
-            .iter()
-            .try_for_each(|case| write_case(xml, suite.name, case))
+        suite.cases.iter().try_for_each(|case| write_case(xml, suite.name, case))
     })?;
     Ok(())
 }
@@ -132,15 +125,9 @@ mod tests {
         let text = String::from_utf8(document("reeve isolation", &[suite]).unwrap()).unwrap();
         let expected = "<testsuite name=\"tenants\" tests=\"3\" failures=\"1\" errors=\"1\">";
         assert!(text.contains(expected), "{text}");
-        assert!(
-            text.contains("name=\"&quot;bach&quot; &amp; mai\" time=\"1.250\""),
-            "{text}"
-        );
+        assert!(text.contains("name=\"&quot;bach&quot; &amp; mai\" time=\"1.250\""), "{text}");
         assert!(text.contains("<failure message=\"P1 &lt;open&gt;\"/>"), "{text}");
         assert!(text.contains("<error message=\"it is stuck\"/>"), "{text}");
-        assert!(
-            text.contains("<system-out>a &lt; b\nbell ?</system-out>"),
-            "{text}"
-        );
+        assert!(text.contains("<system-out>a &lt; b\nbell ?</system-out>"), "{text}");
     }
 }

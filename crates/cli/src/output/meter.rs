@@ -34,12 +34,7 @@ impl From<&v1::Progress> for StepProgress {
 
 impl fmt::Display for StepProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let StepProgress {
-            done,
-            total,
-            unit,
-            note,
-        } = self;
+        let StepProgress { done, total, unit, note } = self;
         match (unit.as_str(), *total) {
             ("", _) => f.write_str(note),
             ("bytes", 0) => write!(f, "{note}: {}", bytes(*done)),

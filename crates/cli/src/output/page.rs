@@ -96,10 +96,7 @@ enum ColumnFit {
 
 impl From<&'static str> for Column {
     fn from(name: &'static str) -> Column {
-        Column {
-            name,
-            kind: ColumnFit::Whole,
-        }
+        Column { name, kind: ColumnFit::Whole }
     }
 }
 
@@ -110,34 +107,22 @@ pub fn col(name: &'static str) -> Column {
 
 /// A column that is shortened where there is no room.
 pub fn cut(name: &'static str) -> Column {
-    Column {
-        name,
-        kind: ColumnFit::Cut,
-    }
+    Column { name, kind: ColumnFit::Cut }
 }
 
 /// A column that stays whole, and can be missed where there is no room.
 pub fn spare(name: &'static str) -> Column {
-    Column {
-        name,
-        kind: ColumnFit::Spare,
-    }
+    Column { name, kind: ColumnFit::Spare }
 }
 
 /// A column of sentences.
 pub fn wrap(name: &'static str) -> Column {
-    Column {
-        name,
-        kind: ColumnFit::Wrap,
-    }
+    Column { name, kind: ColumnFit::Wrap }
 }
 
 /// A column for `-o wide`.
 pub fn wide(name: &'static str) -> Column {
-    Column {
-        name,
-        kind: ColumnFit::Wide,
-    }
+    Column { name, kind: ColumnFit::Wide }
 }
 
 /// Columns that line up, without lines between them.
@@ -155,9 +140,7 @@ pub fn table<C: Into<Column>>(
 /// Names on the left, values on the right; what has no value is left out.
 pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> Page {
     let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
-    Page::of(Body::Pairs(
-        pairs.map(|(name, value)| (name.to_owned(), value)).collect(),
-    ))
+    Page::of(Body::Pairs(pairs.map(|(name, value)| (name.to_owned(), value)).collect()))
 }
 
 impl From<String> for Page {
@@ -177,11 +160,7 @@ impl From<&str> for Page {
 
 impl Page {
     fn of(body: Body) -> Page {
-        Page(vec![Part {
-            title: String::new(),
-            body,
-            foot: String::new(),
-        }])
+        Page(vec![Part { title: String::new(), body, foot: String::new() }])
     }
 
     /// Lines whose words go over several where there is no room, each behind its own indent.
@@ -308,11 +287,8 @@ impl Part {
             Body::Table(table) => table.text(options),
         };
         let lines = [&self.title, &body, &self.foot];
-        let lines: Vec<&str> = lines
-            .into_iter()
-            .map(String::as_str)
-            .filter(|line| !line.is_empty())
-            .collect();
+        let lines: Vec<&str> =
+            lines.into_iter().map(String::as_str).filter(|line| !line.is_empty()).collect();
         lines.join("\n")
     }
 }
@@ -332,10 +308,7 @@ impl Table {
     /// Only these columns, in this order.
     fn of(&self, names: &[String]) -> Table {
         let at: Vec<usize> = names.iter().filter_map(|name| self.column(name)).collect();
-        Table {
-            instead: String::new(),
-            ..self.only(&at)
-        }
+        Table { instead: String::new(), ..self.only(&at) }
     }
 
     fn only(&self, at: &[usize]) -> Table {
@@ -505,18 +478,12 @@ mod tests {
 
     fn two() -> Page {
         let row = |a: &str, b: &str, c: &str| vec![a.to_owned(), b.to_owned(), c.to_owned()];
-        let rows = [
-            row("t_0123456789ab", "one.example,two.example,three.example", "w"),
-            row("t_1", "", "x"),
-        ];
+        let rows = [row("t_0123456789ab", "one.example,two.example,three.example", "w"), row("t_1", "", "x")];
         Page::from("above").and(table([col("ID"), cut("DOMAINS"), wide("LOOKED AT")], rows).under("title"))
     }
 
     fn with_width(width: Option<usize>) -> PageOptions {
-        PageOptions {
-            width,
-            ..PageOptions::default()
-        }
+        PageOptions { width, ..PageOptions::default() }
     }
 
     #[test]
@@ -529,16 +496,9 @@ ID              DOMAINS
 t_0123456789ab  one.example,two.example,three.example
 t_1             -";
         assert_eq!(two().plain(), plain);
-        assert_eq!(
-            two().shown(&with_width(Some(53))).unwrap(),
-            plain,
-            "it fits to the letter"
-        );
+        assert_eq!(two().shown(&with_width(Some(53))).unwrap(), plain, "it fits to the letter");
         let narrow = two().shown(&with_width(Some(40))).unwrap();
-        assert!(
-            narrow.contains("t_0123456789ab  one.example,two.example…"),
-            "{narrow}"
-        );
+        assert!(narrow.contains("t_0123456789ab  one.example,two.example…"), "{narrow}");
         assert!(narrow.lines().all(|line| line.width() <= 40), "{narrow}");
         let least = two().shown(&with_width(Some(24))).unwrap();
         assert!(least.contains("t_0123456789ab  one.exa…"), "{least}");
@@ -547,24 +507,14 @@ t_1             -";
             none.contains("\nt_0123456789ab\n") && !none.contains("DOMAINS"),
             "an id is never cut: {none}"
         );
-        let wide = PageOptions {
-            wide: true,
-            width: Some(40),
-            ..PageOptions::default()
-        };
+        let wide = PageOptions { wide: true, width: Some(40), ..PageOptions::default() };
         let wide = two().shown(&wide).unwrap();
-        assert!(
-            wide.contains("three.example  w") && wide.contains("LOOKED AT"),
-            "{wide}"
-        );
+        assert!(wide.contains("three.example  w") && wide.contains("LOOKED AT"), "{wide}");
     }
 
     #[test]
     fn sentences_go_over_several_lines_and_stay_in_their_column() {
-        let rows = [
-            vec!["serving".to_owned(), "a b c d e f ".repeat(6)],
-            vec!["x".into(), "y".into()],
-        ];
+        let rows = [vec!["serving".to_owned(), "a b c d e f ".repeat(6)], vec!["x".into(), "y".into()]];
         let page = table([col("WHAT"), wrap("WHY")], rows);
         let text = page.shown(&with_width(Some(40))).unwrap();
         assert!(text.lines().all(|line| line.width() <= 40), "{text}");
@@ -575,24 +525,11 @@ t_1             -";
 
     #[test]
     fn what_can_be_missed_goes_before_what_is_copied_and_the_last_goes_first() {
-        let rows = [["one", "two", "three", "a sentence of many words and more"]
-            .map(str::to_owned)
-            .to_vec()];
+        let rows = [["one", "two", "three", "a sentence of many words and more"].map(str::to_owned).to_vec()];
         let page = table([col("ID"), spare("GROUP"), spare("SCHEMA"), wrap("WHY")], rows);
-        let heads = |width| {
-            page.shown(&with_width(Some(width)))
-                .unwrap()
-                .lines()
-                .next()
-                .unwrap()
-                .to_owned()
-        };
+        let heads = |width| page.shown(&with_width(Some(width))).unwrap().lines().next().unwrap().to_owned();
         assert_eq!(heads(54), "ID   GROUP  SCHEMA  WHY");
-        assert_eq!(
-            heads(40),
-            "ID   GROUP  SCHEMA  WHY",
-            "the sentence gives way first"
-        );
+        assert_eq!(heads(40), "ID   GROUP  SCHEMA  WHY", "the sentence gives way first");
         assert_eq!(heads(39), "ID   GROUP  WHY");
         assert_eq!(heads(25), "ID   WHY");
         assert_eq!(heads(5), "ID   WHY", "what stays, stays");
@@ -621,10 +558,7 @@ t_1             -";
     #[test]
     fn a_renamed_column_can_be_chosen_by_its_former_heading() {
         let page = table(["GROUP", "ACCESS"], [vec!["vn-1".to_owned(), "open".to_owned()]]);
-        let options = PageOptions {
-            columns: vec!["door".to_owned()],
-            ..PageOptions::default()
-        };
+        let options = PageOptions { columns: vec!["door".to_owned()], ..PageOptions::default() };
         assert_eq!(page.shown(&options).unwrap(), "ACCESS\nopen");
     }
 
@@ -632,10 +566,7 @@ t_1             -";
     fn words_stand_in_for_a_table_without_rows_but_not_for_a_program() {
         let none = table(["A"], []).or("nothing");
         assert_eq!(none.plain(), "nothing");
-        let bare = PageOptions {
-            no_headers: true,
-            ..PageOptions::default()
-        };
+        let bare = PageOptions { no_headers: true, ..PageOptions::default() };
         assert_eq!(none.shown(&bare).unwrap(), "");
         assert_eq!(table(["A"], []).plain(), "A");
     }

@@ -16,10 +16,7 @@ fn at(seconds: i64, nanos: i32) -> Option<Timestamp> {
 fn freshness() -> Option<v1::Freshness> {
     Some(v1::Freshness {
         revision: 88,
-        staleness: Some(Duration {
-            seconds: 0,
-            nanos: 12_000_000,
-        }),
+        staleness: Some(Duration { seconds: 0, nanos: 12_000_000 }),
         stale: false,
         node_id: 2,
     })
@@ -61,14 +58,8 @@ fn tenant(slug: &str) -> v1::Tenant {
         state: v1::tenant::State::Active.into(),
         access_mode: v1::tenant::AccessMode::ReadWrite.into(),
         class: v1::tenant::Class::Shared.into(),
-        region_policy: Some(v1::RegionPolicy {
-            home: "vn".into(),
-            allowed: vec!["vn".into()],
-        }),
-        claims: vec![v1::Claim {
-            kind: v1::claim::Kind::Domain.into(),
-            key: format!("{slug}.example"),
-        }],
+        region_policy: Some(v1::RegionPolicy { home: "vn".into(), allowed: vec!["vn".into()] }),
+        claims: vec![v1::Claim { kind: v1::claim::Kind::Domain.into(), key: format!("{slug}.example") }],
         placement: Some(v1::Placement {
             group: "vn-1".into(),
             region: "vn".into(),
@@ -76,11 +67,7 @@ fn tenant(slug: &str) -> v1::Tenant {
             number: 1,
             epoch: 1,
         }),
-        schema: Some(v1::SchemaPolicy {
-            channel: "ehr".into(),
-            applied_version: 6,
-            ..Default::default()
-        }),
+        schema: Some(v1::SchemaPolicy { channel: "ehr".into(), applied_version: 6, ..Default::default() }),
         limits: Some(v1::Limits { connections: 50 }),
         create_time: at(0, 0),
         etag: "t.7".into(),
@@ -118,10 +105,7 @@ migrate       V1 applied";
 
 #[test]
 fn operations_are_one_line_each() {
-    let listed = Operations {
-        operations: vec![operation().into()],
-        freshness: Freshness::of(freshness()),
-    };
+    let listed = Operations { operations: vec![operation().into()], freshness: Freshness::of(freshness()) };
     let expected = "\
 OPERATION            KIND     TENANT   STATE   STEPS  CREATED               TOOK
 op_0123456789abcdef  onboard  cho-ray  undone  0/2    2026-11-23T22:15:00Z  3.1 s";
@@ -186,10 +170,7 @@ fn a_tenants_page_begins_with_its_state() {
     let text = status.table();
     let first = "cho-ray  ACTIVE  region vn  schema ehr at 6  revision 88";
     assert_eq!(text.lines().next(), Some(first));
-    assert!(
-        text.contains("\nonboard op_0123456789abcdef  undone  STEP_FAILED\nSTEP "),
-        "{text}"
-    );
+    assert!(text.contains("\nonboard op_0123456789abcdef  undone  STEP_FAILED\nSTEP "), "{text}");
 }
 
 #[test]
@@ -197,16 +178,9 @@ fn groups_say_who_writes_and_how_full_they_are() {
     let member = v1::Member {
         name: "vn-1".into(),
         state: v1::member::State::Ready.into(),
-        endpoints: vec![v1::Endpoint {
-            network: "default".into(),
-            host: "::1".into(),
-            port: 5432,
-        }],
+        endpoints: vec![v1::Endpoint { network: "default".into(), host: "::1".into(), port: 5432 }],
         postgres_version: "15.18".into(),
-        last_seen: Some(Duration {
-            seconds: 1,
-            nanos: 500_000_000,
-        }),
+        last_seen: Some(Duration { seconds: 1, nanos: 500_000_000 }),
         ..Default::default()
     };
     let given = v1::Group {
@@ -220,10 +194,7 @@ fn groups_say_who_writes_and_how_full_they_are() {
         capacity: 200,
         ..Default::default()
     };
-    let listed = group::Groups {
-        groups: vec![given.into()],
-        freshness: Freshness::of(freshness()),
-    };
+    let listed = group::Groups { groups: vec![given.into()], freshness: Freshness::of(freshness()) };
     let expected = "\
 GROUP  REGION  CLASS   ACCESS  PRIMARY  READY  DATABASES  EPOCH
 vn-1   vn      shared  open    vn-1     1/1    4/200      1";
@@ -247,11 +218,7 @@ fn a_resolution_puts_the_reasoning_first() {
         database: "t_0123456789ab".into(),
         role: "t_0123456789ab_a".into(),
         credential_version: 1,
-        write: Some(v1::Endpoint {
-            network: "default".into(),
-            host: "127.0.0.1".into(),
-            port: 5432,
-        }),
+        write: Some(v1::Endpoint { network: "default".into(), host: "127.0.0.1".into(), port: 5432 }),
         schema_version: 6,
         mod_revision: 80,
         ..Default::default()
@@ -299,16 +266,11 @@ const ODD: [&str; 16] = [
 #[test]
 fn yaml_is_the_document_that_json_is() {
     let mut odd = tenant("cho-ray");
-    odd.labels = ODD
-        .iter()
-        .map(|text| ((*text).to_owned(), (*text).to_owned()))
-        .collect();
+    odd.labels = ODD.iter().map(|text| ((*text).to_owned(), (*text).to_owned())).collect();
     odd.display_name = ODD.concat();
     odd.fenced_because = ODD.map(str::to_owned).into();
-    let tenants = Tenants {
-        tenants: vec![odd.into(), tenant("hue").into()],
-        freshness: Freshness::of(freshness()),
-    };
+    let tenants =
+        Tenants { tenants: vec![odd.into(), tenant("hue").into()], freshness: Freshness::of(freshness()) };
     fn same(shown: &impl Show) {
         let yaml = shown.yaml().unwrap();
         let read: serde_json::Value = serde_saphyr::from_str(&yaml).unwrap();
@@ -317,10 +279,7 @@ fn yaml_is_the_document_that_json_is() {
     }
     same(&tenants);
     same(&Operation::from(operation()));
-    let plain = Tenants {
-        tenants: vec![],
-        freshness: Freshness::of(freshness()),
-    };
+    let plain = Tenants { tenants: vec![], freshness: Freshness::of(freshness()) };
     let expected =
         "tenants: []\nfreshness:\n  revision: 88\n  staleness_ms: 12\n  stale: false\n  node_id: 2";
     assert_eq!(plain.yaml().unwrap(), expected);
@@ -333,16 +292,9 @@ fn a_line_is_an_element_and_not_the_wrapper() {
         freshness: Freshness::of(freshness()),
     };
     let json: serde_json::Value = serde_json::from_str(&tenants.json()).unwrap();
-    let lines: Vec<serde_json::Value> = tenants
-        .lines()
-        .iter()
-        .map(|l| serde_json::from_str(l).unwrap())
-        .collect();
+    let lines: Vec<serde_json::Value> =
+        tenants.lines().iter().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!(json["tenants"], serde_json::Value::from(lines));
     assert!(tenants.lines().iter().all(|line| !line.contains('\n')));
-    assert_eq!(
-        Operation::from(operation()).lines().len(),
-        1,
-        "one thing is one line"
-    );
+    assert_eq!(Operation::from(operation()).lines().len(), 1, "one thing is one line");
 }

@@ -38,11 +38,7 @@ pub(super) async fn follow(session: &Session, mut rollout: v1::Rollout) -> Resul
     loop {
         for tenant in rollout.tenants.iter().filter(|tenant| tenant.failed) {
             if failed.insert(tenant.tenant_id.clone()) {
-                session.say(&format!(
-                    " {} {} failed",
-                    session.paint(Colour::Red, "✗"),
-                    tenant.slug
-                ));
+                session.say(&format!(" {} {} failed", session.paint(Colour::Red, "✗"), tenant.slug));
             }
         }
         let is_migrating = rollout.waves.iter().any(|wave| wave.running_count > 0);

@@ -95,10 +95,7 @@ struct Target {
 }
 
 pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
-    let only = |action: Action| v1::ManageRolloutRequest {
-        action: action.into(),
-        ..Default::default()
-    };
+    let only = |action: Action| v1::ManageRolloutRequest { action: action.into(), ..Default::default() };
     match args.verb {
         Verb::Start(args) => start::run(args, session).await,
         Verb::Exec(args) => exec::run(args, session).await,
@@ -108,12 +105,7 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
             answer(session, found, DryRunArgs::default(), "", wait).await
         }
         Verb::Pause(target) => manage(session, target, only(Action::Pause), "paused", false).await,
-        Verb::Resume {
-            target,
-            skip_failed,
-            max_failures,
-            wait,
-        } => {
+        Verb::Resume { target, skip_failed, max_failures, wait } => {
             let request = v1::ManageRolloutRequest {
                 skip_failed,
                 max_failures: max_failures.unwrap_or_default(),
@@ -122,11 +114,7 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
             manage(session, target, request, "resumed", wait).await
         }
         Verb::Abort(target) => manage(session, target, only(Action::Abort), "aborted", false).await,
-        Verb::Rollback {
-            mut target,
-            yes,
-            wait,
-        } => {
+        Verb::Rollback { mut target, yes, wait } => {
             let asks = !yes && !target.trial.dry_run && question::can_ask();
             match confirm_rollback(session, &target, asks).await {
                 // A channel's name could mean a later rollout by the time the question is answered.
@@ -150,11 +138,7 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
         validate_only: true,
         ..Default::default()
     };
-    let response = session
-        .api()?
-        .migrations()
-        .manage_rollout(session.ask(request))
-        .await;
+    let response = session.api()?.migrations().manage_rollout(session.ask(request)).await;
     let response = response.map_err(|status| schema::refused(status, STAYS))?;
     let planned = response.into_inner().rollout.unwrap_or_default();
     let versions = schema::Versions::of(session, &planned.channel).await?;
@@ -164,10 +148,8 @@ async fn confirm_rollback(session: &Session, target: &Target, asks: bool) -> Res
         numbers = (planned.from_version + 1..=planned.to_version).rev().collect();
     }
     let scripts = schema::way_back::down_scripts(session, &versions, numbers).await;
-    let heading = format!(
-        "The tenants of {} go back to the versions they had before {}",
-        planned.channel, planned.id
-    );
+    let heading =
+        format!("The tenants of {} go back to the versions they had before {}", planned.channel, planned.id);
     schema::way_back::confirm(session, &versions, &heading, &scripts, asks, STAYS)?;
     Ok(planned.id)
 }
@@ -185,21 +167,10 @@ async fn manage(
         validate_only: target.trial.dry_run,
         ..request
     };
-    let response = session
-        .api()?
-        .migrations()
-        .manage_rollout(session.ask(request))
-        .await;
+    let response = session.api()?.migrations().manage_rollout(session.ask(request)).await;
     let response =
         response.map_err(|status| schema::refused(status, &format!("the rollout was not {verb}")))?;
-    answer(
-        session,
-        response.into_inner().rollout.unwrap_or_default(),
-        target.trial,
-        verb,
-        wait,
-    )
-    .await
+    answer(session, response.into_inner().rollout.unwrap_or_default(), target.trial, verb, wait).await
 }
 
 /// Shows a rollout: as it would be, as it is, or as it ends.
@@ -223,29 +194,14 @@ async fn answer(
 }
 
 async fn get(session: &Session, rollout: &str) -> Result<v1::Rollout, Failure> {
-    let request = v1::GetRolloutRequest {
-        rollout: rollout.to_owned(),
-        ..Default::default()
-    };
-    let response = session
-        .api()?
-        .migrations()
-        .get_rollout(session.ask(request))
-        .await?;
+    let request = v1::GetRolloutRequest { rollout: rollout.to_owned(), ..Default::default() };
+    let response = session.api()?.migrations().get_rollout(session.ask(request)).await?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
 async fn ls(channel: String, session: &Session) -> Result<(), Failure> {
-    let request = v1::ListRolloutsRequest {
-        channel,
-        ..Default::default()
-    };
-    let response = session
-        .api()?
-        .migrations()
-        .list_rollouts(session.ask(request))
-        .await?
-        .into_inner();
+    let request = v1::ListRolloutsRequest { channel, ..Default::default() };
+    let response = session.api()?.migrations().list_rollouts(session.ask(request)).await?.into_inner();
     session.print(&Rollouts {
         rollouts: response.rollouts.into_iter().map(View::from).collect(),
         freshness: Freshness::of(response.freshness),

@@ -101,11 +101,7 @@ pub async fn run(args: Start, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
         ..args.waves.request()
     };
-    let response = session
-        .api()?
-        .migrations()
-        .start_rollout(session.ask(request))
-        .await;
+    let response = session.api()?.migrations().start_rollout(session.ask(request)).await;
     let response = response.map_err(|status| schema::refused(status, "no rollout was started"))?;
     let mut rollout = response.into_inner().rollout.unwrap_or_default();
     if args.trial.dry_run {

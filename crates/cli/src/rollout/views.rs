@@ -80,12 +80,7 @@ impl From<v1::Rollout> for Rollout {
             code: tenant.code,
             detail: tenant.detail,
         };
-        let waves: Vec<Wave> = wire
-            .waves
-            .iter()
-            .map(wave)
-            .filter(|wave| wave.total > 0)
-            .collect();
+        let waves: Vec<Wave> = wire.waves.iter().map(wave).filter(|wave| wave.total > 0).collect();
         let current = wire.waves.get(wire.current_wave as usize);
         Rollout {
             state: plain(wire.state().as_str_name(), "STATE_"),
@@ -118,10 +113,7 @@ impl From<v1::Rollout> for Rollout {
 impl Rollout {
     /// Where it stands, in one line.
     pub(super) fn progress(&self) -> String {
-        let waiting = self
-            .tenants
-            .iter()
-            .find(|one| one.state == "running" && !one.detail.is_empty());
+        let waiting = self.tenants.iter().find(|one| one.state == "running" && !one.detail.is_empty());
         let note = match waiting {
             Some(tenant) => format!("; {}: {}", tenant.slug, tenant.detail),
             None if self.tenants.iter().any(|one| one.state == "running") || self.detail.is_empty() => {
@@ -136,11 +128,7 @@ impl Rollout {
         if self.total == 0 {
             return "none needs a migration".to_owned();
         }
-        let failed = if self.failed > 0 {
-            format!(", {} failed", self.failed)
-        } else {
-            String::new()
-        };
+        let failed = if self.failed > 0 { format!(", {} failed", self.failed) } else { String::new() };
         format!("{} of {} done{failed}", self.done, self.total)
     }
 
@@ -167,9 +155,8 @@ impl Rollout {
 
 impl Show for Rollout {
     fn page(&self) -> Page {
-        let left_alone = [(self.pinned, "pinned"), (self.ahead, "ahead")]
-            .into_iter()
-            .filter(|(count, _)| *count > 0);
+        let left_alone =
+            [(self.pinned, "pinned"), (self.ahead, "ahead")].into_iter().filter(|(count, _)| *count > 0);
         let left_alone: Vec<String> = left_alone.map(|(count, why)| format!("{count} {why}")).collect();
         let mut page = pairs([
             ("rollout", self.id.clone()),
@@ -187,30 +174,15 @@ impl Show for Rollout {
             let head = ["WAVE", "TENANTS", "WAITING", "RUNNING", "DONE", "FAILED"];
             let row = |wave: &Wave| {
                 let counts = [wave.total, wave.waiting, wave.running, wave.done, wave.failed];
-                [wave.name.clone()]
-                    .into_iter()
-                    .chain(counts.map(|count| count.to_string()))
-                    .collect()
+                [wave.name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
             };
             page = page.and(table(head, self.waves.iter().map(row)));
         }
         if !self.tenants.is_empty() {
-            let head = [
-                col("TENANT"),
-                col("VERSION"),
-                col("STATE"),
-                wide("OPERATION"),
-                wrap("DETAIL"),
-            ];
+            let head = [col("TENANT"), col("VERSION"), col("STATE"), wide("OPERATION"), wrap("DETAIL")];
             let row = |one: &Tenant| {
                 let (version, state) = (label(&one.version_name, one.version), one.state.to_owned());
-                vec![
-                    one.slug.clone(),
-                    version,
-                    state,
-                    one.operation.clone(),
-                    one.detail.clone(),
-                ]
+                vec![one.slug.clone(), version, state, one.operation.clone(), one.detail.clone()]
             };
             page = page.and(table(head, self.tenants.iter().map(row)));
         }

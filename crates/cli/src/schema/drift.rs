@@ -53,11 +53,7 @@ pub async fn run(args: Drift, session: &Session) -> Result<(), Failure> {
     if view.tenants.is_empty() {
         return Ok(());
     }
-    let failed = view
-        .tenants
-        .iter()
-        .filter(|tenant| !tenant.error.is_empty())
-        .count();
+    let failed = view.tenants.iter().filter(|tenant| !tenant.error.is_empty()).count();
     let what = format!("{} drifted, {failed} could not be checked", view.drifted);
     Err(Failure::new(Exit::Found, what, "")
         .fix("undo the change in the database, or put it into a migration"))
@@ -71,26 +67,17 @@ async fn check(session: &Session, of: &v1::GetSchemaStatusRequest) -> Result<(),
         tenant: of.tenant.clone(),
         validate_only: false,
     };
-    let queued = session
-        .api()?
-        .migrations()
-        .check_drift(session.ask(request))
-        .await;
+    let queued = session.api()?.migrations().check_drift(session.ask(request)).await;
     queued.map_err(|status| super::refused(status, "nothing was checked"))?;
     let (began, mut shown) = (Instant::now(), Instant::now());
     loop {
-        let pending = status::page(session, of.clone(), Listed::Unspecified, 0)
-            .await?
-            .drift_pending_count;
+        let pending = status::page(session, of.clone(), Listed::Unspecified, 0).await?.drift_pending_count;
         if pending == 0 {
             return Ok(());
         }
         if began.elapsed() > session.wait_timeout() {
             let why = format!("{pending} tenants are not checked yet; the checks continue");
-            let fix = format!(
-                "`reeve schema drift {} --last` shows the results so far",
-                of.channel
-            );
+            let fix = format!("`reeve schema drift {} --last` shows the results so far", of.channel);
             return Err(Failure::new(Exit::TimedOut, "stopped waiting", why).fix(fix));
         }
         if shown.elapsed().as_secs() >= 5 {
@@ -149,10 +136,8 @@ impl Show for View {
             let lines = tenant.differences.iter().cloned().chain(more).chain(error);
             lines.map(|line| vec![tenant.slug.clone(), self.names.label(tenant.version), line])
         });
-        let summary = format!(
-            "{} of {} tenants checked, {} drifted",
-            self.checked, self.tenant_count, self.drifted
-        );
+        let summary =
+            format!("{} of {} tenants checked, {} drifted", self.checked, self.tenant_count, self.drifted);
         match self.tenants.is_empty() {
             true => Page::from(summary),
             false => table([col("TENANT"), col("VERSION"), wrap("DIFFERENCE")], rows).and(summary),

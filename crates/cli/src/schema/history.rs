@@ -54,13 +54,7 @@ impl HistoryArgs {
         }
         let versions: Vec<Stored<'_>> = channel.versions.iter().map(stored).collect();
         let baseline = channel.baseline.as_ref().map(stored);
-        let squash = squash::plan(
-            folder,
-            &versions,
-            baseline,
-            &channel.baseline_versions,
-            self.squash,
-        );
+        let squash = squash::plan(folder, &versions, baseline, &channel.baseline_versions, self.squash);
         let squash =
             squash.map_err(|error| Failure::usage("the folder cannot be squashed", error.to_string()))?;
         let files = match &squash {
@@ -68,15 +62,9 @@ impl HistoryArgs {
             None => folder.versions.iter().collect(),
         };
         let mut repair = Vec::new();
-        for file in files
-            .iter()
-            .copied()
-            .chain(squash.iter().map(|squash| squash.baseline))
-        {
+        for file in files.iter().copied().chain(squash.iter().map(|squash| squash.baseline)) {
             // A baseline may have the name of a version that it replaces.
-            let is_baseline = squash
-                .as_ref()
-                .is_some_and(|squash| squash.baseline.name == file.name);
+            let is_baseline = squash.as_ref().is_some_and(|squash| squash.baseline.name == file.name);
             let candidates = versions.iter().filter(|_| !is_baseline).chain(&baseline);
             let mut namesakes = candidates.filter(|old| old.name == file.name).peekable();
             if self.repair
@@ -87,25 +75,18 @@ impl HistoryArgs {
             }
         }
         // Once a channel has taken a version out of order, every later folder sorts differently from it.
-        let places = files
-            .iter()
-            .filter_map(|file| versions.iter().position(|old| old.name == file.name));
+        let places = files.iter().filter_map(|file| versions.iter().position(|old| old.name == file.name));
         let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
         let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
-        Ok(Changes {
-            repair,
-            squash,
-            out_of_order,
-        })
+        Ok(Changes { repair, squash, out_of_order })
     }
 
     /// What the push leaves out or takes away, although its user may not expect that.
     pub(super) fn warnings(&self, folder: &Folder, channel: &v1::SchemaChannel) -> Vec<String> {
         let mut warnings = Vec::new();
         let names = channel.repeatables.iter().map(|old| old.name.as_str());
-        let removed: Vec<&str> = names
-            .filter(|name| folder.repeatables.iter().all(|new| new.name != *name))
-            .collect();
+        let removed: Vec<&str> =
+            names.filter(|name| folder.repeatables.iter().all(|new| new.name != *name)).collect();
         if !removed.is_empty() {
             warnings.push(format!(
                 "this push removes {} from the channel: new tenants will not run them, and existing tenants keep what \
@@ -154,8 +135,5 @@ pub(super) fn describe_baseline(name: Option<&String>, versions: &[String]) -> S
 }
 
 fn stored(migration: &v1::SchemaMigration) -> Stored<'_> {
-    Stored {
-        name: &migration.name,
-        checksum: migration.file.as_ref().map_or("", |file| &file.checksum),
-    }
+    Stored { name: &migration.name, checksum: migration.file.as_ref().map_or("", |file| &file.checksum) }
 }

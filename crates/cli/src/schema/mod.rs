@@ -65,27 +65,15 @@ pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
         Verb::Show(args) => show::run(args, session).await,
         Verb::Status(args) => status::run(args, session).await,
         Verb::Drift(args) => drift::run(args, session).await,
-        Verb::Delete {
-            channel,
-            confirm,
-            trial,
-        } => delete(channel, confirm, trial, session).await,
+        Verb::Delete { channel, confirm, trial } => delete(channel, confirm, trial, session).await,
     }
 }
 
 async fn ls(session: &Session) -> Result<(), Failure> {
     let (mut schemas, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListSchemasRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
-        let response = session
-            .api()?
-            .schemas()
-            .list_schemas(session.ask(request))
-            .await?;
+        let request = v1::ListSchemasRequest { page_size: 1000, page_token, ..Default::default() };
+        let response = session.api()?.schemas().list_schemas(session.ask(request)).await?;
         let response = response.into_inner();
         schemas.extend(response.schemas.into_iter().map(Summary::from));
         page_token = response.next_page_token;
@@ -138,10 +126,7 @@ pub(crate) fn refused(status: tonic::Status, what: &str) -> Failure {
 
 /// A pushed channel with its list of files.
 pub(crate) async fn get(session: &Session, channel: &str) -> Result<v1::SchemaChannel, Failure> {
-    let request = v1::GetSchemaRequest {
-        channel: channel.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetSchemaRequest { channel: channel.to_owned(), ..Default::default() };
     let response = session.api()?.schemas().get_schema(session.ask(request)).await?;
     Ok(response.into_inner().schema.unwrap_or_default())
 }

@@ -73,9 +73,7 @@ impl OptionArgs {
             options.audited_tables = patterns.filter(|pattern| !pattern.is_empty()).collect();
         }
         options.database_settings.extend(
-            self.database_setting
-                .iter()
-                .map(|(name, value)| (name.to_ascii_lowercase(), value.clone())),
+            self.database_setting.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone())),
         );
         options.database_settings.retain(|_, value| !value.is_empty());
         options

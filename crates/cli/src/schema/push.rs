@@ -95,11 +95,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         },
         None => failure,
     })?;
-    let pushed: Vec<&str> = before
-        .versions
-        .iter()
-        .map(|version| version.name.as_str())
-        .collect();
+    let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
     // Options also keep the channel away from agents that cannot read it.
     let needs_options = before.options.is_some()
@@ -111,9 +107,7 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         session.say(&format!("warning: {warning}"));
     }
     if let Some(named) = folder.manifest_channel.as_ref().filter(|named| *named != channel) {
-        session.say(&format!(
-            "warning: versions.toml names channel {named}; pushing to {channel}"
-        ));
+        session.say(&format!("warning: versions.toml names channel {named}; pushing to {channel}"));
     }
 
     let (search_path, history_table) = args.tool.settings(folder.layout, &before)?;
@@ -129,20 +123,15 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
         history_table,
         channel: needs_options.then(|| merged.clone()),
     };
-    let mut planned = upload::plan(session.api()?, channel, &folder, &options)
-        .await
-        .map_err(not_pushed)?;
+    let mut planned = upload::plan(session.api()?, channel, &folder, &options).await.map_err(not_pushed)?;
     if planned.plan.changed {
         super::warnings::about_roles(session, &folder, &planned.plan.added_versions, &merged)
             .map_err(not_pushed)?;
     }
     let check = check(&args, session, &folder, &mut planned).await;
     let check = check.map_err(|failure| {
-        Failure {
-            what: format!("{channel} was not pushed: {}", failure.what),
-            ..failure
-        }
-        .fix("remove the cause and push again; --no-trial pushes without this check")
+        Failure { what: format!("{channel} was not pushed: {}", failure.what), ..failure }
+            .fix("remove the cause and push again; --no-trial pushes without this check")
     })?;
     let uploaded_bytes = planned.upload_bytes;
     let response = match args.trial.dry_run {
@@ -196,15 +185,8 @@ async fn check(
         }
         Err(why) => {
             let squashed = folder.squashed.iter().flat_map(|(_, parsed)| parsed);
-            let new = squashed
-                .chain(&folder.versions)
-                .filter(|one| planned.stores(&one.name));
-            Check::syntax(
-                new.chain(&folder.repeatables)
-                    .chain(&folder.seeds)
-                    .chain(&folder.bootstrap),
-                &why,
-            )
+            let new = squashed.chain(&folder.versions).filter(|one| planned.stores(&one.name));
+            Check::syntax(new.chain(&folder.repeatables).chain(&folder.seeds).chain(&folder.bootstrap), &why)
         }
     }
 }
@@ -226,11 +208,8 @@ fn channel_layout(layout: &str) -> Result<Option<Layout>, Failure> {
         return Ok(None);
     }
     let unknown = |_| {
-        Failure::error(
-            format!("this program does not know the channel's layout, {layout}"),
-            "",
-        )
-        .fix("upgrade reeve")
+        Failure::error(format!("this program does not know the channel's layout, {layout}"), "")
+            .fix("upgrade reeve")
     };
     layout.parse().map(Some).map_err(unknown)
 }

@@ -34,15 +34,11 @@ pub async fn run(args: Show, session: &Session) -> Result<(), Failure> {
     };
     let versions = Versions(schema.clone());
     let found = versions.find(wanted).ok();
-    let number = found
-        .map(|found| versions.settle(session, wanted, found, true))
-        .transpose()?;
+    let number = found.map(|found| versions.settle(session, wanted, found, true)).transpose()?;
     let by_number = Entry::all(&schema).find(|(entry, _)| number.is_some() && entry.number == number);
     let found = by_number.or_else(|| Entry::all(&schema).find(|(entry, _)| entry.name == *wanted));
     let (entry, migration) = found.ok_or_else(|| no_version(&args.channel, wanted))?;
-    let sql = download(session, migration.file.as_ref())
-        .await?
-        .unwrap_or_default();
+    let sql = download(session, migration.file.as_ref()).await?.unwrap_or_default();
     if matches!(session.form(), OutputFormat::Table | OutputFormat::Wide) {
         return session.put(&sql).map(drop);
     }
@@ -59,14 +55,8 @@ pub(crate) async fn words_of(session: &Session, channels: BTreeSet<&str>) -> All
     let mut known = Allowlist::default();
     for channel in channels {
         let schema = super::get(session, channel).await.unwrap_or_default();
-        let migrations = schema
-            .versions
-            .iter()
-            .chain(&schema.repeatables)
-            .chain(&schema.baseline);
-        let downloads: Vec<_> = migrations
-            .map(|one| download(session, one.file.as_ref()))
-            .collect();
+        let migrations = schema.versions.iter().chain(&schema.repeatables).chain(&schema.baseline);
+        let downloads: Vec<_> = migrations.map(|one| download(session, one.file.as_ref())).collect();
         let mut texts = stream::iter(downloads).buffer_unordered(8);
         while let Some(text) = texts.next().await {
             known.add_sql(&text.ok().flatten().unwrap_or_default());
@@ -76,12 +66,8 @@ pub(crate) async fn words_of(session: &Session, channels: BTreeSet<&str>) -> All
 }
 
 fn no_version(channel: &str, version: &str) -> Failure {
-    Failure::new(
-        Exit::NotFound,
-        format!("channel {channel} has no version {version}"),
-        "",
-    )
-    .fix(format!("`reeve schema show {channel}` lists them"))
+    Failure::new(Exit::NotFound, format!("channel {channel} has no version {version}"), "")
+        .fix(format!("`reeve schema show {channel}` lists them"))
 }
 
 async fn download(session: &Session, file: Option<&v1::SchemaFile>) -> Result<Option<String>, Failure> {
@@ -101,12 +87,7 @@ pub(super) async fn download_file(
     while fetched.len() < file.chunk_hashes.len() {
         let hashes = file.chunk_hashes[fetched.len()..].to_vec();
         let request = session.ask(v1::GetSchemaChunksRequest { hashes });
-        let response = session
-            .api()?
-            .schemas()
-            .get_schema_chunks(request)
-            .await?
-            .into_inner();
+        let response = session.api()?.schemas().get_schema_chunks(request).await?.into_inner();
         if response.chunks.is_empty() {
             return Err(damaged("the registry returned no chunk".to_owned()));
         }
@@ -114,10 +95,7 @@ pub(super) async fn download_file(
     }
     let bytes =
         chunks::unpack(fetched.iter().map(Vec::as_slice)).map_err(|error| damaged(error.to_string()))?;
-    let content = File {
-        path: file.path.clone(),
-        bytes,
-    };
+    let content = File { path: file.path.clone(), bytes };
     if !content.matches(&file.checksum) {
         return Err(damaged("it does not match its checksum".to_owned()));
     }

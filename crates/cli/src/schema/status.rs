@@ -60,17 +60,8 @@ pub(super) async fn page(
     listed: Listed,
     page_size: u32,
 ) -> Result<v1::GetSchemaStatusResponse, Failure> {
-    let request = v1::GetSchemaStatusRequest {
-        listed: listed.into(),
-        page_size,
-        ..request
-    };
-    Ok(session
-        .api()?
-        .migrations()
-        .get_schema_status(session.ask(request))
-        .await?
-        .into_inner())
+    let request = v1::GetSchemaStatusRequest { listed: listed.into(), page_size, ..request };
+    Ok(session.api()?.migrations().get_schema_status(session.ask(request)).await?.into_inner())
 }
 
 /// The same with every page of tenants.
@@ -102,11 +93,7 @@ pub(crate) async fn of_tenant(
         tenant: tenant.to_owned(),
         ..Default::default()
     };
-    Ok(list(session, request, Listed::All)
-        .await?
-        .tenants
-        .pop()
-        .unwrap_or_default())
+    Ok(list(session, request, Listed::All).await?.tenants.pop().unwrap_or_default())
 }
 
 #[derive(Debug, Serialize)]
@@ -171,16 +158,11 @@ impl From<v1::VersionCount> for Version {
 
 impl From<v1::TenantSchema> for Tenant {
     fn from(wire: v1::TenantSchema) -> Tenant {
-        let point = |before_version, at| RestorePoint {
-            before_version,
-            time: time(at),
-        };
+        let point = |before_version, at| RestorePoint { before_version, time: time(at) };
         let applied = wire.restore_points.iter().map(|one| point(one.version, one.time));
         let started = wire.half_applied.iter().filter(|half| !half.down);
         Tenant {
-            restore_points: applied
-                .chain(started.map(|half| point(half.version, half.start_time)))
-                .collect(),
+            restore_points: applied.chain(started.map(|half| point(half.version, half.start_time))).collect(),
             id: wire.tenant_id,
             slug: wire.slug,
             version: wire.version,
@@ -196,27 +178,13 @@ impl From<v1::TenantSchema> for Tenant {
 impl Show for View {
     fn page(&self) -> Page {
         let unless_zero = |count: u32| {
-            if count > 0 {
-                count.to_string()
-            } else {
-                String::new()
-            }
+            if count > 0 { count.to_string() } else { String::new() }
         };
-        let head = [
-            col("VERSION"),
-            cut("NAME"),
-            col("TENANTS"),
-            col("BEHIND"),
-            col("PINNED"),
-            col("HALF-APPLIED"),
-        ];
+        let head =
+            [col("VERSION"), cut("NAME"), col("TENANTS"), col("BEHIND"), col("PINNED"), col("HALF-APPLIED")];
         let row = |one: &Version| {
             let counts = [one.behind, one.pinned, one.half_applied].map(unless_zero);
-            [
-                [one.version.to_string(), one.name.clone(), one.tenants.to_string()],
-                counts,
-            ]
-            .concat()
+            [[one.version.to_string(), one.name.clone(), one.tenants.to_string()], counts].concat()
         };
         let mut page = pairs([
             ("channel", self.channel.clone()),
@@ -228,21 +196,15 @@ impl Show for View {
         .and(table(head, self.versions.iter().map(row)));
         if !self.tenants.is_empty() {
             let head = [col("TENANT"), col("VERSION"), col("WANTED"), col("STATE")];
-            let more = if self.tenants_truncated {
-                "and more; --tenants lists all"
-            } else {
-                ""
-            };
+            let more = if self.tenants_truncated { "and more; --tenants lists all" } else { "" };
             page = page.and(table(head, self.tenants.iter().map(|one| one.row(&self.names))).over(more));
         }
         if let [tenant] = self.tenants.as_slice()
             && !tenant.restore_points.is_empty()
         {
             let row = |point: &RestorePoint| vec![self.names.label(point.before_version), point.time.clone()];
-            page = page.and(table(
-                [col("BEFORE VERSION"), col("TIME")],
-                tenant.restore_points.iter().map(row),
-            ));
+            page =
+                page.and(table([col("BEFORE VERSION"), col("TIME")], tenant.restore_points.iter().map(row)));
         }
         page
     }
@@ -253,22 +215,13 @@ impl Tenant {
         let state = match (&self.half_applied_file, self.behind, self.pinned) {
             (Some(file), ..) => format!("half-applied: {file}"),
             _ if !self.later_versions.is_empty() => {
-                format!(
-                    "lacks {}, has {}",
-                    names.label(self.version + 1),
-                    names.list(&self.later_versions)
-                )
+                format!("lacks {}, has {}", names.label(self.version + 1), names.list(&self.later_versions))
             }
             (None, true, _) => "behind".to_owned(),
             (None, false, true) => "pinned".to_owned(),
             _ if self.version > self.wanted_version => "ahead".to_owned(),
             _ => "up to date".to_owned(),
         };
-        vec![
-            self.slug.clone(),
-            names.label(self.version),
-            names.label(self.wanted_version),
-            state,
-        ]
+        vec![self.slug.clone(), names.label(self.version), names.label(self.wanted_version), state]
     }
 }

@@ -60,17 +60,9 @@ impl ToolArgs {
     pub(super) fn options(&self, channel: &v1::SchemaChannel) -> Options {
         let (schema, table) = self.history(Layout::Flyway, channel).unwrap_or_default();
         let path = self.search_path();
-        let first = self
-            .default_schema
-            .iter()
-            .chain(&path)
-            .chain(&channel.search_path)
-            .next();
+        let first = self.default_schema.iter().chain(&path).chain(&channel.search_path).next();
         let built_in = [
-            (
-                "flyway:defaultSchema".to_owned(),
-                first.cloned().unwrap_or(schema),
-            ),
+            ("flyway:defaultSchema".to_owned(), first.cloned().unwrap_or(schema)),
             ("flyway:table".to_owned(), table),
         ];
         Options {
@@ -89,10 +81,8 @@ impl ToolArgs {
         channel: &v1::SchemaChannel,
     ) -> Result<(Vec<String>, String), Failure> {
         if layout != Layout::Flyway && (self.no_placeholders || !self.placeholder.is_empty()) {
-            let failure = Failure::usage(
-                format!("only Flyway has placeholders, and the layout is {layout}"),
-                "",
-            );
+            let failure =
+                Failure::usage(format!("only Flyway has placeholders, and the layout is {layout}"), "");
             return Err(failure.fix("leave out the flag, or pass --layout flyway"));
         }
         let history = self.history(layout, channel);
@@ -134,12 +124,7 @@ impl ToolArgs {
             path.retain(|name| name != first);
             path.insert(0, first.clone());
         }
-        Ok((
-            path,
-            moved
-                .map(|(schema, name)| format!("{schema}.{name}"))
-                .unwrap_or_default(),
-        ))
+        Ok((path, moved.map(|(schema, name)| format!("{schema}.{name}")).unwrap_or_default()))
     }
 
     /// The history table's schema and name after the push.
@@ -147,10 +132,7 @@ impl ToolArgs {
         let current = Setup::new(layout, Vec::new(), &channel.history_table);
         let (schema, name) = current.history_names()?;
         // Drizzle and Supabase have a schema of their own for it.
-        let default_schema = self
-            .default_schema
-            .as_deref()
-            .filter(|_| layout.history_schema() == "public");
+        let default_schema = self.default_schema.as_deref().filter(|_| layout.history_schema() == "public");
         let given = self.history_table.as_deref();
         let (schema, name) = given
             .and_then(|table| table.split_once('.'))

@@ -64,17 +64,11 @@ pub(crate) async fn verdict(session: &Session, id: &str) -> Result<(), Failure> 
 
 impl Check {
     pub(super) fn not_needed() -> Check {
-        Check {
-            check: "none",
-            check_detail: String::new(),
-        }
+        Check { check: "none", check_detail: String::new() }
     }
 
     pub(super) fn trial() -> Check {
-        Check {
-            check: "trial",
-            check_detail: "the files ran on an empty scratch database".to_owned(),
-        }
+        Check { check: "trial", check_detail: "the files ran on an empty scratch database".to_owned() }
     }
 
     /// Parses the files in place of a trial, which was not made for this reason.
@@ -89,17 +83,11 @@ impl Check {
                 check: "syntax",
                 check_detail: format!("syntax only, the files were not run: {why}"),
             }),
-            false => Err(Failure::usage(
-                "a file is not valid SQL",
-                errors.join("\n  also: "),
-            )),
+            false => Err(Failure::usage("a file is not valid SQL", errors.join("\n  also: "))),
         }
     }
 
     pub(super) fn skipped() -> Check {
-        Check {
-            check: "none",
-            check_detail: "not checked, because of --no-trial".to_owned(),
-        }
+        Check { check: "none", check_detail: "not checked, because of --no-trial".to_owned() }
     }
 }

@@ -73,10 +73,7 @@ pub(super) async fn plan<'a>(
     let mut packed = Packed::default();
     let squash = options.changes.squash.as_ref();
     let push = v1::PushSchemaRequest {
-        request_id: options
-            .request_id
-            .clone()
-            .unwrap_or_else(reeve_client::request_id),
+        request_id: options.request_id.clone().unwrap_or_else(reeve_client::request_id),
         channel: channel.to_owned(),
         layout: folder.layout.name().to_owned(),
         versions: match squash {
@@ -102,32 +99,18 @@ pub(super) async fn plan<'a>(
             ..channel
         }),
     };
-    let plan = api
-        .schemas()
-        .push_schema(options.request(push.clone()))
-        .await?
-        .into_inner();
+    let plan = api.schemas().push_schema(options.request(push.clone())).await?.into_inner();
     let missing = plan.missing_chunk_hashes.iter();
     let missing: Vec<Vec<u8>> = missing.filter_map(|hash| packed.chunks.remove(hash)).collect();
     if push.options.is_some()
-        && plan
-            .schema
-            .as_ref()
-            .is_some_and(|schema| schema.new_tenant_version.is_none())
+        && plan.schema.as_ref().is_some_and(|schema| schema.new_tenant_version.is_none())
     {
         return Err(
-            Failure::error("the registry is too old for this layout or these flags", "").fix("upgrade it"),
+            Failure::error("the registry is too old for this layout or these flags", "").fix("upgrade it")
         );
     }
     let upload_bytes = missing.iter().map(|chunk| chunk.len() as u64).sum();
-    Ok(Planned {
-        api,
-        options,
-        request: push,
-        missing,
-        upload_bytes,
-        plan,
-    })
+    Ok(Planned { api, options, request: push, missing, upload_bytes, plan })
 }
 
 impl Planned<'_> {
@@ -135,11 +118,7 @@ impl Planned<'_> {
     pub(super) fn stores(&self, name: &String) -> bool {
         self.plan.added_versions.contains(name)
             || self.request.repair.contains(name)
-            || self
-                .request
-                .baseline
-                .iter()
-                .any(|baseline| baseline.name == *name)
+            || self.request.baseline.iter().any(|baseline| baseline.name == *name)
     }
 
     /// Whether existing tenants get a new text that new tenants skip, because the baseline stands for it.
@@ -166,11 +145,7 @@ impl Planned<'_> {
             trial_without_baseline,
             ..self.request.clone()
         };
-        let response = self
-            .api
-            .schemas()
-            .push_schema(self.options.request(trial))
-            .await?;
+        let response = self.api.schemas().push_schema(self.options.request(trial)).await?;
         Ok(response.into_inner().trial_operation)
     }
 
@@ -180,12 +155,7 @@ impl Planned<'_> {
         }
         upload(self.api, &self.missing, self.options).await?;
         self.request.validate_only = false;
-        Ok(self
-            .api
-            .schemas()
-            .push_schema(self.options.request(self.request))
-            .await?
-            .into_inner())
+        Ok(self.api.schemas().push_schema(self.options.request(self.request)).await?.into_inner())
     }
 }
 
@@ -193,12 +163,7 @@ impl Planned<'_> {
 pub(crate) async fn upload_file(api: &Api, file: &File) -> Result<v1::SchemaFile, Failure> {
     let mut packed = Packed::default();
     let listed = packed.file(file);
-    upload(
-        api,
-        &Vec::from_iter(packed.chunks.into_values()),
-        &PushOptions::default(),
-    )
-    .await?;
+    upload(api, &Vec::from_iter(packed.chunks.into_values()), &PushOptions::default()).await?;
     Ok(listed)
 }
 
@@ -209,9 +174,7 @@ async fn upload(api: &Api, chunks: &[Vec<u8>], options: &PushOptions<'_>) -> Res
             chunks,
             validate_only: false,
         };
-        api.schemas()
-            .upload_schema_chunks(options.request(upload))
-            .await?;
+        api.schemas().upload_schema_chunks(options.request(upload)).await?;
     }
     Ok(())
 }

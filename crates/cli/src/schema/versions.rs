@@ -10,11 +10,7 @@ use crate::session::Session;
 
 /// The name of a version, or its number if it has none.
 pub(crate) fn label(name: &str, number: u32) -> String {
-    if name.is_empty() {
-        number.to_string()
-    } else {
-        name.to_owned()
-    }
+    if name.is_empty() { number.to_string() } else { name.to_owned() }
 }
 
 /// A pushed channel's versions. There are none for a channel that is a folder on agents.
@@ -37,9 +33,7 @@ impl Versions {
 
     /// Empty if it has none.
     pub(crate) fn name(&self, number: u32) -> String {
-        self.get(number)
-            .map(|version| version.name.clone())
-            .unwrap_or_default()
+        self.get(number).map(|version| version.name.clone()).unwrap_or_default()
     }
 
     pub(crate) fn label(&self, number: u32) -> String {
@@ -48,12 +42,10 @@ impl Versions {
 
     /// With runs shortened: `V3, V5 to V9`.
     pub(crate) fn list(&self, ascending: &[u32]) -> String {
-        let runs = ascending
-            .chunk_by(|one, next| one + 1 == *next)
-            .map(|run| match run {
-                [first, .., last] => format!("{} to {}", self.label(*first), self.label(*last)),
-                _ => self.label(run[0]),
-            });
+        let runs = ascending.chunk_by(|one, next| one + 1 == *next).map(|run| match run {
+            [first, .., last] => format!("{} to {}", self.label(*first), self.label(*last)),
+            _ => self.label(run[0]),
+        });
         runs.collect::<Vec<_>>().join(", ")
     }
 
@@ -66,11 +58,7 @@ impl Versions {
             is_zero_time(date) || (self.0.layout == Layout::Diesel.name() && date.len() >= "20240611".len());
         let has_date = |name: &str| name.split('_').next().unwrap_or_default().replace('-', "") == date;
         if is_date && let Some(index) = versions.iter().position(|(name, _)| has_date(name)) {
-            return Ok(Found {
-                number: index as u32 + 1,
-                is_by_place: false,
-                other: None,
-            });
+            return Ok(Found { number: index as u32 + 1, is_by_place: false, other: None });
         }
         if is_zero_time(date) {
             return Err(format!(
@@ -194,23 +182,17 @@ mod tests {
     fn a_version_is_found_as_diesels_table_spells_it() {
         let names = ["00000000000000_setup", "2017-11-23-064836_users"];
         let channel = |names: &[&str]| {
-            let version = |name: &&str| v1::SchemaMigration {
-                name: (*name).to_owned(),
-                ..Default::default()
-            };
+            let version =
+                |name: &&str| v1::SchemaMigration { name: (*name).to_owned(), ..Default::default() };
             Versions(v1::SchemaChannel {
                 layout: Layout::Diesel.name().to_owned(),
                 versions: names.iter().map(version).collect(),
                 ..Default::default()
             })
         };
-        for (text, expected) in [
-            ("00000000000000", 1),
-            ("20171123064836", 2),
-            ("2017-11-23-064836", 2),
-            ("0", 0),
-            ("2", 2),
-        ] {
+        for (text, expected) in
+            [("00000000000000", 1), ("20171123064836", 2), ("2017-11-23-064836", 2), ("0", 0), ("2", 2)]
+        {
             assert_eq!(channel(&names).find(text).unwrap().number, expected, "{text}");
         }
         assert!(channel(&names[1..]).find("00000000000000").is_err());

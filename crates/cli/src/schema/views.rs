@@ -170,26 +170,16 @@ impl Show for PushResult {
             ("newest", schema.newest_version_name.clone()),
             ("added", added),
             ("repaired", self.history.repaired_versions.join(", ")),
-            (
-                "baseline",
-                describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions),
-            ),
+            ("baseline", describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions)),
             ("replaced", unless_zero(replaced.into(), replaced.to_string())),
-            (
-                "down scripts",
-                unless_zero(down_scripts.into(), format!("{down_scripts} updated")),
-            ),
+            ("down scripts", unless_zero(down_scripts.into(), format!("{down_scripts} updated"))),
             ("repeatables", list(schema.repeatables, self.repeatables_changed)),
             ("seeds", list(schema.seeds, self.seeds_changed)),
             ("upload", unless_zero(self.upload_bytes, bytes(self.upload_bytes))),
             ("check", self.check.check_detail.clone()),
             (
                 "new tenants",
-                held_at(
-                    schema
-                        .new_tenant_version
-                        .filter(|version| *version < schema.newest_version),
-                ),
+                held_at(schema.new_tenant_version.filter(|version| *version < schema.newest_version)),
             ),
         ]);
         match (self.dry_run, self.changed) {
@@ -197,10 +187,7 @@ impl Show for PushResult {
             (false, true)
                 if schema.tenants > 0 && (!self.added_versions.is_empty() || self.repeatables_changed) =>
             {
-                let next = format!(
-                    "Existing tenants get it from `reeve rollout start {}`.",
-                    schema.name
-                );
+                let next = format!("Existing tenants get it from `reeve rollout start {}`.", schema.name);
                 details.under(format!("pushed {}", schema.name)).and(next)
             }
             (false, true) => details.under(format!("pushed {}", schema.name)),
@@ -226,17 +213,12 @@ pub struct Entry {
 impl Entry {
     /// A channel's migrations in the order in which they are applied.
     pub fn all(schema: &v1::SchemaChannel) -> impl Iterator<Item = (Entry, &v1::SchemaMigration)> {
-        let versions = (1..)
-            .zip(&schema.versions)
-            .map(|(number, one)| ("version", Some(number), one));
+        let versions = (1..).zip(&schema.versions).map(|(number, one)| ("version", Some(number), one));
         let repeatables =
-            schema
-                .repeatables
-                .iter()
-                .map(|one| match reeve_schema::callbacks::phase(&one.name) {
-                    Some(_) => ("callback", None, one),
-                    None => ("repeatable", None, one),
-                });
+            schema.repeatables.iter().map(|one| match reeve_schema::callbacks::phase(&one.name) {
+                Some(_) => ("callback", None, one),
+                None => ("repeatable", None, one),
+            });
         let seeds = schema.seeds.iter().map(|one| ("seed", None, one));
         let baseline = schema.baseline.iter().map(|one| ("baseline", None, one));
         versions
@@ -309,11 +291,8 @@ fn held_at(version: Option<u32>) -> String {
 
 impl From<&v1::SchemaChannel> for Channel {
     fn from(wire: &v1::SchemaChannel) -> Channel {
-        let mut repaired_versions: Vec<String> = wire
-            .former_texts
-            .iter()
-            .map(|text| text.version_name.clone())
-            .collect();
+        let mut repaired_versions: Vec<String> =
+            wire.former_texts.iter().map(|text| text.version_name.clone()).collect();
         repaired_versions.dedup();
         Channel {
             history: Report {
@@ -350,19 +329,10 @@ impl Show for Channel {
     }
 
     fn page(&self) -> Page {
-        let head = [
-            col("VERSION"),
-            col("NAME"),
-            col("SIZE"),
-            col("DOWN"),
-            wide("FILE"),
-            wide("CHECKSUM"),
-        ];
+        let head = [col("VERSION"), col("NAME"), col("SIZE"), col("DOWN"), wide("FILE"), wide("CHECKSUM")];
         let row = |entry: &Entry| {
             vec![
-                entry
-                    .number
-                    .map_or(entry.kind.to_owned(), |number| number.to_string()),
+                entry.number.map_or(entry.kind.to_owned(), |number| number.to_string()),
                 entry.name.clone(),
                 bytes(entry.size_bytes),
                 if entry.has_down { "yes" } else { "no" }.to_owned(),
@@ -372,10 +342,7 @@ impl Show for Channel {
         };
         let options = self.options.clone().unwrap_or_default();
         let list = |map: &BTreeMap<String, String>| {
-            map.iter()
-                .map(|(name, value)| format!("{name}={value}"))
-                .collect::<Vec<_>>()
-                .join(", ")
+            map.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ")
         };
         let new_tenants = match self.new_tenant_limit {
             None if options.hold_until_rollout => "get a version after its rollout".to_owned(),
@@ -393,15 +360,9 @@ impl Show for Channel {
             ("drift ignores", options.drift_ignore.join(", ")),
             ("audited tables", options.audited_tables.join(", ")),
             ("new tenants", new_tenants),
-            (
-                "baseline",
-                describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions),
-            ),
+            ("baseline", describe_baseline(self.history.baseline.as_ref(), &self.history.baseline_versions)),
             ("repaired", self.history.repaired_versions.join(", ")),
-            (
-                "large objects",
-                if self.large_objects { "allowed" } else { "" }.to_owned(),
-            ),
+            ("large objects", if self.large_objects { "allowed" } else { "" }.to_owned()),
             ("pushed", to_the_second(&self.push_time)),
             ("by", self.pushed_by.clone()),
         ])

@@ -26,11 +26,7 @@ pub struct Warning {
 /// Checks the added versions, prints what it finds, and returns it.
 pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Vec<Warning> {
     let mut warnings = Vec::new();
-    for version in folder
-        .versions
-        .iter()
-        .filter(|version| added.contains(&version.name))
-    {
+    for version in folder.versions.iter().filter(|version| added.contains(&version.name)) {
         warnings.extend(lint(&version.file, &version.up));
         let path = &version.down_file.as_ref().unwrap_or(&version.file).path;
         let errors = match version.down(folder.layout) {
@@ -38,9 +34,7 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
                 session.say(&format!("warning: {path}: the down script is empty, so after a rollback this version runs a second time"));
                 Vec::new()
             }
-            Ok(script) => script
-                .map(|script| syntax_errors(path, &script.statements))
-                .unwrap_or_default(),
+            Ok(script) => script.map(|script| syntax_errors(path, &script.statements)).unwrap_or_default(),
             Err(error) => vec![error.to_string()],
         };
         if let Some(error) = errors.first() {
@@ -85,18 +79,9 @@ pub(super) fn about_roles(
             names.join(" and ")
         ));
     }
-    let new = folder
-        .versions
-        .iter()
-        .filter(|version| added.contains(&version.name));
+    let new = folder.versions.iter().filter(|version| added.contains(&version.name));
     let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for file in folder
-        .bootstrap
-        .iter()
-        .chain(new)
-        .chain(&folder.repeatables)
-        .chain(&folder.seeds)
-    {
+    for file in folder.bootstrap.iter().chain(new).chain(&folder.repeatables).chain(&folder.seeds) {
         for (line, note) in &file.up.role_notes {
             let place = format!("{}:{line}", file.file.path);
             let warning = match note {
@@ -120,11 +105,7 @@ pub(super) fn about_roles(
         }
     }
     for (warning, places) in places {
-        let more = if places.len() > 1 {
-            format!(" and {} more", places.len() - 1)
-        } else {
-            String::new()
-        };
+        let more = if places.len() > 1 { format!(" and {} more", places.len() - 1) } else { String::new() };
         session.complain(&format!("warning: {}{more}: {warning}", places[0]));
     }
     Ok(())

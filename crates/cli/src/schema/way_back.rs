@@ -44,29 +44,17 @@ async fn drops(
     channel: &v1::SchemaChannel,
     listed: &v1::SchemaMigration,
 ) -> Result<Vec<String>, String> {
-    let file = download_file(session, listed.file.as_ref())
-        .await
-        .map_err(|failure| failure.what)?;
+    let file = download_file(session, listed.file.as_ref()).await.map_err(|failure| failure.what)?;
     let file = file.ok_or("the channel's files cannot be read")?;
-    let down_file = download_file(session, listed.down_file.as_ref())
-        .await
-        .map_err(|failure| failure.what)?;
+    let down_file =
+        download_file(session, listed.down_file.as_ref()).await.map_err(|failure| failure.what)?;
     let parse = || -> Result<Vec<String>, reeve_schema::Error> {
         let layout: Layout = channel.layout.parse()?;
         let roles =
             reeve_schema::roles::RoleMap::new(channel.options.iter().flat_map(|options| &options.roles));
-        let migration = Migration::parse_with(
-            &roles,
-            layout,
-            Kind::Version,
-            listed.name.clone(),
-            file,
-            down_file,
-        )?;
-        Ok(migration
-            .down(layout)?
-            .map(|script| script.drops())
-            .unwrap_or_default())
+        let migration =
+            Migration::parse_with(&roles, layout, Kind::Version, listed.name.clone(), file, down_file)?;
+        Ok(migration.down(layout)?.map(|script| script.drops()).unwrap_or_default())
     };
     parse().map_err(|error| error.to_string())
 }
@@ -87,11 +75,7 @@ pub(crate) fn confirm(
     for script in scripts {
         text.push_str(&format!("\n  {}", script.path));
         for object in &script.drops {
-            let verb = if object.starts_with("not checked") {
-                ""
-            } else {
-                "drops "
-            };
+            let verb = if object.starts_with("not checked") { "" } else { "drops " };
             text.push_str(&format!("\n    {verb}{}", object.replace(char::is_control, " ")));
         }
     }

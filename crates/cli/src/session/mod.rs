@@ -169,9 +169,7 @@ impl Session {
     /// Names this run's change: as asked for, or anew.
     pub fn request_id(&self) -> String {
         let given = || self.globals.request_id.clone();
-        let id = self
-            .request_id
-            .get_or_init(|| given().unwrap_or_else(reeve_client::request_id));
+        let id = self.request_id.get_or_init(|| given().unwrap_or_else(reeve_client::request_id));
         id.clone()
     }
 
@@ -226,10 +224,7 @@ impl Session {
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => Err(Failure::error(
-                "the result could not be written",
-                error.to_string(),
-            )),
+            Err(error) => Err(Failure::error("the result could not be written", error.to_string())),
         }
     }
 
@@ -264,11 +259,7 @@ impl Session {
     fn connect(&self) -> Result<Connection, Failure> {
         let (nodes, files) = self.identity()?;
         let credentials = load(&files)?;
-        Ok(Connection {
-            api: Api::connect(&nodes, &credentials)?,
-            credentials,
-            files,
-        })
+        Ok(Connection { api: Api::connect(&nodes, &credentials)?, credentials, files })
     }
 
     /// A registry's client of its own, which outlives the certificate when that is a service's.
@@ -300,17 +291,8 @@ impl Session {
             _ => {
                 let (_, found) = self.context()?;
                 let or = |flag: &Option<PathBuf>, found: PathBuf| flag.clone().unwrap_or(found);
-                let nodes = if self.nodes.is_empty() {
-                    found.nodes
-                } else {
-                    self.nodes.clone()
-                };
-                (
-                    nodes,
-                    or(&flags.ca, found.ca),
-                    or(&flags.cert, found.cert),
-                    or(&flags.key, found.key),
-                )
+                let nodes = if self.nodes.is_empty() { found.nodes } else { self.nodes.clone() };
+                (nodes, or(&flags.ca, found.ca), or(&flags.cert, found.cert), or(&flags.key, found.key))
             }
         };
         Ok(context_file::Context { nodes, ca, cert, key })
@@ -341,11 +323,7 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
     };
     let credentials = files.credentials().map_err(|error| unusable(error.to_string()))?;
     // A node would only hang up.
-    let (now, from, to) = (
-        SystemTime::now(),
-        credentials.not_before(),
-        credentials.not_after(),
-    );
+    let (now, from, to) = (SystemTime::now(), credentials.not_before(), credentials.not_after());
     match now {
         now if now >= to && matches!(credentials.spiffe().kind(), reeve_pki::Kind::Sso(_)) => {
             let why = format!("it ended at {}", time(Some(to.into())));

@@ -19,29 +19,18 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     if !is_unanswered {
         return failure;
     }
-    let Some(picture) = picture(session)
-        .await
-        .filter(|picture| picture.leader().is_none())
-    else {
+    let Some(picture) = picture(session).await.filter(|picture| picture.leader().is_none()) else {
         return failure;
     };
-    let down = picture
-        .voters()
-        .filter(|node| picture.response(node.id).is_none());
-    let down: Vec<String> = down
-        .map(|node| format!("node {} ({})", node.id, node.api_address))
-        .collect();
+    let down = picture.voters().filter(|node| picture.response(node.id).is_none());
+    let down: Vec<String> = down.map(|node| format!("node {} ({})", node.id, node.api_address)).collect();
     let (why, fix) = match down.len() {
         0 => (
             "all nodes answer, but none is in contact with a majority".to_owned(),
             "check the network between the nodes; `reeve cluster status` shows what each one sees",
         ),
         count => (
-            format!(
-                "{count} of {} nodes do not answer: {}",
-                picture.voters().count(),
-                down.join(", ")
-            ),
+            format!("{count} of {} nodes do not answer: {}", picture.voters().count(), down.join(", ")),
             "start those nodes; `reeve cluster status` shows them",
         ),
     };

@@ -38,9 +38,8 @@ pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> F
 }
 
 fn of_alarms(all: Vec<Alarm>) -> Vec<Finding> {
-    let relevant = all
-        .into_iter()
-        .filter(|alarm| alarm.level > Level::Note || UNCHECKED.contains(&alarm.kind));
+    let relevant =
+        all.into_iter().filter(|alarm| alarm.level > Level::Note || UNCHECKED.contains(&alarm.kind));
     let found = relevant.map(|alarm| finding(alarm.level, alarm.what, alarm.fix));
     shorten(found.collect(), "reeve cluster check")
 }
@@ -48,17 +47,8 @@ fn of_alarms(all: Vec<Alarm>) -> Vec<Finding> {
 pub async fn alerts(session: &Session) -> Found {
     let (mut open, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListAlertsRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
-        let page = session
-            .api()?
-            .alerts()
-            .list_alerts(session.ask(request))
-            .await?
-            .into_inner();
+        let request = v1::ListAlertsRequest { page_size: 1000, page_token, ..Default::default() };
+        let page = session.api()?.alerts().list_alerts(session.ask(request)).await?.into_inner();
         open.extend(page.alerts.iter().map(of_alert));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -80,10 +70,7 @@ fn of_alert(alert: &v1::Alert) -> Finding {
     if alert.acknowledgement.is_some() {
         what.push_str(" (acknowledged)");
     }
-    let fix = format!(
-        "see `reeve alert get {}` and docs/runbooks/{}.md",
-        alert.id, alert.kind
-    );
+    let fix = format!("see `reeve alert get {}` and docs/runbooks/{}.md", alert.id, alert.kind);
     finding(level, what, fix)
 }
 
@@ -97,21 +84,13 @@ pub async fn tenants(session: &Session) -> Found {
     let mut found = Vec::new();
     for (level, tenants) in [(Level::Failure, bad), (Level::Warning, warned)] {
         found.extend(tenants.into_iter().map(|(slug, reason)| {
-            finding(
-                level,
-                format!("{slug}: {reason}"),
-                format!("see `reeve tenant status {slug}`"),
-            )
+            finding(level, format!("{slug}: {reason}"), format!("see `reeve tenant status {slug}`"))
         }));
     }
     let mut found = shorten(found, "reeve tenant ls --health bad,warning");
     found.extend(unknown.into_iter().map(|(slug, reason)| {
         let what = format!("not every tenant was fully checked, for example {slug} ({reason})");
-        finding(
-            Level::Note,
-            what,
-            "see `reeve tenant ls --health unknown`".to_owned(),
-        )
+        finding(Level::Note, what, "see `reeve tenant ls --health unknown`".to_owned())
     }));
     Ok(found)
 }
@@ -131,9 +110,7 @@ async fn with_health(
     };
     let listed = ls::fetch(session, request, limit).await?;
     let pairs = listed.tenants.into_iter().zip(listed.overviews);
-    Ok(pairs
-        .map(|(tenant, its)| (tenant.slug, format!("{}: {}", its.condition, its.message)))
-        .collect())
+    Ok(pairs.map(|(tenant, its)| (tenant.slug, format!("{}: {}", its.condition, its.message))).collect())
 }
 
 pub async fn locks(session: &Session) -> Found {
@@ -143,27 +120,16 @@ pub async fn locks(session: &Session) -> Found {
         ..Default::default()
     };
     let ranking = top::fetch(session, &request).await?;
-    let blocked = ranking
-        .tenants
-        .iter()
-        .filter(|load| load.lock_waits > 0)
-        .map(|load| {
-            let what = match load.lock_waits {
-                1 => format!("{} has 1 session that waits for a lock", load.slug),
-                count => format!("{} has {count} sessions that wait for a lock", load.slug),
-            };
-            finding(
-                Level::Warning,
-                what,
-                format!("find the blocker with `reeve tenant activity {}`", load.slug),
-            )
-        });
+    let blocked = ranking.tenants.iter().filter(|load| load.lock_waits > 0).map(|load| {
+        let what = match load.lock_waits {
+            1 => format!("{} has 1 session that waits for a lock", load.slug),
+            count => format!("{} has {count} sessions that wait for a lock", load.slug),
+        };
+        finding(Level::Warning, what, format!("find the blocker with `reeve tenant activity {}`", load.slug))
+    });
     let mut found = shorten(blocked.collect(), "reeve top --sort lock-waits");
     if !ranking.members_not_checked.is_empty() {
-        let what = format!(
-            "not checked on {}: no recent figures",
-            ranking.members_not_checked.join(", ")
-        );
+        let what = format!("not checked on {}: no recent figures", ranking.members_not_checked.join(", "));
         found.push(finding(Level::Note, what, "see `reeve group ls`".to_owned()));
     }
     Ok(found)
@@ -171,19 +137,12 @@ pub async fn locks(session: &Session) -> Found {
 
 pub async fn operations(session: &Session) -> Found {
     let (stuck, _) = op::list(session, "", operation::State::Stuck, NAMED_MAX + 1).await?;
-    Ok(shorten(
-        stuck.iter().map(of_stuck).collect(),
-        "reeve op ls --state stuck",
-    ))
+    Ok(shorten(stuck.iter().map(of_stuck).collect(), "reeve op ls --state stuck"))
 }
 
 fn of_stuck(operation: &v1::Operation) -> Finding {
     let id = &operation.id;
-    let purpose = format!(
-        "{} {}",
-        plain(operation.kind().as_str_name(), "KIND_"),
-        operation.tenant_slug
-    );
+    let purpose = format!("{} {}", plain(operation.kind().as_str_name(), "KIND_"), operation.tenant_slug);
     let what = format!("{id} ({}) is stuck: {}", purpose.trim_end(), operation.detail);
     let fix = format!("see `reeve op get {id}`, remove the cause, and run `reeve op retry {id}`");
     finding(Level::Failure, what, fix)
@@ -191,22 +150,13 @@ fn of_stuck(operation: &v1::Operation) -> Finding {
 
 pub async fn rollouts(session: &Session) -> Found {
     let request = session.ask(v1::ListRolloutsRequest::default());
-    let all = session
-        .api()?
-        .migrations()
-        .list_rollouts(request)
-        .await?
-        .into_inner()
-        .rollouts;
-    let paused = all
-        .iter()
-        .filter(|one| one.state() == rollout::State::Paused)
-        .map(|one| {
-            let channel = &one.channel;
-            let what = format!("the rollout of {channel} is paused: {}", one.detail);
-            let fix = format!("see `reeve rollout status {channel}`, then resume or abort it");
-            finding(Level::Warning, what.trim_end_matches(": ").to_owned(), fix)
-        });
+    let all = session.api()?.migrations().list_rollouts(request).await?.into_inner().rollouts;
+    let paused = all.iter().filter(|one| one.state() == rollout::State::Paused).map(|one| {
+        let channel = &one.channel;
+        let what = format!("the rollout of {channel} is paused: {}", one.detail);
+        let fix = format!("see `reeve rollout status {channel}`, then resume or abort it");
+        finding(Level::Warning, what.trim_end_matches(": ").to_owned(), fix)
+    });
     Ok(shorten(paused.collect(), "reeve rollout ls"))
 }
 
@@ -233,24 +183,12 @@ pub async fn maintenance(session: &Session) -> Found {
 
 pub async fn approvals(session: &Session) -> Found {
     let request = session.ask(v1::ListApprovalsRequest::default());
-    let all = session
-        .api()?
-        .policies()
-        .list_approvals(request)
-        .await?
-        .into_inner()
-        .approvals;
-    let pending = all
-        .iter()
-        .filter(|one| one.state() == v1::approval::State::Pending)
-        .map(|one| {
-            let what = format!("{} waits for a second person: {}", one.id, one.summary);
-            let fix = format!(
-                "review it with `reeve approval ls`, then approve or reject {}",
-                one.id
-            );
-            finding(Level::Warning, what, fix)
-        });
+    let all = session.api()?.policies().list_approvals(request).await?.into_inner().approvals;
+    let pending = all.iter().filter(|one| one.state() == v1::approval::State::Pending).map(|one| {
+        let what = format!("{} waits for a second person: {}", one.id, one.summary);
+        let fix = format!("review it with `reeve approval ls`, then approve or reject {}", one.id);
+        finding(Level::Warning, what, fix)
+    });
     Ok(shorten(pending.collect(), "reeve approval ls"))
 }
 
@@ -263,11 +201,7 @@ fn shorten(mut found: Vec<Finding>, lists_all: &str) -> Vec<Finding> {
     found.sort_by_key(|one| Reverse(one.level));
     if let Some(level) = found.get(NAMED_MAX).map(|next| next.level) {
         found.truncate(NAMED_MAX);
-        found.push(finding(
-            level,
-            "there are more".to_owned(),
-            format!("see `{lists_all}`"),
-        ));
+        found.push(finding(level, "there are more".to_owned(), format!("see `{lists_all}`")));
     }
     found
 }
@@ -288,10 +222,7 @@ mod tests {
         });
         let found = shorten(open.iter().map(of_alert).collect(), "reeve alert ls");
         assert_eq!((found.len(), found[0].level), (NAMED_MAX + 1, Level::Failure));
-        assert_eq!(
-            found[0].what,
-            "QuotaReached: Tenant hue has reached its quota. (acknowledged)"
-        );
+        assert_eq!(found[0].what, "QuotaReached: Tenant hue has reached its quota. (acknowledged)");
         assert_eq!(found[NAMED_MAX].fix, "see `reeve alert ls`");
     }
 

@@ -53,22 +53,13 @@ impl Check {
                 (NOT_CHECKED, vec![why], Some(failure))
             }
         };
-        Check {
-            name,
-            result,
-            found,
-            all_clear,
-            error,
-        }
+        Check { name, result, found, all_clear, error }
     }
 }
 
 impl Report {
     pub fn new(checks: Vec<Check>) -> Report {
-        let mut report = Report {
-            passed: false,
-            checks,
-        };
+        let mut report = Report { passed: false, checks };
         report.passed = report.outcome().is_ok();
         report
     }
@@ -114,11 +105,7 @@ impl Show for Report {
                 NOT_CHECKED => "not checked",
                 _ => "",
             },
-            found: check
-                .found
-                .iter()
-                .map(|one| (one.what.as_str(), one.fix.as_str()))
-                .collect(),
+            found: check.found.iter().map(|one| (one.what.as_str(), one.fix.as_str())).collect(),
         });
         ticks(items).and(self.verdict())
     }
@@ -142,18 +129,8 @@ mod tests {
             (Ok(vec![]), found(Level::Note), Exit::Ok, unchecked),
             (Ok(vec![]), found(Level::Warning), Exit::Ok, "needs attention: b"),
             (Ok(vec![]), failed(Exit::Auth), Exit::Ok, unchecked),
-            (
-                Ok(vec![]),
-                failed(Exit::Unavailable),
-                Exit::Unavailable,
-                unchecked,
-            ),
-            (
-                failed(Exit::Auth),
-                failed(Exit::Auth),
-                Exit::Auth,
-                "not fully checked: a, b",
-            ),
+            (Ok(vec![]), failed(Exit::Unavailable), Exit::Unavailable, unchecked),
+            (failed(Exit::Auth), failed(Exit::Auth), Exit::Auth, "not fully checked: a, b"),
             (
                 found(Level::Failure),
                 failed(Exit::Unavailable),
@@ -161,14 +138,9 @@ mod tests {
                 "needs attention: a; not fully checked: b",
             ),
         ] {
-            let report = Report::new(vec![
-                Check::new("a", "fine", first),
-                Check::new("b", "fine", second),
-            ]);
+            let report = Report::new(vec![Check::new("a", "fine", first), Check::new("b", "fine", second)]);
             assert_eq!(
-                report
-                    .outcome()
-                    .map_or_else(|failure| failure.exit, |()| Exit::Ok),
+                report.outcome().map_or_else(|failure| failure.exit, |()| Exit::Ok),
                 exit,
                 "{verdict}"
             );

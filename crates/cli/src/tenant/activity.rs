@@ -38,21 +38,15 @@ pub async fn run(args: Activity, session: &Session) -> Result<(), Failure> {
     let Some(pid) = args.cancel.or(args.terminate) else {
         let members = members(session, &args.tenant).await?;
         if members.iter().all(|member| !member.error.is_empty()) {
-            let errors: Vec<_> = members
-                .iter()
-                .map(|m| format!("{}: {}", m.member, m.error))
-                .collect();
+            let errors: Vec<_> = members.iter().map(|m| format!("{}: {}", m.member, m.error)).collect();
             let what = format!("the sessions of {} were not checked", args.tenant);
             let fix = format!("`reeve tenant status {}` shows its hosts", args.tenant);
             return Err(Failure::new(Exit::Unavailable, what, errors.join("; ")).fix(fix));
         }
         return session.print(&Shown::from(members));
     };
-    let mut signalled = Signalled {
-        member: args.member.unwrap_or_default(),
-        pid,
-        terminated: args.terminate.is_some(),
-    };
+    let mut signalled =
+        Signalled { member: args.member.unwrap_or_default(), pid, terminated: args.terminate.is_some() };
     if args.trial.dry_run {
         let members = members(session, &args.tenant).await?;
         let is_named =
@@ -61,11 +55,7 @@ pub async fn run(args: Activity, session: &Session) -> Result<(), Failure> {
         let member = members.iter().find(is_named);
         if let Some(failed) = member.filter(|member| !member.error.is_empty()) {
             let why = format!("{}: {}", failed.member, failed.error);
-            return Err(Failure::new(
-                Exit::Unavailable,
-                format!("session {pid} was not checked"),
-                why,
-            ));
+            return Err(Failure::new(Exit::Unavailable, format!("session {pid} was not checked"), why));
         }
         let Some(member) = member.filter(has_session) else {
             let why = format!("it is not among the sessions of {} on that member", args.tenant);
@@ -81,19 +71,13 @@ pub async fn run(args: Activity, session: &Session) -> Result<(), Failure> {
         terminate: signalled.terminated,
         ..Default::default()
     };
-    let answer = session
-        .api()?
-        .usage()
-        .cancel_session(session.ask(request))
-        .await?;
+    let answer = session.api()?.usage().cancel_session(session.ask(request)).await?;
     signalled.member = answer.into_inner().member;
     session.print(&signalled)
 }
 
 async fn members(session: &Session, tenant: &str) -> Result<Vec<v1::MemberActivity>, Failure> {
-    let request = v1::GetActivityRequest {
-        tenant: tenant.to_owned(),
-    };
+    let request = v1::GetActivityRequest { tenant: tenant.to_owned() };
     let answer = session.api()?.usage().get_activity(session.ask(request)).await?;
     Ok(answer.into_inner().members)
 }

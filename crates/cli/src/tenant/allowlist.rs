@@ -56,7 +56,5 @@ pub async fn run(args: Allowlist, session: &Session) -> Result<(), Failure> {
     })?;
     let would = format!("the allowlist of {} would be changed", tenant.slug);
     let operation = answer.into_inner().operation;
-    args.trial
-        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done)
-        .await
+    args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done).await
 }

@@ -99,9 +99,9 @@ impl Create {
     /// The number of `--schema-version`.
     pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
         match &self.schema_version {
-            Some(version) => Ok(Some(
-                crate::schema::version_number(session, &self.channel, version, true).await?,
-            )),
+            Some(version) => {
+                Ok(Some(crate::schema::version_number(session, &self.channel, version, true).await?))
+            }
             None => Ok(None),
         }
     }
@@ -122,14 +122,9 @@ pub async fn start(
     import: Option<v1::Import>,
     session: &Session,
 ) -> Result<Option<v1::Operation>, Failure> {
-    let order = v1::CreateTenantRequest {
-        import,
-        ..order(args, version, session.request_id())?
-    };
+    let order = v1::CreateTenantRequest { import, ..order(args, version, session.request_id())? };
     let answer = session.api()?.tenants().create_tenant(session.ask(order)).await;
-    let answer = answer
-        .map_err(|status| not_created(status, &args.slug))?
-        .into_inner();
+    let answer = answer.map_err(|status| not_created(status, &args.slug))?.into_inner();
     match answer.tenant.filter(|_| args.trial.dry_run) {
         Some(tenant) => {
             let would = format!("{} would be created", args.slug);
@@ -143,9 +138,8 @@ pub async fn start(
 fn not_created(status: tonic::Status, slug: &str) -> Failure {
     let failure = Failure::from(status).doing(format!("{slug} was not created"));
     match (failure.reason, failure.field.as_deref()) {
-        (Some(ErrorReason::ClaimTaken), Some("slug")) => failure.fix(format!(
-            "`reeve tenant get {slug}` shows it, and `reeve tenant set {slug}` changes it"
-        )),
+        (Some(ErrorReason::ClaimTaken), Some("slug")) => failure
+            .fix(format!("`reeve tenant get {slug}` shows it, and `reeve tenant set {slug}` changes it")),
         _ => failure,
     }
 }
@@ -158,10 +152,7 @@ fn unborn(tenant: v1::Tenant) -> v1::Tenant {
         current_operation: String::new(),
         create_time: None,
         update_time: None,
-        placement: tenant.placement.map(|placement| v1::Placement {
-            database: String::new(),
-            ..placement
-        }),
+        placement: tenant.placement.map(|placement| v1::Placement { database: String::new(), ..placement }),
         ..tenant
     }
 }
@@ -172,21 +163,13 @@ pub(crate) fn order(
     request_id: String,
 ) -> Result<v1::CreateTenantRequest, Failure> {
     let mut allowed = vec![args.region.clone()];
-    allowed.extend(
-        args.allow_region
-            .iter()
-            .filter(|region| **region != args.region)
-            .cloned(),
-    );
+    allowed.extend(args.allow_region.iter().filter(|region| **region != args.region).cloned());
     let class = v1::tenant::Class::from(args.class);
     Ok(v1::CreateTenantRequest {
         request_id,
         slug: args.slug.clone(),
         display_name: args.display_name.clone().unwrap_or_else(|| args.slug.clone()),
-        region_policy: Some(v1::RegionPolicy {
-            home: args.region.clone(),
-            allowed,
-        }),
+        region_policy: Some(v1::RegionPolicy { home: args.region.clone(), allowed }),
         class: class.into(),
         claims: claims(args)?,
         schema: Some(v1::SchemaPolicy {
@@ -263,22 +246,12 @@ mod tests {
         ]);
         let made = made.unwrap();
         let regions = made.region_policy.clone().unwrap();
-        assert_eq!(
-            (regions.home.as_str(), regions.allowed),
-            ("vn", vec!["vn".to_owned(), "sg".to_owned()])
-        );
+        assert_eq!((regions.home.as_str(), regions.allowed), ("vn", vec!["vn".to_owned(), "sg".to_owned()]));
         assert_eq!(made.class(), v1::tenant::Class::Dedicated);
-        assert_eq!(
-            (made.request_id.as_str(), made.display_name.as_str()),
-            ("r-1", "cho-ray")
-        );
+        assert_eq!((made.request_id.as_str(), made.display_name.as_str()), ("r-1", "cho-ray"));
         assert_eq!(made.schema.unwrap().channel, "lab");
         assert_eq!(made.labels["tier"], "1");
-        let keys: Vec<_> = made
-            .claims
-            .iter()
-            .map(|claim| (claim.kind(), claim.key.as_str()))
-            .collect();
+        let keys: Vec<_> = made.claims.iter().map(|claim| (claim.kind(), claim.key.as_str())).collect();
         assert_eq!(keys[0], (v1::claim::Kind::Domain, "cho-ray.example"));
         assert_eq!(keys[1], (v1::claim::Kind::Domain, "b.example"));
         assert_eq!(keys[2].0, v1::claim::Kind::Header);

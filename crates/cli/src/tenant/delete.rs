@@ -68,10 +68,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
             ),
             "after a final backup",
         ),
-        Some(_) => (
-            format!("this deletes {slug} ({id}) without a final backup"),
-            "without a final backup",
-        ),
+        Some(_) => (format!("this deletes {slug} ({id}) without a final backup"), "without a final backup"),
         None => (
             format!("this destroys all data of {slug} ({id}) permanently: it has no backup store"),
             "with all its data",
@@ -104,9 +101,7 @@ pub async fn run(args: Delete, session: &Session) -> Result<(), Failure> {
     let streams = Change::Delete(&tenant.id).clauses(session, args.trial).await;
     let would = format!("{slug} would be deleted, {how}{also}{streams}");
     let operation = answer.into_inner().operation;
-    let ended = args
-        .trial
-        .answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
+    let ended = args.trial.answer(session, would, operation, &args.wait, ExpectedOutcome::Done);
     ended.await.map_err(|failure| match failure.exit {
         Exit::RolledBack if takes_backup && !args.no_drill => failure.fix(
             "the tenant is unchanged; correct that and try again, or delete it with --no-drill if only the load failed, \

@@ -35,12 +35,7 @@ impl Edit {
             labels: tenant.labels.clone().into_iter().collect(),
             settings: setting::all(tenant.settings.as_ref()),
         };
-        Edit {
-            id: tenant.id.clone(),
-            etag: tenant.etag.clone(),
-            wanted: before.clone(),
-            before,
-        }
+        Edit { id: tenant.id.clone(), etag: tenant.etag.clone(), wanted: before.clone(), before }
     }
 
     /// For a check that must not fail because the tenant has changed since it was read.
@@ -56,27 +51,12 @@ impl Edit {
         if wanted.display_name != before.display_name {
             changes.push(format!("name \"{}\"", wanted.display_name));
         }
-        changes.extend(
-            wanted
-                .claims
-                .difference(&before.claims)
-                .map(|claim| format!("+{claim}")),
-        );
-        changes.extend(
-            before
-                .claims
-                .difference(&wanted.claims)
-                .map(|claim| format!("-{claim}")),
-        );
-        let labels = wanted
-            .labels
-            .iter()
-            .filter(|(name, value)| before.labels.get(*name) != Some(value));
+        changes.extend(wanted.claims.difference(&before.claims).map(|claim| format!("+{claim}")));
+        changes.extend(before.claims.difference(&wanted.claims).map(|claim| format!("-{claim}")));
+        let labels = wanted.labels.iter().filter(|(name, value)| before.labels.get(*name) != Some(value));
         changes.extend(labels.map(|(name, value)| format!("label {name}={value}")));
-        let settings = wanted
-            .settings
-            .iter()
-            .filter(|(name, value)| before.settings.get(*name) != Some(value));
+        let settings =
+            wanted.settings.iter().filter(|(name, value)| before.settings.get(*name) != Some(value));
         changes.extend(settings.map(|(name, value)| format!("setting {name}={}", setting::json(value))));
         changes
     }
@@ -91,11 +71,7 @@ impl Edit {
             ("settings", wanted.settings != before.settings),
         ];
         let request = self.request(reeve_client::request_id(), fields, validate_only);
-        session
-            .api()?
-            .tenants()
-            .update_tenant(session.ask(request))
-            .await?;
+        session.api()?.tenants().update_tenant(session.ask(request)).await?;
         Ok(())
     }
 
@@ -106,16 +82,8 @@ impl Edit {
         fields: [(&str, bool); 4],
         validate_only: bool,
     ) -> v1::UpdateTenantRequest {
-        let mut request = v1::UpdateTenantRequest {
-            request_id,
-            validate_only,
-            ..Default::default()
-        };
-        let tenant = request.tenant.insert(v1::Tenant {
-            id: self.id,
-            etag: self.etag,
-            ..Default::default()
-        });
+        let mut request = v1::UpdateTenantRequest { request_id, validate_only, ..Default::default() };
+        let tenant = request.tenant.insert(v1::Tenant { id: self.id, etag: self.etag, ..Default::default() });
         // Other fields stay empty, so that a repeated request is the same whatever has happened to them meanwhile.
         for (path, _) in fields.into_iter().filter(|(_, is_sent)| *is_sent) {
             match path {

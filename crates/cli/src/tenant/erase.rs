@@ -107,11 +107,7 @@ impl From<v1::Erasure> for Receipt {
 impl Receipt {
     /// What must be typed to confirm.
     fn name(&self) -> &str {
-        if self.slug.is_empty() {
-            &self.tenant_id
-        } else {
-            &self.slug
-        }
+        if self.slug.is_empty() { &self.tenant_id } else { &self.slug }
     }
 }
 
@@ -150,10 +146,7 @@ pub(super) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         copies.retain(|copy| args.with_copies && !copy.masked && !copy.gone_live);
         for copy in &copies {
             check_copy(session, copy).await.map_err(|failure| {
-                failure.doing(format!(
-                    "nothing was erased, because copy {} cannot be",
-                    copy.slug
-                ))
+                failure.doing(format!("nothing was erased, because copy {} cannot be", copy.slug))
             })?;
         }
         let also = match copies.is_empty() {
@@ -162,9 +155,7 @@ pub(super) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         };
         let name = receipt.name().to_owned();
         if args.trial.dry_run {
-            return args
-                .trial
-                .print(session, format!("{name} would be erased{also}"), receipt);
+            return args.trial.print(session, format!("{name} would be erased{also}"), receipt);
         }
         let confirmation = Confirmation {
             expected: &name,
@@ -238,13 +229,7 @@ async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
     // The registry forgets the slug of a tenant without backups, and then wants its id.
     let tried = request_erasure(session, copy, None).await?;
     let receipt = Receipt::from(tried.erasure.unwrap_or_default());
-    finish(
-        session,
-        request_erasure(session, copy, Some(receipt.name()))
-            .await?
-            .operation,
-    )
-    .await
+    finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await
 }
 
 async fn delete_copy(
@@ -261,11 +246,7 @@ async fn delete_copy(
         validate_only,
         ..Default::default()
     };
-    let response = session
-        .api()?
-        .tenants()
-        .delete_tenant(session.ask(request))
-        .await?;
+    let response = session.api()?.tenants().delete_tenant(session.ask(request)).await?;
     Ok(response.into_inner().operation)
 }
 
@@ -281,12 +262,7 @@ async fn request_erasure(
         confirm: confirm.unwrap_or_default().to_owned(),
         validate_only: confirm.is_none(),
     };
-    Ok(session
-        .api()?
-        .erasures()
-        .erase_tenant(session.ask(request))
-        .await?
-        .into_inner())
+    Ok(session.api()?.erasures().erase_tenant(session.ask(request)).await?.into_inner())
 }
 
 async fn finish(session: &Session, operation: Option<v1::Operation>) -> Result<(), Failure> {
@@ -295,11 +271,7 @@ async fn finish(session: &Session, operation: Option<v1::Operation>) -> Result<(
 }
 
 fn slugs(copies: &[TenantCopy]) -> String {
-    copies
-        .iter()
-        .map(|copy| copy.slug.as_str())
-        .collect::<Vec<_>>()
-        .join(", ")
+    copies.iter().map(|copy| copy.slug.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) async fn erasure(args: Erasure, session: &Session) -> Result<(), Failure> {
@@ -314,10 +286,7 @@ async fn print(session: &Session, tenant: String) -> Result<(), Failure> {
     let mut unmasked = receipt.copies;
     unmasked.retain(|copy| !copy.masked);
     if !unmasked.is_empty() {
-        session.complain(&format!(
-            "warning: these copies still hold its rows: {}",
-            slugs(&unmasked)
-        ));
+        session.complain(&format!("warning: these copies still hold its rows: {}", slugs(&unmasked)));
     }
     Ok(())
 }

@@ -64,9 +64,7 @@ pub async fn run(args: Errors, session: &Session) -> Result<(), Failure> {
             found.not_checked.push(format!("{member}: {}", one.not_checked));
             continue;
         }
-        found
-            .searched
-            .push(format!("{member} since {}", stamp(one.since_time).rfc3339()));
+        found.searched.push(format!("{member} since {}", stamp(one.since_time).rfc3339()));
         found.errors.extend(one.errors.into_iter().map(|error| Error {
             time: stamp(error.time).rfc3339(),
             member: member.clone(),
@@ -97,14 +95,8 @@ impl Show for Found {
         heading.extend(self.not_checked.iter().map(|why| format!("\nnot checked: {why}")));
         self.errors.iter().fold(Page::from(heading), |page, error| {
             let fields = [
-                (
-                    "time",
-                    format!("{} on {}, as {}", error.time, error.member, error.role),
-                ),
-                (
-                    "error",
-                    format!("{} (SQLSTATE {})", error.message, error.sqlstate),
-                ),
+                ("time", format!("{} on {}, as {}", error.time, error.member, error.role)),
+                ("error", format!("{} (SQLSTATE {})", error.message, error.sqlstate)),
                 ("detail", error.detail.clone()),
                 ("hint", error.hint.clone()),
                 ("context", error.context.clone()),

@@ -89,10 +89,7 @@ impl LimitArgs {
                 return Err(format!("region {region} is both allowed and disallowed"));
             }
             if !allowed.contains(region) {
-                return Err(format!(
-                    "it does not allow region {region}, only {}",
-                    allowed.join(", ")
-                ));
+                return Err(format!("it does not allow region {region}, only {}", allowed.join(", ")));
             }
         }
         let former_home = allowed.first().cloned();
@@ -102,16 +99,8 @@ impl LimitArgs {
                 allowed.push(region.clone());
             }
         }
-        let present = before
-            .placement
-            .as_ref()
-            .map(|placement| placement.region.clone());
-        let homes = [
-            self.region.clone(),
-            former_home,
-            present,
-            allowed.first().cloned(),
-        ];
+        let present = before.placement.as_ref().map(|placement| placement.region.clone());
+        let homes = [self.region.clone(), former_home, present, allowed.first().cloned()];
         let home = homes.into_iter().flatten().find(|home| allowed.contains(home));
         let home = home.ok_or("a tenant must allow at least one region")?;
         Ok(v1::RegionPolicy { home, allowed })
@@ -124,9 +113,7 @@ impl LimitArgs {
             0 => Ok(None),
             size_bytes => Ok(Some(v1::Quota {
                 size_bytes,
-                block_growth: self
-                    .on_quota
-                    .map_or(before.block_growth, |action| action == OnQuota::Block),
+                block_growth: self.on_quota.map_or(before.block_growth, |action| action == OnQuota::Block),
             })),
         }
     }
@@ -138,12 +125,7 @@ mod tests {
 
     #[test]
     fn a_size_needs_a_unit() {
-        for (text, bytes) in [
-            ("20GB", 20 << 30),
-            (" 1.5 gib", 3 << 29),
-            ("500M", 500 << 20),
-            ("None", 0),
-        ] {
+        for (text, bytes) in [("20GB", 20 << 30), (" 1.5 gib", 3 << 29), ("500M", 500 << 20), ("None", 0)] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
         for text in ["20", "0GB", "-1GB", "lots", ""] {
@@ -155,14 +137,8 @@ mod tests {
     fn the_home_stays_unless_it_is_named_or_disallowed() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let before = v1::Tenant {
-            region_policy: Some(v1::RegionPolicy {
-                home: "vn".into(),
-                allowed: list("vn sg eu"),
-            }),
-            placement: Some(v1::Placement {
-                region: "eu".into(),
-                ..Default::default()
-            }),
+            region_policy: Some(v1::RegionPolicy { home: "vn".into(), allowed: list("vn sg eu") }),
+            placement: Some(v1::Placement { region: "eu".into(), ..Default::default() }),
             ..Default::default()
         };
         for (allow, disallow, home, expected) in [
@@ -180,9 +156,8 @@ mod tests {
                 region: home.map(str::to_owned),
                 ..Default::default()
             };
-            let shown = args
-                .regions(&before)
-                .map(|policy| format!("{}: {}", policy.home, policy.allowed.join(" ")));
+            let shown =
+                args.regions(&before).map(|policy| format!("{}: {}", policy.home, policy.allowed.join(" ")));
             assert_eq!(shown.unwrap_or_else(|why| why), expected);
         }
     }

@@ -118,10 +118,7 @@ impl From<Sort> for Order {
 pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
     args.health.sort_unstable();
     args.health.dedup();
-    let is_by_load = matches!(
-        args.sort,
-        Some(Sort::Load | Sort::Connections | Sort::LockWaits | Sort::Size)
-    );
+    let is_by_load = matches!(args.sort, Some(Sort::Load | Sort::Connections | Sort::LockWaits | Sort::Size));
     let with_overviews = is_by_load || !args.health.is_empty();
     let health = args.health.into_iter().map(tenant_overview::Health::from);
     let request = v1::ListTenantsRequest {
@@ -140,9 +137,7 @@ pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
     if listed.tenants.is_empty() && !group.is_empty() {
         let found = crate::group::get(&group, session).await;
         if found.is_err_and(|failure| failure.reason == Some(v1::ErrorReason::GroupNotFound)) {
-            session.say(&format!(
-                "warning: there is no group {group}; `reeve group ls` lists the groups"
-            ));
+            session.say(&format!("warning: there is no group {group}; `reeve group ls` lists the groups"));
         }
     }
     if !listed.next_page_token.is_empty() {
@@ -167,16 +162,10 @@ pub async fn fetch(
     loop {
         request.page_size = (limit - all.tenants.len()).min(PAGE_SIZE) as u32;
         let mut client = session.api()?.tenants();
-        let page = client
-            .list_tenants(session.ask(request.clone()))
-            .await?
-            .into_inner();
+        let page = client.list_tenants(session.ask(request.clone())).await?.into_inner();
         // An older registry ignores the fields that it does not know.
         if request.with_overviews && page.overviews.len() != page.tenants.len() {
-            return Err(Failure::too_old(
-                "the tenants were not listed",
-                "lists with health and load",
-            ));
+            return Err(Failure::too_old("the tenants were not listed", "lists with health and load"));
         }
         all.tenants.extend(page.tenants);
         all.overviews.extend(page.overviews);

@@ -101,19 +101,12 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
         None => !request.version.is_empty(),
     };
     if may_go_back {
-        let trial = v1::MigrateTenantRequest {
-            validate_only: true,
-            ..request.clone()
-        };
+        let trial = v1::MigrateTenantRequest { validate_only: true, ..request.clone() };
         let planned = send(session, trial, &not_migrated).await?;
         let (from, to) = (planned.from_version, planned.to_version);
         scripts = way_back::down_scripts(session, &versions, (to + 1..=from).rev().collect()).await;
         if !scripts.is_empty() && !args.trial.dry_run {
-            let heading = format!(
-                "{slug} goes back from {} to {}",
-                versions.label(from),
-                versions.label(to)
-            );
+            let heading = format!("{slug} goes back from {} to {}", versions.label(from), versions.label(to));
             way_back::confirm(session, &versions, &heading, &scripts, !args.yes, &not_migrated)?;
         }
     }
@@ -130,18 +123,14 @@ pub async fn migrate(args: Migrate, session: &Session) -> Result<(), Failure> {
             ),
         };
         let mut plan = Plan::new(&versions.0, from, to, &scripts);
-        let has = schema::of_tenant(session, &channel, &tenant.id)
-            .await?
-            .later_versions;
+        let has = schema::of_tenant(session, &channel, &tenant.id).await?.later_versions;
         plan.files.retain(|file| !has.contains(&file.version));
         return args.trial.print(session, would, plan);
     }
     match wait::answer(session, response.operation, &args.wait, ExpectedOutcome::Done).await {
         Err(failure) if failure.exit == Exit::RolledBack => {
             let now = schema::of_tenant(session, &channel, &tenant.id).await;
-            Err(now.map_or(failure.clone(), |now| {
-                stopped(failure, &now, &channel, &versions, to)
-            }))
+            Err(now.map_or(failure.clone(), |now| stopped(failure, &now, &channel, &versions, to)))
         }
         result => result,
     }
@@ -152,14 +141,8 @@ async fn send(
     request: v1::MigrateTenantRequest,
     stays: &str,
 ) -> Result<v1::MigrateTenantResponse, Failure> {
-    let response = session
-        .api()?
-        .migrations()
-        .migrate_tenant(session.ask(request))
-        .await;
-    Ok(response
-        .map_err(|status| schema::refused(status, stays))?
-        .into_inner())
+    let response = session.api()?.migrations().migrate_tenant(session.ask(request)).await;
+    Ok(response.map_err(|status| schema::refused(status, stays))?.into_inner())
 }
 
 /// Says where a migration that failed has left the tenant, and what to do.
@@ -213,11 +196,7 @@ impl Plan {
             .zip(&channel.versions)
             .filter(|(number, _)| (from.min(to) + 1..=from.max(to)).contains(number));
         let planned = between.map(|(version, migration)| {
-            let file = migration
-                .down_file
-                .as_ref()
-                .filter(|_| is_down)
-                .or(migration.file.as_ref());
+            let file = migration.down_file.as_ref().filter(|_| is_down).or(migration.file.as_ref());
             let script = scripts.iter().find(|script| script.version == version);
             PlannedFile {
                 drops: script.map(|script| script.drops.clone()).unwrap_or_default(),
@@ -231,29 +210,17 @@ impl Plan {
         if is_down {
             files.reverse();
         }
-        Plan {
-            from_version: from,
-            to_version: to,
-            files,
-        }
+        Plan { from_version: from, to_version: to, files }
     }
 }
 
 impl Show for Plan {
     fn page(&self) -> Page {
         let row = |file: &PlannedFile| {
-            vec![
-                file.name.clone(),
-                file.direction.to_owned(),
-                file.path.clone(),
-                file.drops.join(", "),
-            ]
+            vec![file.name.clone(), file.direction.to_owned(), file.path.clone(), file.drops.join(", ")]
         };
-        table(
-            [col("VERSION"), col("DIRECTION"), col("FILE"), wrap("DROPS")],
-            self.files.iter().map(row),
-        )
-        .or("no version's file would run")
+        table([col("VERSION"), col("DIRECTION"), col("FILE"), wrap("DROPS")], self.files.iter().map(row))
+            .or("no version's file would run")
     }
 }
 
@@ -288,10 +255,5 @@ async fn set_pin(
     };
     let response = session.api()?.migrations().pin_tenant(session.ask(request)).await;
     let response = response.map_err(|status| schema::refused(status, &format!("{tenant} was not {verb}")))?;
-    super::print(
-        response.into_inner().tenant,
-        format!("{tenant} would be {verb}"),
-        trial,
-        session,
-    )
+    super::print(response.into_inner().tenant, format!("{tenant} would be {verb}"), trial, session)
 }

@@ -124,16 +124,8 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
 
 /// One tenant.
 pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshness), Failure> {
-    let request = v1::GetTenantRequest {
-        tenant: named.to_owned(),
-        ..Default::default()
-    };
-    let answer = session
-        .api()?
-        .tenants()
-        .get_tenant(session.ask(request))
-        .await?
-        .into_inner();
+    let request = v1::GetTenantRequest { tenant: named.to_owned(), ..Default::default() };
+    let answer = session.api()?.tenants().get_tenant(session.ask(request)).await?.into_inner();
     let freshness = Freshness::of(answer.freshness);
     let tenant = answer.tenant.map(|tenant| (tenant, freshness));
     tenant.ok_or_else(|| Failure::error(format!("{named} was not shown"), "the registry's answer is empty"))
@@ -158,22 +150,15 @@ pub async fn list(
     region: &str,
     state: tenant::State,
 ) -> Result<(Vec<v1::Tenant>, Freshness), Failure> {
-    let request = v1::ListTenantsRequest {
-        region: region.to_owned(),
-        state: state.into(),
-        ..Default::default()
-    };
+    let request =
+        v1::ListTenantsRequest { region: region.to_owned(), state: state.into(), ..Default::default() };
     let listed = ls::fetch(session, request, usize::MAX).await?;
     Ok((listed.tenants, Freshness::of(listed.freshness)))
 }
 
 async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     let (tenant, freshness) = get(session, named).await?;
-    let group = match tenant
-        .placement
-        .as_ref()
-        .filter(|placement| !placement.group.is_empty())
-    {
+    let group = match tenant.placement.as_ref().filter(|placement| !placement.group.is_empty()) {
         Some(placement) => group::get(&placement.group, session).await?,
         None => None,
     };
@@ -223,10 +208,7 @@ async fn growth(tenant: &v1::Tenant, session: &Session) -> Option<Growth> {
 
 /// Everything that is known of it; none from a registry that does not say yet.
 async fn health(id: &str, session: &Session) -> Result<Option<Health>, Failure> {
-    let request = v1::GetHealthRequest {
-        tenant: id.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetHealthRequest { tenant: id.to_owned(), ..Default::default() };
     match session.api()?.databases().get_health(session.ask(request)).await {
         Ok(answer) => Ok(Some(Health::from(answer.into_inner()))),
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),

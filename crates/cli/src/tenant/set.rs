@@ -83,10 +83,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ("display_name", args.display_name.is_some()),
         ("claims", !added.is_empty() || !removed.is_empty()),
         ("labels", !args.label.is_empty() || !args.unlabel.is_empty()),
-        (
-            "settings",
-            !args.setting.is_empty() || !args.unset_setting.is_empty(),
-        ),
+        ("settings", !args.setting.is_empty() || !args.unset_setting.is_empty()),
     ];
     let unchanged = |why: String| Failure::usage(format!("{} was not changed", args.tenant), why);
     if fields.iter().all(|(_, is_named)| !is_named) && args.limits.paths().is_empty() {
@@ -109,9 +106,7 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     wanted.claims.extend(added);
     wanted.labels.retain(|name, _| !args.unlabel.contains(name));
     wanted.labels.extend(args.label);
-    wanted
-        .settings
-        .retain(|name, _| !args.unset_setting.contains(name));
+    wanted.settings.retain(|name, _| !args.unset_setting.contains(name));
     wanted.settings.extend(args.setting);
     if let Some(name) = args.display_name {
         wanted.display_name = name;
@@ -129,14 +124,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
 /// Something that is to be removed and is not there; most likely a typo.
 fn first_absent(fields: &Fields, claims: &[reeve_client::Claim], args: &Set) -> Option<String> {
     let claim = claims.iter().find(|claim| !fields.claims.contains(claim));
-    let label = args
-        .unlabel
-        .iter()
-        .find(|name| !fields.labels.contains_key(*name));
-    let setting = args
-        .unset_setting
-        .iter()
-        .find(|name| !fields.settings.contains_key(*name));
+    let label = args.unlabel.iter().find(|name| !fields.labels.contains_key(*name));
+    let setting = args.unset_setting.iter().find(|name| !fields.settings.contains_key(*name));
     claim
         .map(ToString::to_string)
         .or(label.map(|name| format!("label {name}")))

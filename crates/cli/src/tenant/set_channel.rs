@@ -36,11 +36,7 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
         channel: channel.clone(),
         validate_only: args.trial.dry_run,
     };
-    let response = session
-        .api()?
-        .migrations()
-        .set_tenant_channel(session.ask(request))
-        .await;
+    let response = session.api()?.migrations().set_tenant_channel(session.ask(request)).await;
     let refused = |status| schema::refused(status, &format!("{tenant} stays in its channel"));
     let response = response.map_err(refused)?.into_inner();
     let schema = response.schema.unwrap_or_default();
@@ -52,14 +48,8 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
             later_versions: schema.later_versions,
             wanted_version: schema.wanted_version,
         };
-        let streams = Change::SetChannel { tenant, channel }
-            .clauses(session, args.trial)
-            .await;
-        return args.trial.print(
-            session,
-            format!("{tenant} would move to {channel}{streams}"),
-            place,
-        );
+        let streams = Change::SetChannel { tenant, channel }.clauses(session, args.trial).await;
+        return args.trial.print(session, format!("{tenant} would move to {channel}{streams}"), place);
     }
     let migrate = format!("`reeve tenant migrate {tenant}`");
     match wait::answer(session, response.operation, &args.wait, ExpectedOutcome::Done).await {
@@ -68,9 +58,7 @@ pub async fn run(args: SetChannel, session: &Session) -> Result<(), Failure> {
             Err(Failure { what, ..failure }.fix(format!("remove the cause, then run {migrate}")))
         }
         Ok(()) if schema.version < schema.wanted_version => {
-            session.say(&format!(
-                "{tenant} lacks migrations of {channel}; {migrate} applies them"
-            ));
+            session.say(&format!("{tenant} lacks migrations of {channel}; {migrate} applies them"));
             Ok(())
         }
         result => result,

@@ -50,10 +50,7 @@ pub fn shown(wire: Option<&prost_types::Struct>) -> BTreeMap<String, serde_json:
 
 /// One `NAME=VALUE` per line.
 pub fn lines(settings: &BTreeMap<String, serde_json::Value>) -> String {
-    let lines: Vec<String> = settings
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
+    let lines: Vec<String> = settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
     lines.join("\n")
 }
 
@@ -91,10 +88,7 @@ mod tests {
             ("a=", "\"\""),
         ] {
             let (name, setting) = pair(typed).unwrap();
-            assert_eq!(
-                (name.as_str(), json(&setting).to_string().as_str()),
-                ("a", json_text)
-            );
+            assert_eq!((name.as_str(), json(&setting).to_string().as_str()), ("a", json_text));
         }
     }
 }

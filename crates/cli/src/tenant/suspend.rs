@@ -42,11 +42,7 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
         reason: args.reason,
         validate_only: args.trial.dry_run,
     };
-    let answer = session
-        .api()?
-        .tenants()
-        .suspend_tenant(session.ask(request))
-        .await;
+    let answer = session.api()?.tenants().suspend_tenant(session.ask(request)).await;
     let stays = |status| Failure::from(status).doing(format!("{} was not suspended", tenant.slug));
     let would = format!("{} would be suspended", tenant.slug);
     let suspended = answer.map_err(stays)?.into_inner().tenant;
@@ -61,10 +57,7 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
 
 /// Why the group's agent cannot enforce a suspension now. A caller that may not read the group gets no answer.
 async fn pending_because(group: &str, session: &Session) -> Option<String> {
-    let request = v1::GetGroupRequest {
-        group: group.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api().ok()?.groups().get_group(session.ask(request)).await;
     let group = answer.ok()?.into_inner().group?;
     let agent = group.members.iter().find(|member| member.name == group.primary)?;
@@ -85,10 +78,5 @@ pub async fn resume(args: Resume, session: &Session) -> Result<(), Failure> {
     let answer = session.api()?.tenants().resume_tenant(session.ask(request)).await;
     let stays = |status| Failure::from(status).doing(format!("{} was not resumed", tenant.slug));
     let would = format!("{} would be resumed", tenant.slug);
-    super::print(
-        answer.map_err(stays)?.into_inner().tenant,
-        would,
-        args.trial,
-        session,
-    )
+    super::print(answer.map_err(stays)?.into_inner().tenant, would, args.trial, session)
 }

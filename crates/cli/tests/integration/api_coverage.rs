@@ -73,32 +73,21 @@ fn every_call_has_a_verb_or_a_program() -> Result<()> {
     sources(&home.join("../../proto/reeve/v1"), &mut protos)?;
     sources(&home.join("src"), &mut files)?;
     let is_own = |path: &PathBuf| !path.starts_with(home.join("src/bench"));
-    let all_text: String = files
-        .iter()
-        .filter(|path| is_own(path))
-        .map(fs::read_to_string)
-        .collect::<Result<_, _>>()?;
+    let all_text: String =
+        files.iter().filter(|path| is_own(path)).map(fs::read_to_string).collect::<Result<_, _>>()?;
     let mut calls = Vec::new();
     for proto in protos {
         let text = fs::read_to_string(proto)?;
-        let named = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
+        let named = text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
         calls.extend(named.map(|(name, _)| name.to_owned()));
     }
     assert!(calls.len() > 40, "{calls:?}");
     let has_verb = |call: &str| all_text.contains(&format!(".{}(", snake(call)));
     let is_of_program = |call: &str| OF_PROGRAMS.iter().any(|(name, _)| *name == call);
-    let without: Vec<_> = calls
-        .iter()
-        .filter(|call| !has_verb(call) && !is_of_program(call))
-        .collect();
+    let without: Vec<_> = calls.iter().filter(|call| !has_verb(call) && !is_of_program(call)).collect();
     assert!(without.is_empty(), "no verb calls {without:?}");
     for &(name, who) in OF_PROGRAMS {
-        assert!(
-            calls.iter().any(|call| call == name),
-            "{who} calls {name}, which is none"
-        );
+        assert!(calls.iter().any(|call| call == name), "{who} calls {name}, which is none");
     }
     Ok(())
 }

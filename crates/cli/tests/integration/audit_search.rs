@@ -67,11 +67,7 @@ fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
 
 fn expect_no_gap(app: &Channel<'_>) -> Result<()> {
     for action in ["gap", "audit.gap", "tampering"] {
-        app.expect(
-            &format!("audit search --action {action}"),
-            0,
-            &["No record matches"],
-        )?;
+        app.expect(&format!("audit search --action {action}"), 0, &["No record matches"])?;
     }
     Ok(())
 }
@@ -86,11 +82,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
 
     drop_table(&app, "first_table").await?;
     finds(&app, "first_table", false).await?;
-    app.expect(
-        "audit search --tenant vinh first_table",
-        0,
-        &["No record matches"],
-    )?;
+    app.expect("audit search --tenant vinh first_table", 0, &["No record matches"])?;
     let console = Console::sign_in(fleet.node(1)?, fleet.admin()).await?;
     let page = console.get("/audit?tenant=hue&action=drop&since=1h").await?;
     ensure!(page.body().contains("DROP TABLE first_table"), "{}", page.body());
@@ -99,48 +91,23 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
         role: v1::Role::Auditor.into(),
         ..Default::default()
     };
-    let token = fleet
-        .api()
-        .identities()
-        .create_api_token(request)
-        .await?
-        .into_inner()
-        .token;
-    let url = format!(
-        "{}/v1/audit/events?tenant=hue&action=drop",
-        fleet.node(1)?.web_url()
-    );
+    let token = fleet.api().identities().create_api_token(request).await?.into_inner().token;
+    let url = format!("{}/v1/audit/events?tenant=hue&action=drop", fleet.node(1)?.web_url());
     let rest = reeve_storage::http_client::builder(&url.parse()?, "".as_ref(), TIMEOUT)
         .map_err(anyhow::Error::msg)?;
-    let body = rest
-        .build()?
-        .get(url)
-        .bearer_auth(token)
-        .send()
-        .await?
-        .text()
-        .await?;
+    let body = rest.build()?.get(url).bearer_auth(token).send().await?.text().await?;
     ensure!(body.contains("DROP TABLE first_table"), "{body}");
 
     let psql = "psql hue --read-only --reason ticket-7";
-    let output = app
-        .admin
-        .command(psql)
-        .args(["--", "-XAtc", "SELECT 'Lan' FROM patient"])
-        .output()?;
+    let output = app.admin.command(psql).args(["--", "-XAtc", "SELECT 'Lan' FROM patient"]).output()?;
     ensure!(output.status.success(), "{output:?}");
     let read = "audit search --person admin --log postgres --action select patient";
-    app.eventually(read, |found| found["events"][0]["tenant"] == "hue")
-        .await?;
+    app.eventually(read, |found| found["events"][0]["tenant"] == "hue").await?;
 
     set_store(&fleet, false)?;
     drop_table(&app, "during_outage").await?;
     finds(&app, "during_outage", true).await?;
-    app.expect(
-        "audit search",
-        0,
-        &["not searched: PostgreSQL's records in store"],
-    )?;
+    app.expect("audit search", 0, &["not searched: PostgreSQL's records in store"])?;
     let agent = fleet.agent(GROUP)?;
     let hue = app.admin.json("tenant get hue", 0)?;
     let database = hue["id"].as_str().context("no id")?;
@@ -164,17 +131,10 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
 
     app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
     finds(&app, "first_table", false).await?;
-    app.expect(
-        "audit search --tenant hue --action tenant",
-        0,
-        &["tenant.create", "tenant.delete"],
-    )?;
+    app.expect("audit search --tenant hue --action tenant", 0, &["tenant.create", "tenant.delete"])?;
 
     fs::create_dir(file.parent().context("no folder")?)?;
-    has_everything(&app, || {
-        Ok(fs::read_to_string(&file)?.lines().map(str::to_owned).collect())
-    })
-    .await?;
+    has_everything(&app, || Ok(fs::read_to_string(&file)?.lines().map(str::to_owned).collect())).await?;
     ensure!(!fs::read_to_string(&file)?.contains("'Lan'"));
     drop(app);
     fleet.shutdown().await
@@ -209,10 +169,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
         .await?;
     let app = hospitals(&fleet).await?;
     let primary = fleet.wait_replicated(GROUP).await?;
-    let alerts = async |kind: &str| {
-        app.eventually("alert ls", |all| all.to_string().contains(kind))
-            .await
-    };
+    let alerts = async |kind: &str| app.eventually("alert ls", |all| all.to_string().contains(kind)).await;
 
     // The receiver does not read yet, and the store is away.
     drop_table(&app, "stored_early").await?;
@@ -232,8 +189,7 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     let records = Arc::new(Mutex::new(Vec::new()));
     let siem = tokio::spawn(receive_syslog(listener, records.clone()));
     until("the lost host to be named", TIMEOUT, async || {
-        app.expect("audit search --tenant hue", 0, &["has not reported lately"])
-            .map(Some)
+        app.expect("audit search --tenant hue", 0, &["has not reported lately"]).map(Some)
     })
     .await?;
     fleet.restore_host(primary.name())?;
@@ -241,22 +197,14 @@ async fn records_survive_a_failover_and_a_new_leader_and_faults_raise_alerts() -
     drop_table(&app, "after_failover").await?;
     fleet.leader().await?.kill9()?;
     drop_table(&app, "new_leader").await?;
-    for table in [
-        "stored_early",
-        "before_failover",
-        "last_on_old_primary",
-        "after_failover",
-        "new_leader",
-    ] {
+    for table in ["stored_early", "before_failover", "last_on_old_primary", "after_failover", "new_leader"] {
         finds(&app, table, false).await?;
     }
     expect_no_gap(&app)?;
     has_everything(&app, || Ok(records.lock().unwrap().clone())).await?;
 
     let postgres = promoted.postgres();
-    postgres
-        .ask("postgres", "ALTER SYSTEM SET log_destination = 'stderr'")
-        .await?;
+    postgres.ask("postgres", "ALTER SYSTEM SET log_destination = 'stderr'").await?;
     postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
     alerts("AuditLoggingChanged").await?;
     app.eventually("audit search --action tampering", |found| {

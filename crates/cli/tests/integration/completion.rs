@@ -11,15 +11,8 @@ use anyhow::{Context, Result, ensure};
 use crate::fixtures::pty::Terminal;
 
 fn reeve(words: &[&str]) -> Result<Output> {
-    let ran = Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(words)
-        .stdin(Stdio::null())
-        .output()?;
-    ensure!(
-        ran.status.success(),
-        "{words:?}: {}",
-        String::from_utf8_lossy(&ran.stderr)
-    );
+    let ran = Command::new(env!("CARGO_BIN_EXE_reeve")).args(words).stdin(Stdio::null()).output()?;
+    ensure!(ran.status.success(), "{words:?}: {}", String::from_utf8_lossy(&ran.stderr));
     Ok(ran)
 }
 
@@ -36,14 +29,9 @@ fn completed(script: &Path, words: &[&str]) -> Result<Vec<String>> {
         words[words.len() - 1],
         words[words.len() - 2],
     );
-    let ran = Command::new("bash")
-        .args(["--norc", "-c", &shell_code])
-        .output()?;
+    let ran = Command::new("bash").args(["--norc", "-c", &shell_code]).output()?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    Ok(String::from_utf8(ran.stdout)?
-        .lines()
-        .map(str::to_owned)
-        .collect())
+    Ok(String::from_utf8(ran.stdout)?.lines().map(str::to_owned).collect())
 }
 
 #[test]
@@ -75,9 +63,7 @@ fn each_shell_has_a_script_with_every_noun() -> Result<()> {
             ensure!(script.contains(noun), "{shell} lacks {noun}");
         }
     }
-    let odd = Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(["completion", "csh"])
-        .output()?;
+    let odd = Command::new(env!("CARGO_BIN_EXE_reeve")).args(["completion", "csh"]).output()?;
     ensure!(odd.status.code() == Some(2));
     Ok(())
 }
@@ -101,17 +87,10 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
             .env("HOME", dir.path())
             .output()
             .context("fish; scripts/setup.sh test installs it")?;
-        ensure!(
-            ran.status.success() && ran.stderr.is_empty(),
-            "{}",
-            String::from_utf8_lossy(&ran.stderr)
-        );
+        ensure!(ran.status.success() && ran.stderr.is_empty(), "{}", String::from_utf8_lossy(&ran.stderr));
         // Behind each word fish says what it means.
         let offered = String::from_utf8(ran.stdout)?;
-        let offered: Vec<&str> = offered
-            .lines()
-            .filter_map(|line| line.split('\t').next())
-            .collect();
+        let offered: Vec<&str> = offered.lines().filter_map(|line| line.split('\t').next()).collect();
         ensure!(offered == [expected], "{line}: {offered:?}");
     }
     Ok(())
@@ -124,10 +103,7 @@ fn zsh_completes_nouns_and_verbs() -> Result<()> {
     fs::write(&script, reeve(&["completion", "zsh"])?.stdout)?;
     // It completes at a terminal of its own, and nowhere else.
     let mut command = Command::new("setsid");
-    command
-        .args(["--ctty", "--wait", "zsh", "-f", "-i"])
-        .env("HOME", dir.path())
-        .env("TERM", "xterm");
+    command.args(["--ctty", "--wait", "zsh", "-f", "-i"]).env("HOME", dir.path()).env("TERM", "xterm");
     let mut zsh = Terminal::run(200, &mut command)?;
     zsh.types(&format!(
         "autoload -Uz compinit && compinit -D -u && source '{}'; reeve() {{ print -r -- \"it means: $*;\" }}; print ready$((1+1))",
@@ -157,17 +133,11 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
     let verbs = verbs(&[])?;
     ensure!(verbs.len() > 60, "{verbs:?}");
     for verb in &verbs {
-        let file = pages.join(format!(
-            "{}.1",
-            [&["reeve".to_owned()], &verb[..]].concat().join("-")
-        ));
+        let file = pages.join(format!("{}.1", [&["reeve".to_owned()], &verb[..]].concat().join("-")));
         let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         sane(&text).with_context(|| file.display().to_string())?;
     }
-    ensure!(
-        fs::read_dir(&pages)?.count() == verbs.len() + 1,
-        "a page too many"
-    );
+    ensure!(fs::read_dir(&pages)?.count() == verbs.len() + 1, "a page too many");
     // Groff says what it does not know; without it the letters were looked at above.
     if Command::new("man").arg("--version").output().is_ok()
         && Command::new("groff").arg("--version").output().is_ok()
@@ -188,9 +158,7 @@ fn every_verb_has_a_page_that_man_can_show() -> Result<()> {
         );
         ensure!(text.contains("EXAMPLES"), "{text}");
     }
-    let odd = Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(["man", "/proc/none"])
-        .output()?;
+    let odd = Command::new(env!("CARGO_BIN_EXE_reeve")).args(["man", "/proc/none"]).output()?;
     ensure!(odd.status.code() == Some(1) && String::from_utf8_lossy(&odd.stderr).contains("fix: "));
     Ok(())
 }
@@ -212,11 +180,7 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     for line in listed.lines().take_while(|line| !line.is_empty()) {
         // What is indented further goes on with the line above it.
         let is_name = line.starts_with("  ") && !line.starts_with("   ");
-        let Some(name) = line
-            .split_whitespace()
-            .next()
-            .filter(|name| is_name && *name != "help")
-        else {
+        let Some(name) = line.split_whitespace().next().filter(|name| is_name && *name != "help") else {
             continue;
         };
         let verb = [above, &[name.to_owned()]].concat();
@@ -228,9 +192,7 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
 
 /// Title, name and synopsis, and examples for a verb whose lines stay lines; no line is a request by chance.
 fn sane(text: &str) -> Result<()> {
-    let known = [
-        "TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP",
-    ];
+    let known = ["TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP"];
     for line in text.lines().filter(|line| line.starts_with(['.', '\''])) {
         let request = line[1..].split_whitespace().next().unwrap_or_default();
         ensure!(known.contains(&request), "an unknown request: {line}");

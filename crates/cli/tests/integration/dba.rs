@@ -68,35 +68,15 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     expect_psql(agent, &["hue"], 2, "--reason").await?;
     expect_psql(agent, &["--reason", " ", "hue"], 2, "say why").await?;
     expect_psql(agent, &["--reason", "typo", "heu"], 1, "no record of a tenant").await?;
-    expect_psql(
-        agent,
-        &["--reason", "typo", "t_00000000000f"],
-        1,
-        "does not exist",
-    )
-    .await?;
+    expect_psql(agent, &["--reason", "typo", "t_00000000000f"], 1, "does not exist").await?;
     until("the tenant's record", TIMEOUT, async || {
         let arguments = ["--reason", "first look", "hue", "-c", "SELECT 1 / 0"];
-        expect_psql(agent, &arguments, 1, "division by zero")
-            .await
-            .map(Some)
+        expect_psql(agent, &arguments, 1, "division by zero").await.map(Some)
     })
     .await?;
 
-    app.expect(
-        &format!("group fence {GROUP} --confirm {GROUP} --reason test"),
-        0,
-        &[],
-    )?;
-    let is_super = [
-        "--reason",
-        "fenced",
-        "hue",
-        "-c",
-        "SHOW is_superuser",
-        "--",
-        "-Ax",
-    ];
+    app.expect(&format!("group fence {GROUP} --confirm {GROUP} --reason test"), 0, &[])?;
+    let is_super = ["--reason", "fenced", "hue", "-c", "SHOW is_superuser", "--", "-Ax"];
     expect_psql(agent, &is_super, 0, "is_superuser|on").await?;
     app.expect(&format!("group unfence {GROUP}"), 0, &[])?;
 
@@ -117,11 +97,7 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     app.eventually("audit search --tenant hue --person ann", |found| {
         ensure_without_value(found);
         has_event(found, "detail", "sự cố 4411: it's down")
-            && has_event(
-                found,
-                "statement",
-                "INSERT INTO public.patient (name) VALUES (?) RETURNING name",
-            )
+            && has_event(found, "statement", "INSERT INTO public.patient (name) VALUES (?) RETURNING name")
     })
     .await?;
     app.eventually("alert ls", |alerts| {
@@ -132,9 +108,7 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     app.expect("isolation scan hue", 0, &[])?;
 
     // The new agent has ended its predecessor's sessions, but not this one. A new connection keeps the name.
-    input
-        .write_all(b"SELECT 'alive';\n\\connect postgres\nSHOW work_mem;\n")
-        .await?;
+    input.write_all(b"SELECT 'alive';\n\\connect postgres\nSHOW work_mem;\n").await?;
     drop(input);
     ensure!(lines.next_line().await?.as_deref() == Some("alive"));
     ensure!(session.wait().await?.success());
@@ -173,8 +147,7 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
     }
     drop(input);
     ensure!(session.wait().await?.success());
-    app.expect_sql("hue", "SELECT count(*)::text FROM patient", "2")
-        .await?;
+    app.expect_sql("hue", "SELECT count(*)::text FROM patient", "2").await?;
 
     for (role, mark) in [("mig", closing::MARK), ("a", FROZEN)] {
         let comment = |text: &str| format!("COMMENT ON ROLE {id}_{role} IS '{text}'");
@@ -223,11 +196,7 @@ fn ensure_without_value(found: &Value) {
 /// Turns the log on, runs a slow and a quick statement as the tenant `hue`, and checks what is shown and logged.
 async fn check_slow_log(app: &Channel<'_>, group: &str, agent: &Agent) -> Result<()> {
     let activity = "tenant activity hue";
-    app.expect(
-        &format!("group slow-statements {group} 200ms"),
-        0,
-        &["statements over 200 ms"],
-    )?;
+    app.expect(&format!("group slow-statements {group} 200ms"), 0, &["statements over 200 ms"])?;
     app.eventually(activity, |shown| {
         shown["slow_log"]["threshold_ms"] == 200
             && shown["slow_log"]["not_checked"] == Value::Array(Vec::new())
@@ -250,10 +219,7 @@ async fn check_slow_log(app: &Channel<'_>, group: &str, agent: &Agent) -> Result
     .await?;
     app.expect(activity, 0, &["Latest statements over 200 ms"])?;
     let log = fs::read_to_string(agent.log())?;
-    ensure!(
-        log.matches(redacted).count() == 1 && !log.contains(VALUE),
-        "{log}"
-    );
+    ensure!(log.matches(redacted).count() == 1 && !log.contains(VALUE), "{log}");
     ensure!(!log.contains("SELECT id FROM patient"), "{log}");
     Ok(())
 }
@@ -278,31 +244,20 @@ async fn a_slow_statement_is_logged_once_and_without_its_values() -> Result<()> 
         2,
         &["reeve group slow-statements"],
     )?;
-    app.expect(
-        &format!("group slow-statements {GROUP} 1s --dry-run"),
-        0,
-        &["would be changed"],
-    )?;
+    app.expect(&format!("group slow-statements {GROUP} 1s --dry-run"), 0, &["would be changed"])?;
     ensure!(fleet.group(GROUP).await?.slow_statement_threshold.is_none());
 
     check_slow_log(&app, GROUP, agent).await?;
     ensure!(!has_value(&agent.postgres().data_dir().join("log"))?);
     let other = app.admin.json("tenant activity vinh", 0)?;
-    ensure!(
-        other["slow_log"]["statements"] == Value::Array(Vec::new()),
-        "{other}"
-    );
+    ensure!(other["slow_log"]["statements"] == Value::Array(Vec::new()), "{other}");
     let console = Console::sign_in(fleet.node(1)?, fleet.admin()).await?;
     let page = console.get("/tenants/hue").await?;
     let body = page.body();
-    ensure!(
-        body.contains("Latest statements over 200 ms") && !body.contains(VALUE),
-        "{body}"
-    );
+    ensure!(body.contains("Latest statements over 200 ms") && !body.contains(VALUE), "{body}");
 
     app.expect(&format!("group slow-statements {GROUP} off"), 0, &[])?;
-    app.eventually("tenant activity hue", |shown| shown["slow_log"].is_null())
-        .await?;
+    app.eventually("tenant activity hue", |shown| shown["slow_log"].is_null()).await?;
     drop(app);
     fleet.shutdown().await
 }
@@ -313,13 +268,7 @@ async fn an_external_group_logs_slow_statements_and_has_no_superuser() -> Result
     let app = server.app(&["hue"]).await?;
     let agent = server.fleet.agent(external::AGENT)?;
     check_slow_log(&app, external::GROUP, agent).await?;
-    expect_psql(
-        agent,
-        &["--reason", "test"],
-        1,
-        "the provider's administrator account",
-    )
-    .await?;
+    expect_psql(agent, &["--reason", "test"], 1, "the provider's administrator account").await?;
     drop(app);
     server.fleet.shutdown().await
 }

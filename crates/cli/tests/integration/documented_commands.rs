@@ -43,10 +43,7 @@ fn shell_code(page: &str) -> Vec<(&str, bool)> {
 /// The parser's errors for the commands of a page.
 fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<String>> {
     // After `-n` and `-u`, `reeve` is a Kubernetes namespace or a user.
-    let page = page
-        .replace("\\\n", " ")
-        .replace("-n reeve ", "")
-        .replace("-u reeve ", "");
+    let page = page.replace("\\\n", " ").replace("-n reeve ", "").replace("-u reeve ", "");
     let mut errors = Vec::new();
     for (code, is_in_block) in shell_code(&page) {
         for found in pattern.captures_iter(code) {
@@ -56,10 +53,8 @@ fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<St
                 continue;
             };
             // A sentence may name a command or a flag without its arguments.
-            let is_unknown = matches!(
-                error.kind(),
-                ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
-            );
+            let is_unknown =
+                matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand);
             if is_unknown || (is_in_block && error.use_stderr()) {
                 errors.push(format!("`{line}`: {error}"));
             }
@@ -75,10 +70,7 @@ fn every_documented_command_parses() -> Result<()> {
         ("Run `reeve tenant get`.", 0),
         ("Run `reeve tenant ls --no-such-flag`.", 1),
         ("```sh\nkubectl -n reeve exec pod -- reeve tenant get\n```", 1),
-        (
-            "```console\n$ id=$(reeve no-such-command)\nreeve prints this\n```",
-            1,
-        ),
+        ("```console\n$ id=$(reeve no-such-command)\nreeve prints this\n```", 1),
     ] {
         let found = errors(page, &pattern, &mut cli)?;
         ensure!(found.len() == expected, "{page}: {found:?}");

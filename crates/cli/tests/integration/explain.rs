@@ -10,9 +10,8 @@ use regex::Regex;
 use serde_json::Value;
 
 fn explain(reason: &str) -> Result<Option<Value>> {
-    let output = Command::new(env!("CARGO_BIN_EXE_reeve"))
-        .args(["explain", reason, "-o", "json"])
-        .output()?;
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_reeve")).args(["explain", reason, "-o", "json"]).output()?;
     match output.status.code() {
         Some(3) => Ok(None),
         _ => Ok(Some(serde_json::from_slice(&output.stdout)?)),
@@ -39,10 +38,7 @@ fn source(dir: &Path) -> Result<String> {
 
 fn captures(pattern: &str, text: &str) -> Result<BTreeSet<String>> {
     let pattern = Regex::new(pattern)?;
-    Ok(pattern
-        .captures_iter(text)
-        .map(|found| found[1].to_owned())
-        .collect())
+    Ok(pattern.captures_iter(text).map(|found| found[1].to_owned()).collect())
 }
 
 #[test]
@@ -57,18 +53,12 @@ fn every_code_of_the_agent_and_the_state_machine_is_explained() -> Result<()> {
     let given = r"(?:\b(?:retry|permanent|failed)\(|\bcode:)\s*";
     let mut codes = captures(&format!(r#"{given}"{CODE}""#), &agent)?;
     for constant in captures(&format!(r"{given}(?:\w+::)*{CODE}\b"), &agent)? {
-        codes.extend(captures(
-            &format!(r#"const {constant}: &str = "{CODE}""#),
-            &agent,
-        )?);
+        codes.extend(captures(&format!(r#"const {constant}: &str = "{CODE}""#), &agent)?);
     }
     let operations = source(&crates.join("domain/src/operation"))?;
     codes.extend(captures(&format!(r#""{CODE}""#), &operations)?);
     for known in ["SCHEMA_DRIFT", "FINDING", "LEAK", "BAD_ORDER", "CANCELLED"] {
-        ensure!(
-            codes.contains(known),
-            "the search no longer finds {known}: {codes:?}"
-        );
+        ensure!(codes.contains(known), "the search no longer finds {known}: {codes:?}");
     }
     let mut missing = Vec::new();
     for code in codes {

@@ -17,10 +17,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
     let admin = Admin::of(&fleet)?;
     let tokens = tempfile::tempdir()?;
     let token = tokens.path().join("token").display().to_string();
-    admin.json(
-        &format!("cluster join-token --role service --name a --out {token}"),
-        0,
-    )?;
+    admin.json(&format!("cluster join-token --role service --name a --out {token}"), 0)?;
     let enroll = format!("cluster enroll --token-file {token} --name a --dir DIR");
 
     let run = |words: &str| -> Result<(Option<i32>, String)> {
@@ -40,27 +37,15 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         ("audit export DIR/f", "f", true),
         ("debug bundle DIR/f", "f", true),
         ("isolation test --all --junit DIR/f", "f", true),
-        (
-            "cluster join-token --role service --name b --out DIR/f",
-            "f",
-            true,
-        ),
+        ("cluster join-token --role service --name b --out DIR/f", "f", true),
         ("man DIR", "reeve-tenant.1", true),
         ("cluster snapshot save DIR/f", "f", false),
         ("service-file DIR/f", "f", false),
         ("service-file DIR/f --watch", "f", false),
         ("pgbouncer-ini DIR/f", "f", false),
         ("pgbouncer-ini DIR/f", "f.hba", false),
-        (
-            "cluster init --name other --regions vn --dir DIR --no-context",
-            "root.key",
-            false,
-        ),
-        (
-            "cluster init --name other --regions vn --dir DIR --no-context",
-            "admin/admin.key",
-            false,
-        ),
+        ("cluster init --name other --regions vn --dir DIR --no-context", "root.key", false),
+        ("cluster init --name other --regions vn --dir DIR --no-context", "admin/admin.key", false),
         (&enroll, "root.crt", false),
         (&enroll, "client.crt", false),
     ] {
@@ -71,10 +56,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         fs::write(&path, FOREIGN)?;
         let (code, output) = run(&words)?;
         let named = dir.path().join(file.split('/').next().unwrap_or(file));
-        ensure!(
-            code != Some(0) && output.contains(&named.display().to_string()),
-            "{command}: {output}"
-        );
+        ensure!(code != Some(0) && output.contains(&named.display().to_string()), "{command}: {output}");
         ensure!(fs::read_to_string(&path)? == FOREIGN, "{command} changed {file}");
         if replaces {
             // An empty file, as `mktemp` makes one, holds nothing to lose.
@@ -83,10 +65,7 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
                 let (code, output) = run(&words)?;
                 // A fleet without tenants does not pass the isolation test, which writes its report all the same.
                 let is_done = code == Some(0) || output.contains("nothing was checked");
-                ensure!(
-                    is_done && fs::metadata(&path)?.len() > 0,
-                    "{command}, {attempt}: {output}"
-                );
+                ensure!(is_done && fs::metadata(&path)?.len() > 0, "{command}, {attempt}: {output}");
             }
         }
     }

@@ -31,10 +31,7 @@ const READ_COMMANDS: [(&str, &str); 11] = [
 
 fn fits(text: &str, width: usize) -> Result<()> {
     for line in text.lines() {
-        ensure!(
-            line.chars().count() <= width,
-            "over {width} columns: {line:?}\n{text}"
-        );
+        ensure!(line.chars().count() <= width, "over {width} columns: {line:?}\n{text}");
     }
     Ok(())
 }
@@ -105,13 +102,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
         let (code, text) = watching.ended()?;
         ensure!(code == Some(0), "{code:?} {text}");
         fits(&text, width.into())?;
-        for step in [
-            "create roles",
-            "create database",
-            "migrate",
-            "check isolation",
-            "activate",
-        ] {
+        for step in ["create roles", "create database", "migrate", "check isolation", "activate"] {
             ensure!(text.contains(&format!("✓ {step}")), "{step} at {width}:\n{text}");
         }
     }
@@ -133,10 +124,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     // Who only tries types nothing, and nothing is destroyed.
     let trying = Terminal::run(80, &mut admin.command("tenant delete hue --dry-run"))?;
     let (code, text) = trying.ended()?;
-    ensure!(
-        code == Some(0) && text.contains("nothing was changed"),
-        "{code:?} {text}"
-    );
+    ensure!(code == Some(0) && text.contains("nothing was changed"), "{code:?} {text}");
 
     // Somebody keeps its data under another name. That is not dropped with it: a person has to look.
     let tenant = admin.json("tenant get hue", 0)?;
@@ -150,11 +138,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
     for (typed, expected) in [("hu", Some(2)), ("hue", Some(9))] {
         let mut deleting = Terminal::run(80, &mut admin.command("tenant delete hue"))?;
         deleting.wait_for("Type hue to continue: ")?;
-        ensure!(
-            deleting.text().contains("this destroys all data of hue"),
-            "{}",
-            deleting.text()
-        );
+        ensure!(deleting.text().contains("this destroys all data of hue"), "{}", deleting.text());
         deleting.types(typed)?;
         let (code, text) = deleting.ended()?;
         ensure!(code == expected, "{typed}: {code:?} {text}");
@@ -162,10 +146,7 @@ async fn who_leaves_is_told_the_way_back_and_the_operation_goes_on() -> Result<(
         ensure!(is_reported == (expected == Some(2)), "{text}");
         output = text;
     }
-    ensure!(
-        output.contains("needs an operator") && output.contains("database kept"),
-        "{output}"
-    );
+    ensure!(output.contains("needs an operator") && output.contains("database kept"), "{output}");
     let id = Regex::new("op_[0-9a-f]{16}")?;
     let id = id.find(&output).context("no operation")?.as_str();
     for again in ["op wait", "op retry"] {

@@ -34,10 +34,7 @@ fn contexts(dir: &Path) -> Result<std::path::PathBuf> {
             "[contexts.{name}]\nnodes = [\"n1.{name}.example:7400\", \"n2.{name}.example:7400\"]\nca = \"/r\"\ncert = \"{LONG}\"\nkey = \"/k\"\n"
         )
     };
-    std::fs::write(
-        &path,
-        format!("current = \"hospital\"\n{}{}", one("hospital"), one("clinic")),
-    )?;
+    std::fs::write(&path, format!("current = \"hospital\"\n{}{}", one("hospital"), one("clinic")))?;
     Ok(path)
 }
 
@@ -50,10 +47,7 @@ fn a_table_fits_the_terminal_and_is_whole_elsewhere() -> Result<()> {
     for line in &narrow {
         ensure!(line.chars().count() <= 80, "{line}");
     }
-    ensure!(
-        narrow[1].contains("clinic") && narrow[1].ends_with('…'),
-        "{narrow:#?}"
-    );
+    ensure!(narrow[1].contains("clinic") && narrow[1].ends_with('…'), "{narrow:#?}");
     ensure!(narrow[2].starts_with("*  hospital"), "{narrow:#?}");
 
     let broad = seen(200, &config, &["context", "ls"])?;
@@ -63,10 +57,7 @@ fn a_table_fits_the_terminal_and_is_whole_elsewhere() -> Result<()> {
 
     let piped = reeve(&config, &["context", "ls"]).output()?;
     let piped = String::from_utf8(piped.stdout)?;
-    ensure!(
-        piped.lines().map(str::to_owned).collect::<Vec<_>>() == broad,
-        "{piped}"
-    );
+    ensure!(piped.lines().map(str::to_owned).collect::<Vec<_>>() == broad, "{piped}");
     Ok(())
 }
 
@@ -77,10 +68,7 @@ fn sentences_are_wrapped_inside_their_column() -> Result<()> {
     for width in [60, 80, 200] {
         let lines = seen(width, &config, &["explain", "QUORUM_AT_RISK"])?;
         let lines: Vec<String> = lines.into_iter().take_while(|line| !line.is_empty()).collect();
-        ensure!(
-            lines.iter().all(|line| line.chars().count() <= width.into()),
-            "{lines:#?}"
-        );
+        ensure!(lines.iter().all(|line| line.chars().count() <= width.into()), "{lines:#?}");
         // No word is broken, and none is lost.
         let text = lines.join(" ");
         ensure!(text.contains("`force` removes the node anyway"), "{text}");

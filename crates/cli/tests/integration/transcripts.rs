@@ -95,16 +95,10 @@ impl Shell {
         let path = home.join("config.toml");
         fs::write(&path, config)?;
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-        let mut masks = vec![
-            (literal(fleet.dir())?, "<fleet>"),
-            (literal(dir.path())?, "<dir>"),
-        ];
+        let mut masks = vec![(literal(fleet.dir())?, "<fleet>"), (literal(dir.path())?, "<dir>")];
         for (pattern, name) in [
             (r#"((?i:etag)"?[:= ]\s*"?)[\w.]+"#, "${1}<etag>"),
-            (
-                r#"((?i:commit)"?[:= ] ?"?)([0-9a-f]{12}|unknown)\b"#,
-                "${1}<commit>",
-            ),
+            (r#"((?i:commit)"?[:= ] ?"?)([0-9a-f]{12}|unknown)\b"#, "${1}<commit>"),
             (r"\b15\.\d+\b", "<postgres>"),
             (r"\bt_[0-9a-f]{12}", "<tenant>"),
             (r"\bop_[0-9a-f]{16}", "<operation>"),
@@ -128,13 +122,7 @@ impl Shell {
         ] {
             masks.push((Regex::new(pattern)?, name));
         }
-        Ok(Shell {
-            dir,
-            home,
-            operation: String::new(),
-            ids: Regex::new(r"\bop_[0-9a-f]{16}")?,
-            masks,
-        })
+        Ok(Shell { dir, home, operation: String::new(), ids: Regex::new(r"\bop_[0-9a-f]{16}")?, masks })
     }
 
     /// The transcript of the same commands, as they go now.
@@ -180,10 +168,7 @@ impl Shell {
         if let Some(last) = self.ids.find_iter(&format!("{out}\n{err}")).last() {
             self.operation = last.as_str().to_owned();
         }
-        let code = ran
-            .status
-            .code()
-            .with_context(|| format!("{command} was killed"))?;
+        let code = ran.status.code().with_context(|| format!("{command} was killed"))?;
         Ok((out, err, code))
     }
 
@@ -208,11 +193,7 @@ fn literal(path: &Path) -> Result<Regex> {
 fn difference(before: &str, now: &str) -> String {
     let lines = |text: &str| -> Vec<String> { text.lines().map(str::to_owned).collect() };
     let (before, now) = (lines(before), lines(now));
-    let same = before
-        .iter()
-        .zip(&now)
-        .take_while(|(one, other)| one == other)
-        .count();
+    let same = before.iter().zip(&now).take_while(|(one, other)| one == other).count();
     let shown = |mark: char, lines: &[String]| -> String {
         let part = lines.iter().skip(same).take(12);
         part.map(|line| format!("{mark}{line}\n")).collect()
@@ -234,24 +215,16 @@ fn every_noun_has_a_transcript_with_an_error_and_every_form_is_seen() -> Result<
     let help = String::from_utf8(help.stdout)?;
     let (tasks, _) = help.split_once("\nOptions").context("no options")?;
     let columns = Regex::new(r"  ([a-z-]+)  +[A-Z]")?;
-    let nouns: Vec<&str> = (columns.captures_iter(tasks))
-        .map(|found| found.extract::<1>().1[0])
-        .collect();
+    let nouns: Vec<&str> = (columns.captures_iter(tasks)).map(|found| found.extract::<1>().1[0]).collect();
     ensure!(nouns.contains(&"tenant") && nouns.contains(&"version"), "{help}");
     for noun in nouns {
         // These are whole fleets, and have tests of their own.
         if !["dev", "demo"].contains(&noun) {
-            ensure!(
-                all.contains(&format!("$ reeve {noun}")),
-                "{noun} is in no transcript"
-            );
+            ensure!(all.contains(&format!("$ reeve {noun}")), "{noun} is in no transcript");
         }
     }
     for form in ["wide", "json", "jsonl", "yaml", "name", "env"] {
-        ensure!(
-            all.contains(&format!("-o {form}")),
-            "-o {form} is in no transcript"
-        );
+        ensure!(all.contains(&format!("-o {form}")), "-o {form} is in no transcript");
     }
     Ok(())
 }

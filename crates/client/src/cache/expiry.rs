@@ -79,10 +79,7 @@ impl Stamp {
     /// The same for the name that begins there.
     pub(super) fn at(self, at: u16) -> Stamp {
         let others = self.packed & !(u64::from(u16::MAX) << 1);
-        Stamp {
-            packed: others | u64::from(at) << 1,
-            ..self
-        }
+        Stamp { packed: others | u64::from(at) << 1, ..self }
     }
 
     pub(super) fn name_at(self) -> u16 {
@@ -117,9 +114,7 @@ impl Stamp {
                 true => Lookup::Fresh(known),
                 false => Lookup::Closed(known),
             },
-            Some(known) if age <= GRACE && known.serves() => Lookup::Ask {
-                fallback: Some(known),
-            },
+            Some(known) if age <= GRACE && known.serves() => Lookup::Ask { fallback: Some(known) },
             None if age <= self.unknown_lease() => Lookup::Nobody,
             _ => Lookup::Ask { fallback: None },
         }

@@ -45,10 +45,7 @@ struct Slot {
 
 impl Default for LocalCache {
     fn default() -> LocalCache {
-        LocalCache {
-            lanes: PerCore::default(),
-            changes: (0..STRIPES).map(|_| AtomicU64::new(0)).collect(),
-        }
+        LocalCache { lanes: PerCore::default(), changes: (0..STRIPES).map(|_| AtomicU64::new(0)).collect() }
     }
 }
 

@@ -224,10 +224,7 @@ impl Cache {
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
         }) {
-            let entries = resolution
-                .strings
-                .names()
-                .filter_map(|(_, name)| self.entry(name));
+            let entries = resolution.strings.names().filter_map(|(_, name)| self.entry(name));
             let own = entries.filter(|entry| entry.known.tenant == resolution.tenant);
             revision = own.map(|entry| entry.stamp.revision()).fold(revision, u64::max);
         }
@@ -239,12 +236,8 @@ impl Cache {
     pub fn listing_ends(&self, revision: u64, now: Instant) -> Vec<TenantId> {
         let mut writing = self.writing.lock();
         let listed = writing.listing.take().unwrap_or_default();
-        let missing: Vec<TenantId> = writing
-            .tenants
-            .ids()
-            .filter(|tenant| !listed.contains(*tenant))
-            .cloned()
-            .collect();
+        let missing: Vec<TenantId> =
+            writing.tenants.ids().filter(|tenant| !listed.contains(*tenant)).cloned().collect();
         for tenant in &missing {
             self.remove(&mut writing, tenant, revision);
         }
@@ -298,16 +291,13 @@ impl Cache {
     /// Up to when the watch vouches for what it guards.
     pub fn confirmed_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
-        self.clock
-            .began
-            .checked_add(std::time::Duration::from_nanos(nanos))
+        self.clock.began.checked_add(std::time::Duration::from_nanos(nanos))
     }
 
     fn hear(&self, writing: &mut WriterState, revision: u64, as_of: Instant) {
         if writing.watched > 0 {
             writing.watched = writing.watched.max(revision);
-            self.confirmed
-                .fetch_max(self.clock.at(as_of).0, Ordering::Release);
+            self.confirmed.fetch_max(self.clock.at(as_of).0, Ordering::Release);
         }
     }
 
@@ -353,9 +343,7 @@ impl Cache {
                 known.changed > new.changed || known.changed == new.changed && stamp.revision() > revision
             }
             Some(held) => writing.known_at(held.stamp) > revision,
-            None => self
-                .nobody(name)
-                .is_some_and(|stamp| writing.known_at(stamp) > revision),
+            None => self.nobody(name).is_some_and(|stamp| writing.known_at(stamp) > revision),
         })
     }
 
@@ -375,10 +363,7 @@ impl Cache {
     /// Forgets a tenant that no claim leads to any more.
     fn leave(&self, writing: &mut WriterState, known: &Resolution) {
         if let Some(known) = writing.tenants.get(&known.tenant)
-            && !known
-                .strings
-                .names()
-                .any(|(_, name)| self.leads(name, &known.tenant))
+            && !known.strings.names().any(|(_, name)| self.leads(name, &known.tenant))
         {
             let tenant = known.tenant.clone();
             writing.tenants.remove(&tenant);

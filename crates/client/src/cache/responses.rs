@@ -24,19 +24,14 @@ pub(crate) fn found(
     let (revision, as_of) = match vouched(freshness, requested_at) {
         Some(vouched) => vouched,
         // True once, nobody knows when: good for this caller, and asked again by the next.
-        None => (
-            freshness.revision,
-            requested_at.checked_sub(LEASE).unwrap_or(requested_at),
-        ),
+        None => (freshness.revision, requested_at.checked_sub(LEASE).unwrap_or(requested_at)),
     };
     match cache.learn(selector, resolution.clone(), revision, as_of) {
         InsertOutcome::Taken => Ok(resolution),
         // A node that is behind answered. What is known here already counts, whatever it says.
         InsertOutcome::Overtaken(Some(Some(known))) => Ok(known),
         InsertOutcome::Overtaken(Some(None)) => Err(unknown(selector)),
-        InsertOutcome::Overtaken(None) => Err(Error::Superseded {
-            tenant: resolution.tenant.to_string(),
-        }),
+        InsertOutcome::Overtaken(None) => Err(Error::Superseded { tenant: resolution.tenant.to_string() }),
     }
 }
 
@@ -50,21 +45,14 @@ pub(crate) fn refused(
     requested_at: Instant,
     error: Error,
 ) -> Result<Arc<Resolution>, Error> {
-    let is_definitive = matches!(
-        reason,
-        Some(ErrorReason::TenantNotFound | ErrorReason::TenantNotServing)
-    );
+    let is_definitive = matches!(reason, Some(ErrorReason::TenantNotFound | ErrorReason::TenantNotServing));
     if !is_definitive {
         return Err(error);
     }
     // Never again a fallback, whatever fails next; unless a later word says that it serves.
     if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
         return match cache.look_up(selector, Instant::now()) {
-            Lookup::Fresh(known)
-            | Lookup::Closed(known)
-            | Lookup::Ask {
-                fallback: Some(known),
-            } => Ok(known),
+            Lookup::Fresh(known) | Lookup::Closed(known) | Lookup::Ask { fallback: Some(known) } => Ok(known),
             Lookup::Nobody | Lookup::Ask { fallback: None } => Err(error),
         };
     }
@@ -78,11 +66,7 @@ pub(crate) fn refused(
 }
 
 pub(crate) fn serving(resolution: Arc<Resolution>) -> Result<Arc<Resolution>, Error> {
-    if resolution.serves() {
-        Ok(resolution)
-    } else {
-        Err(resolution.not_serving())
-    }
+    if resolution.serves() { Ok(resolution) } else { Err(resolution.not_serving()) }
 }
 
 pub(crate) fn unknown(selector: &Selector) -> Error {

@@ -19,16 +19,9 @@ fn wire(tenant: u8, state: State, changed: u64, more: &[&Selector]) -> v1::Resol
         database: format!("t_{tenant:012x}"),
         role: format!("t_{tenant:012x}_a"),
         credential_version: 1,
-        write: Some(v1::Endpoint {
-            host: "db".into(),
-            port: 5432,
-            ..Default::default()
-        }),
+        write: Some(v1::Endpoint { host: "db".into(), port: 5432, ..Default::default() }),
         mod_revision: changed,
-        claims: std::iter::once(&own)
-            .chain(more.iter().copied())
-            .map(Selector::to_wire)
-            .collect(),
+        claims: std::iter::once(&own).chain(more.iter().copied()).map(Selector::to_wire).collect(),
         ..Default::default()
     }
 }
@@ -42,10 +35,7 @@ fn slug(tenant: u8) -> Selector {
 }
 
 fn is_fresh(cache: &Cache, tenant: u8, at: Instant) -> bool {
-    matches!(
-        cache.look_up(&slug(tenant), at),
-        Lookup::Fresh(_) | Lookup::Closed(_)
-    )
+    matches!(cache.look_up(&slug(tenant), at), Lookup::Fresh(_) | Lookup::Closed(_))
 }
 
 const ASK: Lookup = Lookup::Ask { fallback: None };
@@ -57,18 +47,8 @@ fn an_answer_holds_for_its_lease_and_an_active_tenant_for_the_grace() {
     cache.learn(&slug(1), active.clone(), 5, now);
     assert!(is_fresh(&cache, 1, now + LEASE));
     let tick = Duration::from_millis(1);
-    assert_eq!(
-        cache.look_up(&slug(1), now + LEASE + tick),
-        Lookup::Ask {
-            fallback: Some(active.clone())
-        }
-    );
-    assert_eq!(
-        cache.look_up(&slug(1), now + GRACE),
-        Lookup::Ask {
-            fallback: Some(active)
-        }
-    );
+    assert_eq!(cache.look_up(&slug(1), now + LEASE + tick), Lookup::Ask { fallback: Some(active.clone()) });
+    assert_eq!(cache.look_up(&slug(1), now + GRACE), Lookup::Ask { fallback: Some(active) });
     assert_eq!(cache.look_up(&slug(1), now + GRACE + tick), ASK);
 }
 
@@ -118,15 +98,9 @@ fn a_living_watch_keeps_what_it_guards() {
     let later = now + 10 * LEASE;
     cache.confirm(20, later);
     assert!(is_fresh(&cache, 1, later));
-    assert!(
-        !is_fresh(&cache, 2, later),
-        "its change may have passed before it was learnt"
-    );
+    assert!(!is_fresh(&cache, 2, later), "its change may have passed before it was learnt");
     assert!(is_fresh(&cache, 3, later));
-    assert!(
-        !is_fresh(&cache, 1, later + LEASE + Duration::from_millis(1)),
-        "the watch fell silent"
-    );
+    assert!(!is_fresh(&cache, 1, later + LEASE + Duration::from_millis(1)), "the watch fell silent");
 }
 
 #[test]
@@ -137,9 +111,7 @@ fn a_change_is_seen_at_once_and_an_older_answer_does_not_undo_it() {
     cache.listing_ends(10, now);
     cache.changed(11, &[resolution(1, State::Suspended, 11)], &[], now);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
-    let Lookup::Closed(held) = cache.look_up(&slug(1), now) else {
-        panic!("it is open, or nothing is held")
-    };
+    let Lookup::Closed(held) = cache.look_up(&slug(1), now) else { panic!("it is open, or nothing is held") };
     assert_eq!(held.state, State::Suspended);
 }
 
@@ -153,10 +125,7 @@ fn a_removed_tenant_is_gone_and_a_late_answer_does_not_bring_it_back_for_long() 
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
     cache.confirm(12, now + 2 * LEASE);
-    assert!(
-        !is_fresh(&cache, 1, now + 2 * LEASE),
-        "the watch must not vouch for it"
-    );
+    assert!(!is_fresh(&cache, 1, now + 2 * LEASE), "the watch must not vouch for it");
 }
 
 #[test]
@@ -199,10 +168,7 @@ fn nobody_is_remembered_shortly_and_knows_its_revision() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn_nobody(&slug(1), 5, now);
     assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE), Lookup::Nobody);
-    assert_eq!(
-        cache.look_up(&slug(1), now + UNKNOWN_LEASE + Duration::from_millis(1)),
-        ASK
-    );
+    assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE + Duration::from_millis(1)), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 4), 4, now);
     assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody, "an older answer");
     cache.learn(&slug(1), resolution(1, State::Active, 6), 6, now);
@@ -266,15 +232,9 @@ fn an_answer_that_was_overtaken_says_by_what() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (new, old) = (resolution(1, State::Active, 9), resolution(1, State::Active, 5));
     assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), InsertOutcome::Taken);
-    assert_eq!(
-        cache.learn(&slug(1), old.clone(), 7, now),
-        InsertOutcome::Overtaken(Some(Some(new)))
-    );
+    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(Some(new))));
     cache.learn_nobody(&slug(1), 11, now);
-    assert_eq!(
-        cache.learn(&slug(1), old.clone(), 7, now),
-        InsertOutcome::Overtaken(Some(None))
-    );
+    assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(None)));
     // Under another name of the same tenant nothing is known at all.
     assert_eq!(cache.learn(&slug(2), old, 7, now), InsertOutcome::Overtaken(None));
 }
@@ -294,11 +254,7 @@ fn a_claim_that_a_node_does_not_tell_of_leads_there_until_the_next_word_of_the_t
 fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
     let (cache, now) = (Cache::default(), Instant::now());
     let domain = Selector::domain("a.example").unwrap();
-    let both = |tenant, changed| {
-        cache
-            .read(wire(tenant, State::Active, changed, &[&domain]))
-            .unwrap()
-    };
+    let both = |tenant, changed| cache.read(wire(tenant, State::Active, changed, &[&domain])).unwrap();
     cache.listing_begins();
     cache.listed(both(1, 3), now);
     cache.listing_ends(10, now);
@@ -306,24 +262,17 @@ fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
     // What is late of the former owner takes nothing back, and its end takes nothing along.
     cache.changed(12, &[resolution(1, State::Active, 12)], &[], now);
     cache.changed(13, &[], &[resolution(1, State::Active, 12).tenant.clone()], now);
-    let Lookup::Fresh(held) = cache.look_up(&domain, now) else {
-        panic!("nothing held")
-    };
+    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
     assert_eq!(held.slug(), "s2");
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     // Nor does the end of one who was never heard to have lost it.
     cache.changed(14, &[both(3, 14)], &[], now);
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
-    let Lookup::Fresh(held) = cache.look_up(&domain, now) else {
-        panic!("nothing held")
-    };
+    let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
     assert_eq!(held.slug(), "s3");
     cache.learn_nobody(&domain, 16, now);
     cache.learn_nobody(&slug(3), 16, now);
-    assert!(
-        cache.writing.lock().tenants.ids().next().is_none(),
-        "who has no name is remembered"
-    );
+    assert!(cache.writing.lock().tenants.ids().next().is_none(), "who has no name is remembered");
 }
 
 #[test]
@@ -356,9 +305,7 @@ fn no_thread_is_given_what_is_older_than_a_change_that_has_ended() {
     };
     let read = || loop {
         let at_least = ended.load(Ordering::Acquire);
-        let Lookup::Fresh(held) = cache.look_up(&slug(1), now) else {
-            panic!("nothing held")
-        };
+        let Lookup::Fresh(held) = cache.look_up(&slug(1), now) else { panic!("nothing held") };
         assert!(held.changed.0 >= at_least, "{} after {at_least}", held.changed);
         if at_least == LAST {
             return;

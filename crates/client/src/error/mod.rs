@@ -65,10 +65,7 @@ impl Error {
 
     /// Whether the same call may succeed later without being changed.
     pub fn is_transient(&self) -> bool {
-        matches!(
-            self,
-            Error::Retry(_) | Error::Busy { .. } | Error::Exhausted { .. } | Error::Database(_)
-        )
+        matches!(self, Error::Retry(_) | Error::Busy { .. } | Error::Exhausted { .. } | Error::Database(_))
     }
 }
 
@@ -87,10 +84,7 @@ mod tests {
         assert!(matches!(of(ErrorReason::EtagMismatch), Error::Conflict(_)));
         assert!(matches!(of(ErrorReason::PrincipalRevoked), Error::Denied(_)));
         assert!(matches!(of(ErrorReason::ClaimTaken), Error::Refused(_)));
-        assert_eq!(
-            of(ErrorReason::ClaimTaken).reason(),
-            Some(ErrorReason::ClaimTaken)
-        );
+        assert_eq!(of(ErrorReason::ClaimTaken).reason(), Some(ErrorReason::ClaimTaken));
         assert_eq!(Error::from(Status::internal("x")).reason(), None);
     }
 

@@ -43,10 +43,9 @@ impl From<Status> for Error {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
                 Error::Retry(rpc_error)
             }
-            Code::ResourceExhausted if reason != Some(ErrorReason::NoCapacity) => Error::Busy {
-                pause,
-                source: rpc_error,
-            },
+            Code::ResourceExhausted if reason != Some(ErrorReason::NoCapacity) => {
+                Error::Busy { pause, source: rpc_error }
+            }
             Code::Aborted => Error::Conflict(rpc_error),
             Code::Unauthenticated | Code::PermissionDenied => Error::Denied(rpc_error),
             _ => Error::Refused(rpc_error),

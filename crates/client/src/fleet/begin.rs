@@ -23,9 +23,7 @@ impl Fleet {
         let mut newer: Option<Arc<Resolution>> = None;
         loop {
             let asked_at = Instant::now();
-            let pool = self
-                .pool(newer.as_deref().unwrap_or(tenant), Access::Write)
-                .await?;
+            let pool = self.pool(newer.as_deref().unwrap_or(tenant), Access::Write).await?;
             let error = match pool.begin().await {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
@@ -56,9 +54,9 @@ impl Fleet {
 fn may_have_moved(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::PoolClosed | sqlx::Error::Io(_) => true,
-        sqlx::Error::Database(error) => error
-            .code()
-            .is_some_and(|code| CLOSED_BY_SERVER.contains(&code.as_ref())),
+        sqlx::Error::Database(error) => {
+            error.code().is_some_and(|code| CLOSED_BY_SERVER.contains(&code.as_ref()))
+        }
         _ => false,
     }
 }

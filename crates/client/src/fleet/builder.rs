@@ -99,10 +99,7 @@ impl Builder {
             Some(IdentitySource::OnDisk(files)) => (files.credentials()?, Some(files)),
             Some(IdentitySource::InMemory(credentials)) => (credentials, None),
             None => {
-                return Err(Error::Invalid {
-                    what: "identity",
-                    why: "none was given".to_owned(),
-                });
+                return Err(Error::Invalid { what: "identity", why: "none was given".to_owned() });
             }
         };
         if self.offline_cache.is_some() && !self.watch {
@@ -120,12 +117,7 @@ impl Builder {
         let (ack_sender, due) = mpsc::unbounded_channel();
         let (cache, pools) = (
             Arc::new(Cache::default()),
-            Arc::new(Pools::new(
-                self.limits,
-                Budget::of_process(),
-                instance,
-                ack_sender,
-            )),
+            Arc::new(Pools::new(self.limits, Budget::of_process(), instance, ack_sender)),
         );
         let counts = Arc::new(Counters::default());
         let (ready, is_ready) = watch::channel(false);
@@ -170,19 +162,13 @@ impl Builder {
             ready: is_ready,
             counts,
             offline,
-            tasks: watching
-                .into_iter()
-                .chain(saving)
-                .chain([acknowledging, renewing])
-                .collect(),
+            tasks: watching.into_iter().chain(saving).chain([acknowledging, renewing]).collect(),
             #[cfg(feature = "mock")]
             script: None,
             #[cfg(feature = "stand")]
             password: None,
         };
-        Ok(Fleet {
-            inner: Arc::new(inner),
-        })
+        Ok(Fleet { inner: Arc::new(inner) })
     }
 }
 

@@ -34,12 +34,7 @@ impl Deadline {
 impl Fleet {
     pub(super) fn deadline(&self) -> Deadline {
         let timeout = self.inner.pools.timeout();
-        Deadline {
-            began: Instant::now(),
-            limit: timeout,
-            timeout,
-            switch_timeout: self.inner.switch_timeout,
-        }
+        Deadline { began: Instant::now(), limit: timeout, timeout, switch_timeout: self.inner.switch_timeout }
     }
 }
 
@@ -50,12 +45,7 @@ mod tests {
     /// The second at which a caller gives up, if the tenant is held until `held_for`.
     fn gives_up_after(timeout: u64, held_for: u64) -> Option<u64> {
         let (began, timeout) = (Instant::now(), Duration::from_secs(timeout));
-        let mut deadline = Deadline {
-            began,
-            limit: timeout,
-            timeout,
-            switch_timeout: SWITCH_TIMEOUT,
-        };
+        let mut deadline = Deadline { began, limit: timeout, timeout, switch_timeout: SWITCH_TIMEOUT };
         (1..100).find(|&second| !deadline.may_wait(second <= held_for, began + Duration::from_secs(second)))
     }
 

@@ -48,10 +48,7 @@ impl TenantFilter {
     pub(super) fn selects(&self, channel: &str, labels: &HashMap<String, String>, is_copy: bool) -> bool {
         (self.include_copies || !is_copy)
             && self.channel.as_ref().is_none_or(|wanted| wanted == channel)
-            && self
-                .labels
-                .iter()
-                .all(|(name, value)| labels.get(name) == Some(value))
+            && self.labels.iter().all(|(name, value)| labels.get(name) == Some(value))
     }
 }
 
@@ -124,9 +121,7 @@ impl Fleet {
         let mut events = opened.map_err(|_| unanswered())??.into_inner();
         let (mut tenants, mut external_cas) = (Vec::new(), ExternalCas::default());
         loop {
-            let message = timeout(SILENCE_MAX, events.message())
-                .await
-                .map_err(|_| unanswered())??;
+            let message = timeout(SILENCE_MAX, events.message()).await.map_err(|_| unanswered())??;
             let mut tenant = match message.ok_or_else(unanswered)?.event {
                 Some(Event::Initial(tenant)) => tenant,
                 Some(Event::InitialDone(_)) => return Ok(tenants),

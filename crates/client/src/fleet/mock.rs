@@ -97,15 +97,11 @@ impl FleetMock {
         let names: Vec<Selector> = names.into_iter().collect();
         let mut state = self.script.state.lock();
         let known = state.tenants.values().find(|known| known.slug() == slug);
-        let tenant = known.map_or_else(
-            || TenantId::from_random(rand::random()),
-            |known| known.tenant.clone(),
-        );
+        let tenant =
+            known.map_or_else(|| TenantId::from_random(rand::random()), |known| known.tenant.clone());
         state.tenants.retain(|_, known| known.tenant != tenant);
         let resolution = Arc::new(resolution(&tenant, slug, &names));
-        state
-            .tenants
-            .extend(names.into_iter().map(|name| (name, resolution.clone())));
+        state.tenants.extend(names.into_iter().map(|name| (name, resolution.clone())));
         tenant
     }
 
@@ -130,17 +126,10 @@ impl FleetMock {
     pub fn attributes(&self, tenant: &TenantId, channel: &str, labels: &[(&str, &str)], is_copy: bool) {
         let attributes = Attributes {
             channel: channel.to_owned(),
-            labels: labels
-                .iter()
-                .map(|&(name, value)| (name.into(), value.into()))
-                .collect(),
+            labels: labels.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
             is_copy,
         };
-        self.script
-            .state
-            .lock()
-            .attributes
-            .insert(tenant.clone(), attributes);
+        self.script.state.lock().attributes.insert(tenant.clone(), attributes);
     }
 
     /// Makes this selector fail to resolve.
@@ -211,10 +200,9 @@ impl Failure {
             Failure::Unavailable => Status::unavailable("no node answers").into(),
             Failure::Busy => Status::resource_exhausted("try again later").into(),
             Failure::Denied => Status::permission_denied("this service lacks permission").into(),
-            Failure::Suspended => Error::NotServing {
-                tenant: name.to_string(),
-                state: "suspended".to_owned(),
-            },
+            Failure::Suspended => {
+                Error::NotServing { tenant: name.to_string(), state: "suspended".to_owned() }
+            }
         }
     }
 }
@@ -234,10 +222,7 @@ fn resolution(tenant: &TenantId, slug: &str, names: &[Selector]) -> Resolution {
         home: Arc::new(GroupEndpoints {
             region: "mock".to_owned(),
             group: "mock".to_owned(),
-            write: Some(Host {
-                host: "127.0.0.1".to_owned(),
-                port: 1,
-            }),
+            write: Some(Host { host: "127.0.0.1".to_owned(), port: 1 }),
             read: Vec::new(),
             changing_primary: false,
             switching: false,
@@ -262,18 +247,11 @@ mod tests {
         let mut visited = Vec::new();
         let job = |tenant: Arc<Resolution>| {
             visited.push(tenant.slug().to_owned());
-            std::future::ready(if tenant.slug() == "a" {
-                Err("no mail")
-            } else {
-                Ok(())
-            })
+            std::future::ready(if tenant.slug() == "a" { Err("no mail") } else { Ok(()) })
         };
         let filter = TenantFilter::default().channel("ehr").label("plan", "gold");
         let error = mock.fleet().for_each_tenant(&filter, 1, job).await.unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "the job failed for 1 of the tenants; a: no mail"
-        );
+        assert_eq!(error.to_string(), "the job failed for 1 of the tenants; a: no mail");
         assert_eq!(visited, ["a", "b"]);
     }
 
@@ -285,10 +263,7 @@ mod tests {
         mock.tenant("b", [b.clone()]);
         mock.setting(&tenant, "beds", Setting::Int(900));
         let fleet = mock.fleet();
-        assert_eq!(
-            fleet.resolve(&a).await.unwrap().setting("beds"),
-            Some(&Setting::Int(900))
-        );
+        assert_eq!(fleet.resolve(&a).await.unwrap().setting("beds"), Some(&Setting::Int(900)));
         assert_eq!(fleet.resolve(&b).await.unwrap().settings().count(), 0);
     }
 }

@@ -184,10 +184,7 @@ impl Fleet {
     /// for as long as no node answers, so a service that must start offline gives it a timeout.
     pub async fn ready(&self) -> Result<(), Error> {
         let waited = self.inner.ready.clone().wait_for(|ready| *ready).await.map(drop);
-        waited.map_err(|_| Error::Invalid {
-            what: "watch",
-            why: "it is disabled".to_owned(),
-        })
+        waited.map_err(|_| Error::Invalid { what: "watch", why: "it is disabled".to_owned() })
     }
 
     /// Finds the tenant. An ACTIVE one is served from memory for a while when no node answers; one that is
@@ -225,10 +222,7 @@ impl Fleet {
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
         // Whoever waits for another's answer waits as long as one who asks, and no longer.
-        let flight = self
-            .inner
-            .flights
-            .enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
+        let flight = self.inner.flights.enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
         let Ok(_flight) = flight.await else {
             return self.without_answer(selector, unanswered());
         };
@@ -265,36 +259,26 @@ impl Fleet {
             Lookup::Fresh(known) => (Source::Memory, Ok(known)),
             Lookup::Closed(known) => (Source::Memory, Err(known.not_serving())),
             Lookup::Nobody => (Source::Memory, Err(unknown(selector))),
-            Lookup::Ask {
-                fallback: Some(fallback),
-            } => (Source::Fallback, Ok(fallback)),
-            Lookup::Ask { fallback: None } => match self
-                .inner
-                .offline
-                .as_ref()
-                .and_then(|offline| offline.resolve(selector))
-            {
-                Some(saved) => (Source::Fallback, Ok(saved)),
-                None => (Source::Registry, Err(error)),
-            },
+            Lookup::Ask { fallback: Some(fallback) } => (Source::Fallback, Ok(fallback)),
+            Lookup::Ask { fallback: None } => {
+                match self.inner.offline.as_ref().and_then(|offline| offline.resolve(selector)) {
+                    Some(saved) => (Source::Fallback, Ok(saved)),
+                    None => (Source::Registry, Err(error)),
+                }
+            }
         }
     }
 
     /// The offline cache, while it finds that no node answers.
     fn cut_off(&self) -> Option<&OfflineCache> {
-        self.inner
-            .offline
-            .as_deref()
-            .filter(|offline| offline.is_cut_off())
+        self.inner.offline.as_deref().filter(|offline| offline.is_cut_off())
     }
 
     /// Whether a node may be asked; else what there is to fall back on, while nobody answers and another one tries.
     fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
         let now = Instant::now();
         match self.inner.cache.look_up(selector, now) {
-            Lookup::Ask {
-                fallback: Some(fallback),
-            } => self.inner.away.leave(now).ok_or(fallback),
+            Lookup::Ask { fallback: Some(fallback) } => self.inner.away.leave(now).ok_or(fallback),
             _ => Ok(CallPermit::Anybody),
         }
     }
@@ -412,9 +396,8 @@ impl Fleet {
         };
         let node = response.extensions().get::<AnsweredBy>().copied();
         let response = response.into_inner();
-        let mut wire = response
-            .resolution
-            .ok_or_else(|| Error::Answer("the response has no resolution".into()))?;
+        let mut wire =
+            response.resolution.ok_or_else(|| Error::Answer("the response has no resolution".into()))?;
         self.inner.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {
@@ -476,19 +459,14 @@ impl Fleet {
         let mut request = Request::new(wanted);
         request.set_timeout(CREDENTIAL_TIMEOUT);
         let given = self.inner.api.resolver().get_credential(request).await;
-        given
-            .map(tonic::Response::into_inner)
-            .map_err(|status| match reason(&status) {
-                // Another version is in force than the one that was resolved.
-                Some(ErrorReason::Fenced) => Error::Superseded {
-                    tenant: tenant.to_string(),
-                },
-                Some(ErrorReason::TenantNotServing) => Error::NotServing {
-                    tenant: tenant.to_string(),
-                    state: status.message().to_owned(),
-                },
-                Some(ErrorReason::TenantNotFound) => Error::Unknown(tenant.to_string()),
-                _ => status.into(),
-            })
+        given.map(tonic::Response::into_inner).map_err(|status| match reason(&status) {
+            // Another version is in force than the one that was resolved.
+            Some(ErrorReason::Fenced) => Error::Superseded { tenant: tenant.to_string() },
+            Some(ErrorReason::TenantNotServing) => {
+                Error::NotServing { tenant: tenant.to_string(), state: status.message().to_owned() }
+            }
+            Some(ErrorReason::TenantNotFound) => Error::Unknown(tenant.to_string()),
+            _ => status.into(),
+        })
     }
 }

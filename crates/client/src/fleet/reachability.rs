@@ -56,11 +56,7 @@ mod tests {
         away.silent(began);
         assert_eq!(leave(999), None);
         assert_eq!(leave(1_000), Some(CallPermit::One), "one tries");
-        assert_eq!(
-            [leave(1_001), leave(4_999)],
-            [None; 2],
-            "and the others wait for that"
-        );
+        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "and the others wait for that");
         assert_eq!(leave(5_000), Some(CallPermit::One), "unless it never came back");
         away.answered();
         assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Anybody); 2]);

@@ -82,9 +82,8 @@ impl Fleet {
             }
         }
         let batches: Vec<Vec<Selector>> = missing.chunks(BATCH).map(<[Selector]>::to_vec).collect();
-        let mut answered = stream::iter(batches)
-            .map(|batch| self.fetch(batch))
-            .buffer_unordered(BATCHES_AT_ONCE);
+        let mut answered =
+            stream::iter(batches).map(|batch| self.fetch(batch)).buffer_unordered(BATCHES_AT_ONCE);
         while let Some(answers) = answered.next().await {
             for answer in answers {
                 self.note(&mut warm, answer);
@@ -120,8 +119,7 @@ impl Fleet {
         };
         let answers: Vec<_> = batch.iter().enumerate().map(answer).collect();
         let all = batch.into_iter().zip(answers);
-        all.map(|(selector, answer)| (selector, Source::Registry, answer))
-            .collect()
+        all.map(|(selector, answer)| (selector, Source::Registry, answer)).collect()
     }
 
     /// Comes back to a node that asks to slow down, a few times.
@@ -179,13 +177,8 @@ impl Fleet {
     ) -> Result<Arc<Resolution>, Error> {
         let (freshness, requested_at) = (&answered.freshness, answered.requested_at);
         if let Some(wire) = &item.resolution {
-            let found = responses::found(
-                self.inner().cache(),
-                selector,
-                wire.clone(),
-                freshness,
-                requested_at,
-            );
+            let found =
+                responses::found(self.inner().cache(), selector, wire.clone(), freshness, requested_at);
             return found.and_then(serving);
         }
         let reason = Some(item.reason()).filter(|reason| *reason != ErrorReason::Unspecified);
@@ -199,15 +192,8 @@ impl Fleet {
             None => Error::Answer(format!("neither a tenant nor an error for {selector}")),
         };
         let revision = Some(freshness.revision);
-        responses::refused(
-            self.inner().cache(),
-            selector,
-            reason,
-            revision,
-            requested_at,
-            error,
-        )
-        .and_then(serving)
+        responses::refused(self.inner().cache(), selector, reason, revision, requested_at, error)
+            .and_then(serving)
     }
 }
 

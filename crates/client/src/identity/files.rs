@@ -39,11 +39,7 @@ impl IdentityFiles {
         key: impl Into<PathBuf>,
         root: impl Into<PathBuf>,
     ) -> IdentityFiles {
-        IdentityFiles {
-            chain: chain.into(),
-            key: key.into(),
-            root: root.into(),
-        }
+        IdentityFiles { chain: chain.into(), key: key.into(), root: root.into() }
     }
 
     /// `client.crt`, `client.key` and `root.crt` in a folder, as `reeve cluster enroll` leaves them.
@@ -60,10 +56,8 @@ impl IdentityFiles {
 
     /// Renews the certificate now, in `credentials` and in these files. Of several processes that try at once, one renews.
     pub async fn renew(&self, api: &Api, credentials: &Credentials) -> Result<(), Error> {
-        let refused = |why: &str| Error::Invalid {
-            what: "identity",
-            why: format!("{} {why}", self.chain.display()),
-        };
+        let refused =
+            |why: &str| Error::Invalid { what: "identity", why: format!("{} {why}", self.chain.display()) };
         let _lock = match self.renewal_lock() {
             RenewalLock::Ours { _lock: lock } => lock,
             RenewalLock::Anothers => return Ok(()),
@@ -103,11 +97,7 @@ impl IdentityFiles {
         }
         let mut path = self.chain.clone().into_os_string();
         path.push(".lock");
-        let created = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path);
+        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         if let (Ok(lock), Ok(chain)) = (&created, fs::metadata(&self.chain)) {
             // A lock that root creates must stay usable for the identity's owner. Only root can change an owner.
             let _ = fchown(lock, Some(chain.uid()), Some(chain.gid()));
@@ -116,9 +106,7 @@ impl IdentityFiles {
             io::ErrorKind::AlreadyExists => OpenOptions::new().write(true).open(&path),
             _ => Err(error),
         });
-        let locked = opened
-            .map_err(TryLockError::Error)
-            .and_then(|file| file.try_lock().map(|()| file));
+        let locked = opened.map_err(TryLockError::Error).and_then(|file| file.try_lock().map(|()| file));
         match locked {
             Ok(file) => RenewalLock::Ours { _lock: file },
             Err(TryLockError::WouldBlock) => RenewalLock::Anothers,
@@ -169,9 +157,7 @@ impl IdentityFiles {
             return Ok(());
         }
         if trusted.contains("PRIVATE KEY-----") {
-            return Err(io::Error::other(
-                "it also holds a key; keep the roots in a file of their own",
-            ));
+            return Err(io::Error::other("it also holds a key; keep the roots in a file of their own"));
         }
         let next = next_of(&self.root);
         stage(&self.root, &roots)?;
@@ -198,8 +184,5 @@ fn stage(path: &Path, text: &str) -> io::Result<()> {
 fn unusable(error: &reeve_pki::credentials::Error) -> Error {
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let why = causes.fold(error.to_string(), |why, cause| format!("{why}: {cause}"));
-    Error::Invalid {
-        what: "identity",
-        why,
-    }
+    Error::Invalid { what: "identity", why }
 }

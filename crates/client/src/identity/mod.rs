@@ -112,9 +112,7 @@ async fn check(api: &Api, request: CheckCertificateRequest) -> Result<(bool, Dur
     let mut request = Request::new(request);
     request.set_timeout(TIMEOUT);
     let response = api.ca().check_certificate(request).await?.into_inner();
-    let interval = response
-        .check_interval
-        .and_then(|interval| Duration::try_from(interval).ok());
+    let interval = response.check_interval.and_then(|interval| Duration::try_from(interval).ok());
     Ok((response.renew, interval.unwrap_or(POLL_INTERVAL)))
 }
 
@@ -170,20 +168,11 @@ pub(crate) async fn renew(
 
 /// Gets a certificate for a new key and puts both to use. Returns them for writing to disk.
 async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(String, KeyRequest), Error> {
-    let own = KeyRequest::generate().map_err(|error| Error::Invalid {
-        what: "key",
-        why: error.to_string(),
-    })?;
-    let mut request = Request::new(RenewCertificateRequest {
-        csr_pem: own.csr_pem.clone(),
-    });
+    let own =
+        KeyRequest::generate().map_err(|error| Error::Invalid { what: "key", why: error.to_string() })?;
+    let mut request = Request::new(RenewCertificateRequest { csr_pem: own.csr_pem.clone() });
     request.set_timeout(TIMEOUT);
-    let chain = api
-        .access()
-        .renew_certificate(request)
-        .await?
-        .into_inner()
-        .certificate_chain_pem;
+    let chain = api.access().renew_certificate(request).await?.into_inner().certificate_chain_pem;
     let roots = bundle::updated(&credentials.roots_pem(), &chain);
     credentials
         .replace_pem(&chain, &own.key_pem, &roots)
@@ -197,10 +186,7 @@ pub(crate) fn lasts_less_than(credentials: &Credentials, wanted: Duration) -> bo
 }
 
 fn lifetime(credentials: &Credentials) -> Duration {
-    credentials
-        .not_after()
-        .duration_since(credentials.issued())
-        .unwrap_or(Duration::MAX)
+    credentials.not_after().duration_since(credentials.issued()).unwrap_or(Duration::MAX)
 }
 
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {

@@ -35,11 +35,7 @@ impl Admission {
         headers: &HeaderMap,
         extensions: &Extensions,
     ) -> Result<Vec<SelectorCandidate>, Refused> {
-        self.select.read(&Head {
-            uri,
-            headers,
-            peer: peer::of(extensions),
-        })
+        self.select.read(&Head { uri, headers, peer: peer::of(extensions) })
     }
 
     /// The tenant that all names lead to, and that another door has found, if there is one around this.
@@ -118,10 +114,7 @@ impl Admission {
             }
             // What these say repeats what was sent.
             Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
-                debug!(
-                    reason = refused.reason(),
-                    "rejected a request whose tenant is unavailable"
-                );
+                debug!(reason = refused.reason(), "rejected a request whose tenant is unavailable");
             }
             Refused::Failed(error) => {
                 warn!(%error, reason = refused.reason(), "could not resolve a request's tenant");

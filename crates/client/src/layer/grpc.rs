@@ -39,9 +39,7 @@ pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
 pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
     let mut response = status(refused).into_http();
     // It is a 200 to whoever does not know gRPC, a cache in between perhaps.
-    response
-        .headers_mut()
-        .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 

@@ -60,10 +60,7 @@ pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
         error!(
             "a method asked for its tenant, but its service has neither a TenantInterceptor nor a TenantLayer"
         );
-        return Err(set_up_wrongly(
-            "the service",
-            "it has no TenantInterceptor or TenantLayer",
-        ));
+        return Err(set_up_wrongly("the service", "it has no TenantInterceptor or TenantLayer"));
     };
     Ok(tenant)
 }
@@ -85,9 +82,7 @@ pub(super) fn found(
 impl TenantInterceptor {
     /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantInterceptor {
-        TenantInterceptor {
-            admission: Arc::new(Admission::new(fleet, select)),
-        }
+        TenantInterceptor { admission: Arc::new(Admission::new(fleet, select)) }
     }
 
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
@@ -96,11 +91,8 @@ impl TenantInterceptor {
             // To go on would be to pass over a name.
             return Err(set_up_wrongly("the server", "it has no layer grpc::keep_host()"));
         }
-        let uri = request_uri
-            .map(|request_uri| request_uri.0.clone())
-            .unwrap_or_default();
-        self.admission
-            .read(&uri, request.metadata().as_ref(), request.extensions())
+        let uri = request_uri.map(|request_uri| request_uri.0.clone()).unwrap_or_default();
+        self.admission.read(&uri, request.metadata().as_ref(), request.extensions())
     }
 }
 
@@ -136,8 +128,5 @@ impl Interceptor for TenantInterceptor {
 }
 
 fn set_up_wrongly(what: &'static str, why: &str) -> Refused {
-    Refused::Failed(Error::Invalid {
-        what,
-        why: why.to_owned(),
-    })
+    Refused::Failed(Error::Invalid { what, why: why.to_owned() })
 }

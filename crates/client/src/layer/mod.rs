@@ -52,9 +52,7 @@ pub struct TenantService<S> {
 impl TenantLayer {
     /// Selects tenants of `fleet` according to `select`.
     pub fn new(fleet: Fleet, select: Select) -> TenantLayer {
-        TenantLayer {
-            admission: Arc::new(Admission::new(fleet, select)),
-        }
+        TenantLayer { admission: Arc::new(Admission::new(fleet, select)) }
     }
 }
 
@@ -62,10 +60,7 @@ impl<S> Layer<S> for TenantLayer {
     type Service = TenantService<S>;
 
     fn layer(&self, inner: S) -> TenantService<S> {
-        TenantService {
-            inner,
-            admission: self.admission.clone(),
-        }
+        TenantService { inner, admission: self.admission.clone() }
     }
 }
 

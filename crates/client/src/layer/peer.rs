@@ -8,9 +8,7 @@ use crate::select::Peer;
 
 pub(super) fn of(extensions: &Extensions) -> Option<IpAddr> {
     let explicit = extensions.get::<Peer>().map(|peer| peer.0);
-    explicit
-        .or_else(|| axum(extensions))
-        .or_else(|| super::grpc::peer(extensions))
+    explicit.or_else(|| axum(extensions)).or_else(|| super::grpc::peer(extensions))
 }
 
 #[cfg(feature = "axum")]

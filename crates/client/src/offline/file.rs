@@ -54,22 +54,15 @@ impl CacheFile {
             read => Zeroizing::new(read.map_err(|error| unusable(&self.path, error))?),
         };
         let Some(rest) = bytes.strip_prefix(MAGIC) else {
-            return Err(unusable(
-                &self.path,
-                "it exists and is not an offline cache; name another file",
-            ));
+            return Err(unusable(&self.path, "it exists and is not an offline cache; name another file"));
         };
-        let content = rest
-            .strip_prefix(VERSION)
-            .and_then(|body| Content::decode(body).ok());
+        let content = rest.strip_prefix(VERSION).and_then(|body| Content::decode(body).ok());
         let Some(content) = content.filter(|content| content.owner == self.owner) else {
             warn!(path = %self.path.display(), "the offline cache is damaged, or is of another service, network or release; starting empty");
             return Ok(HashMap::new());
         };
         let tenants = content.tenants.into_iter().filter_map(from_record);
-        Ok(tenants
-            .map(|saved| (saved.resolution.tenant.clone(), saved))
-            .collect())
+        Ok(tenants.map(|saved| (saved.resolution.tenant.clone(), saved)).collect())
     }
 
     /// So that a folder that cannot be written is found at the start, and not when the link fails.
@@ -80,27 +73,20 @@ impl CacheFile {
 
     /// Replaces it atomically. Only its owner can read it.
     pub(super) fn write(&self, tenants: &HashMap<TenantId, SavedTenant>) -> Result<(), Error> {
-        let content = Content {
-            owner: self.owner.clone(),
-            tenants: tenants.values().map(to_record).collect(),
-        };
+        let content =
+            Content { owner: self.owner.clone(), tenants: tenants.values().map(to_record).collect() };
         let body = Zeroizing::new(content.encode_to_vec());
         let bytes = Zeroizing::new([MAGIC, VERSION, body.as_slice()].concat());
         // Several processes may share the file.
         let mut temporary = self.path.clone().into_os_string();
         temporary.push(format!(".{:08x}.tmp", rand::random::<u32>()));
-        let written = AtomicWrite::new(&self.path)
-            .temporary(temporary.into())
-            .write(&bytes);
+        let written = AtomicWrite::new(&self.path).temporary(temporary.into()).write(&bytes);
         written.map_err(|error| unusable(&self.path, error))
     }
 }
 
 fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
-    Error::Invalid {
-        what: "offline cache",
-        why: format!("{}: {why}", path.display()),
-    }
+    Error::Invalid { what: "offline cache", why: format!("{}: {why}", path.display()) }
 }
 
 fn from_record(record: Record) -> Option<SavedTenant> {
@@ -118,10 +104,7 @@ fn to_record(saved: &SavedTenant) -> Record {
         host: host.host.clone(),
         port: u32::from(host.port),
     };
-    let claims = from
-        .strings
-        .names()
-        .filter_map(|(_, name)| Selector::of_key(name));
+    let claims = from.strings.names().filter_map(|(_, name)| Selector::of_key(name));
     let resolution = v1::Resolution {
         tenant_id: from.tenant.to_string(),
         slug: from.slug().to_owned(),

@@ -48,10 +48,7 @@ struct SavedTenant {
 impl OfflineCache {
     /// Reads what an earlier process of this service saved for this network.
     pub(crate) fn open(path: PathBuf, principal: &str, network: &str) -> Result<OfflineCache, Error> {
-        let file = CacheFile {
-            path,
-            owner: format!("{principal} {network}"),
-        };
+        let file = CacheFile { path, owner: format!("{principal} {network}") };
         let tenants = file.read()?;
         let cache = OfflineCache {
             file,
@@ -98,8 +95,6 @@ impl OfflineCache {
 
 impl Saved {
     fn valid(&self, tenant: &TenantId) -> Option<&SavedTenant> {
-        self.tenants
-            .get(tenant)
-            .filter(|saved| SystemTime::now() < saved.expires)
+        self.tenants.get(tenant).filter(|saved| SystemTime::now() < saved.expires)
     }
 }

@@ -88,9 +88,7 @@ impl OfflineSync {
             tenants.retain(|_, saved| limits.contains_key(saved.resolution.group()));
             self.follow_watch(&limits, &mut tenants, memory).await;
         }
-        let gone = memory
-            .leases
-            .extract_if(|tenant, _| !tenants.contains_key(tenant));
+        let gone = memory.leases.extract_if(|tenant, _| !tenants.contains_key(tenant));
         memory.outdated.extend(gone.map(|(_, (_, lease))| lease));
         let has_changed = tenants != self.offline.saved.read().tenants;
         if has_changed {
@@ -116,9 +114,7 @@ impl OfflineSync {
         }
         memory.limits = Some(limits);
 
-        let wanted = response
-            .certificate_lifetime
-            .and_then(|lifetime| Duration::try_from(lifetime).ok());
+        let wanted = response.certificate_lifetime.and_then(|lifetime| Duration::try_from(lifetime).ok());
         let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
         // Near the end of the issuing CA no renewal gives the full lifetime, so each value is renewed for once.
         if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
@@ -159,10 +155,7 @@ impl OfflineSync {
             let (id, limit) = (&resolution.tenant, limits[resolution.group()]);
             let needed = SystemTime::now() - age + limit;
             let extension = (limit / 10).min(EXTEND_EVERY_MAX);
-            let is_held = memory
-                .leases
-                .get(id)
-                .is_some_and(|(held, _)| held.rank() == resolution.rank());
+            let is_held = memory.leases.get(id).is_some_and(|(held, _)| held.rank() == resolution.rank());
             if !is_held && fetches_left > 0 {
                 fetches_left -= 1;
                 match self.fetch(resolution, needed + extension, memory).await {
@@ -199,9 +192,8 @@ impl OfflineSync {
         memory: &mut Memory,
     ) -> Result<SavedTenant, Error> {
         let tenant = &resolution.tenant;
-        let lease = self.pools.hold(resolution).ok_or_else(|| Error::Superseded {
-            tenant: tenant.to_string(),
-        })?;
+        let lease =
+            self.pools.hold(resolution).ok_or_else(|| Error::Superseded { tenant: tenant.to_string() })?;
         let mut request = Request::new(GetCredentialRequest {
             tenant_id: tenant.to_string(),
             version: resolution.credential_version,
@@ -212,11 +204,7 @@ impl OfflineSync {
         let credential = self.api.resolver().get_credential(request).await?.into_inner();
         let former = memory.leases.insert(tenant.clone(), (resolution.clone(), lease));
         memory.outdated.extend(former.map(|(_, lease)| lease));
-        Ok(SavedTenant {
-            resolution: resolution.clone(),
-            credential,
-            expires,
-        })
+        Ok(SavedTenant { resolution: resolution.clone(), credential, expires })
     }
 
     async fn write(&self, tenants: HashMap<TenantId, SavedTenant>, memory: &mut Memory) {

@@ -74,10 +74,7 @@ impl Budget {
     ) -> Result<Share, Vec<Arc<Account>>> {
         let mut accounts = self.accounts.lock();
         accounts.retain(|account| account.strong_count() > 0);
-        if !accounts
-            .iter()
-            .any(|account| account.as_ptr() == Arc::as_ptr(own))
-        {
+        if !accounts.iter().any(|account| account.as_ptr() == Arc::as_ptr(own)) {
             accounts.push(Arc::downgrade(own));
         }
         if !own.fits(&own.taken, own.connections_max, closed) {
@@ -93,10 +90,7 @@ impl Budget {
         for taken in &counted_in {
             taken.fetch_add(own.share_size, Ordering::AcqRel);
         }
-        Ok(Share {
-            size: own.share_size,
-            counted_in,
-        })
+        Ok(Share { size: own.share_size, counted_in })
     }
 
     #[cfg(test)]

@@ -88,9 +88,7 @@ async fn is_usable(session: &mut PgConnection, age: Duration, gate: &Gate) -> bo
 async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> {
     let row = session.fetch_one("SELECT pg_catalog.pg_is_in_recovery()").await?;
     match row.try_get(0)? {
-        true => Err(sqlx::Error::Protocol(
-            "the server is a standby, not the primary".into(),
-        )),
+        true => Err(sqlx::Error::Protocol("the server is a standby, not the primary".into())),
         false => Ok(()),
     }
 }

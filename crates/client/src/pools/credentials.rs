@@ -92,25 +92,18 @@ impl CredentialTracker {
     pub(super) fn lease(&self, tenant: &TenantId, rank: Rank) -> Option<CredentialLease> {
         let mut book = self.book.lock();
         let generation = book.farewells;
-        let versions = book
-            .tenants
-            .entry(tenant.clone())
-            .or_insert_with(|| TenantVersions {
-                acknowledged: rank.2,
-                generation,
-                ..TenantVersions::default()
-            });
+        let versions = book.tenants.entry(tenant.clone()).or_insert_with(|| TenantVersions {
+            acknowledged: rank.2,
+            generation,
+            ..TenantVersions::default()
+        });
         if rank < versions.newest {
             return None;
         }
         versions.newest = rank;
         versions.leases.push(rank);
         self.say(tenant, versions);
-        Some(CredentialLease {
-            held: self.clone(),
-            tenant: tenant.clone(),
-            rank,
-        })
+        Some(CredentialLease { held: self.clone(), tenant: tenant.clone(), rank })
     }
 
     /// Hears what is in force.
@@ -157,10 +150,7 @@ impl CredentialTracker {
         if remembered <= self.remembered_max {
             return None;
         }
-        let resting = book
-            .tenants
-            .iter()
-            .filter(|(_, versions)| versions.leases.is_empty());
+        let resting = book.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
         let tenant = resting.min_by_key(|(_, versions)| versions.ended)?.0.clone();
         let versions = book.tenants.remove(&tenant)?;
         // While no node answered, many may have gathered.
@@ -183,11 +173,7 @@ impl CredentialTracker {
 
     /// That no version at all is held.
     fn behind(&self, tenant: TenantId, versions: &TenantVersions) -> Acknowledgement {
-        Acknowledgement {
-            tenant,
-            version: versions.newest.2 + 1,
-            instance: self.name(versions.generation),
-        }
+        Acknowledgement { tenant, version: versions.newest.2 + 1, instance: self.name(versions.generation) }
     }
 
     fn name(&self, generation: u64) -> String {
@@ -216,9 +202,7 @@ impl CredentialLease {
     /// Whether nothing later has been heard of.
     pub(super) fn is_newest(&self) -> bool {
         let book = self.held.book.lock();
-        book.tenants
-            .get(&self.tenant)
-            .is_some_and(|versions| versions.newest == self.rank)
+        book.tenants.get(&self.tenant).is_some_and(|versions| versions.newest == self.rank)
     }
 }
 
@@ -246,19 +230,11 @@ mod tests {
 
     fn held() -> (CredentialTracker, UnboundedReceiver<Acknowledgement>, TenantId) {
         let (ack_sender, acks) = unbounded_channel();
-        (
-            CredentialTracker::new("p", 2, ack_sender),
-            acks,
-            TenantId::from_random(1),
-        )
+        (CredentialTracker::new("p", 2, ack_sender), acks, TenantId::from_random(1))
     }
 
     fn ack_of(tenant: &TenantId, version: u64, instance: &str) -> Acknowledgement {
-        Acknowledgement {
-            tenant: tenant.clone(),
-            version,
-            instance: instance.to_owned(),
-        }
+        Acknowledgement { tenant: tenant.clone(), version, instance: instance.to_owned() }
     }
 
     fn v(version: u64) -> Rank {
@@ -268,10 +244,7 @@ mod tests {
     #[test]
     fn a_version_is_acknowledged_once_when_the_last_use_of_every_earlier_one_has_ended() {
         let (held, mut acks, tenant) = held();
-        let (one, two) = (
-            held.lease(&tenant, v(1)).unwrap(),
-            held.lease(&tenant, v(1)).unwrap(),
-        );
+        let (one, two) = (held.lease(&tenant, v(1)).unwrap(), held.lease(&tenant, v(1)).unwrap());
         held.hear(&tenant, v(2));
         assert!(!one.is_newest());
         drop(one);

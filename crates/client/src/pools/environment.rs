@@ -42,9 +42,7 @@ pub(super) fn pins_address() -> bool {
 
 /// The first address of the host that accepts a connection, or else its last.
 async fn address_of(host: &str, port: u16) -> io::Result<IpAddr> {
-    let mut addresses: Vec<_> = lookup_host((host.trim_matches(['[', ']']), port))
-        .await?
-        .collect();
+    let mut addresses: Vec<_> = lookup_host((host.trim_matches(['[', ']']), port)).await?.collect();
     let last = addresses.pop().ok_or(io::ErrorKind::NotFound)?;
     for address in addresses {
         if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {

@@ -46,9 +46,7 @@ impl Pools {
     pub(super) fn waited_in_vain(&self, lack: WaitReason) -> Error {
         match lack {
             WaitReason::Credential => unanswered(),
-            WaitReason::Room => Error::Exhausted {
-                connections_max: self.limits.connections_max,
-            },
+            WaitReason::Room => Error::Exhausted { connections_max: self.limits.connections_max },
         }
     }
 

@@ -87,17 +87,9 @@ impl<P: Evictable> PoolCache<P> {
 
     /// Shelves a pool. What comes back must be closed: its predecessor, and what no longer fits.
     pub(super) fn put(&mut self, key: PoolKey, pool: P, now: Instant) -> Vec<EvictedPool<P>> {
-        let slot = Slot {
-            pool,
-            lent_at: now,
-            key: key.clone(),
-        };
-        let mut out: Vec<EvictedPool<P>> = self
-            .pools
-            .insert(key.target, slot)
-            .map(EvictedPool::from)
-            .into_iter()
-            .collect();
+        let slot = Slot { pool, lent_at: now, key: key.clone() };
+        let mut out: Vec<EvictedPool<P>> =
+            self.pools.insert(key.target, slot).map(EvictedPool::from).into_iter().collect();
         while self.pools.len() > self.pools_max {
             let oldest = |which| oldest_of(self.pools.values(), which);
             let going = oldest(EvictionFilter::IdleAt(now)).or_else(|| oldest(EvictionFilter::Any));
@@ -115,8 +107,7 @@ impl<P: Evictable> PoolCache<P> {
 
     /// Whether the pool that [`PoolCache::evict`] would take is leaving, and when it was lent: the least goes first.
     pub(super) fn eviction_order(&self, which: EvictionFilter) -> Option<(bool, Instant)> {
-        self.next(which)
-            .map(|(is_draining, slot)| (is_draining, slot.lent_at))
+        self.next(which).map(|(is_draining, slot)| (is_draining, slot.lent_at))
     }
 
     /// Takes off the pool that was lent longest ago, to make room in the budget; one that is leaving only if no other may go.
@@ -208,10 +199,7 @@ fn oldest_of<'a, P: Evictable>(
 
 impl<P> From<Slot<P>> for EvictedPool<P> {
     fn from(slot: Slot<P>) -> EvictedPool<P> {
-        EvictedPool {
-            key: slot.key,
-            pool: slot.pool,
-        }
+        EvictedPool { key: slot.key, pool: slot.pool }
     }
 }
 
@@ -222,16 +210,9 @@ mod tests {
 
     fn key(tenant: &str, placement: u64, epoch: u64) -> PoolKey {
         PoolKey {
-            target: PoolTarget {
-                tenant: tenant.into(),
-                database: tenant.into(),
-                access: Access::Write,
-            },
+            target: PoolTarget { tenant: tenant.into(), database: tenant.into(), access: Access::Write },
             role: format!("{tenant}_a"),
-            host: Host {
-                host: "db".into(),
-                port: 5432,
-            },
+            host: Host { host: "db".into(), port: 5432 },
             rank: (placement, epoch, 1),
         }
     }
@@ -290,16 +271,8 @@ mod tests {
         );
         let then = at(2) + Duration::from_nanos(1);
         assert_eq!(pools(pool_cache.put(key("d", 1, 1), "d", then)), ["b"]);
-        assert_eq!(
-            pool_cache.evict(EvictionFilter::IdleAt(then)),
-            None,
-            "c and d have just been lent"
-        );
-        assert_eq!(
-            pools(pool_cache.put(key("e", 1, 1), "e", then)),
-            ["busy a"],
-            "when all are needed"
-        );
+        assert_eq!(pool_cache.evict(EvictionFilter::IdleAt(then)), None, "c and d have just been lent");
+        assert_eq!(pools(pool_cache.put(key("e", 1, 1), "e", then)), ["busy a"], "when all are needed");
         assert_eq!(pools(pool_cache.evict(EvictionFilter::IdleAt(at(3)))), ["c"]);
     }
 
@@ -316,20 +289,10 @@ mod tests {
         let going = [(); 3].map(|()| pool_cache.evict(EvictionFilter::IdleAt(at(3))).unwrap());
         assert_eq!(pools(going), ["b", "c", "a"]);
 
-        let busy = EvictedPool {
-            key: key("a", 1, 1),
-            pool: "busy a",
-        };
+        let busy = EvictedPool { key: key("a", 1, 1), pool: "busy a" };
         pool_cache.leave(busy, at(0));
-        assert_eq!(
-            pool_cache.evict(EvictionFilter::Any),
-            None,
-            "its room would not come soon"
-        );
-        assert!(
-            pool_cache.take_older("a", &(1, 1, 2)).is_empty(),
-            "it is leaving already"
-        );
+        assert_eq!(pool_cache.evict(EvictionFilter::Any), None, "its room would not come soon");
+        assert!(pool_cache.take_older("a", &(1, 1, 2)).is_empty(), "it is leaving already");
         assert_eq!(pools(pool_cache.take_older("a", &(1, 2, 2))), ["busy a"]);
     }
 

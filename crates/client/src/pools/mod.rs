@@ -268,9 +268,7 @@ impl Pools {
         }
         let lease = self.held.lease(&resolution.tenant, key.rank);
         let lease = lease.ok_or_else(|| superseded(key))?;
-        let credential = unseal()
-            .await
-            .inspect_err(|_| flight.note(WaitReason::Credential))?;
+        let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
         // Without a watch this is the first word of a change.
         self.leave(&resolution.tenant, key.rank);
@@ -341,8 +339,7 @@ impl Pools {
         let pool_cache = self.account.pool_cache.lock();
         for open in pool_cache.all().filter(|open| !open.is_external) {
             let options = PgConnectOptions::clone(&open.pool.connect_options());
-            open.pool
-                .set_connect_options(options.ssl_root_cert_from_pem(roots_pem.clone().into_bytes()));
+            open.pool.set_connect_options(options.ssl_root_cert_from_pem(roots_pem.clone().into_bytes()));
         }
     }
 
@@ -353,11 +350,7 @@ impl Pools {
     }
 
     fn leave(&self, tenant: &TenantId, newest: Rank) {
-        let retired = self
-            .account
-            .pool_cache
-            .lock()
-            .take_older(tenant.as_str(), &newest);
+        let retired = self.account.pool_cache.lock().take_older(tenant.as_str(), &newest);
         self.retire(retired, tenant.as_str(), newest);
     }
 
@@ -400,10 +393,7 @@ impl Pools {
         tokio::spawn(async move {
             // Either way it is closed now, unless it has made room meanwhile.
             let _ = tokio::time::timeout(stays, closing.cancelled()).await;
-            if let Some(former) = account
-                .upgrade()
-                .and_then(|account| account.pool_cache.lock().take(&key))
-            {
+            if let Some(former) = account.upgrade().and_then(|account| account.pool_cache.lock().take(&key)) {
                 shut(former.pool).await;
             }
         });
@@ -460,9 +450,7 @@ impl Pools {
         mut credential: GetCredentialResponse,
     ) -> Result<PgConnectOptions, Error> {
         if credential.role != resolution.role() || credential.version != resolution.credential_version {
-            return Err(Error::Superseded {
-                tenant: resolution.tenant.to_string(),
-            });
+            return Err(Error::Superseded { tenant: resolution.tenant.to_string() });
         }
         if !is_pinned(resolution.server_ca_pem(), &credential.server_ca_sha256) {
             return Err(Error::Answer(
@@ -498,25 +486,15 @@ fn key(resolution: &Resolution, access: Access, host: &Host) -> PoolKey {
         database: resolution.database().to_owned(),
         access,
     };
-    PoolKey {
-        target,
-        role: resolution.role().to_owned(),
-        host: host.clone(),
-        rank: rank(resolution),
-    }
+    PoolKey { target, role: resolution.role().to_owned(), host: host.clone(), rank: rank(resolution) }
 }
 
 fn superseded(key: &PoolKey) -> Error {
-    Error::Superseded {
-        tenant: key.target.tenant.clone(),
-    }
+    Error::Superseded { tenant: key.target.tenant.clone() }
 }
 
 fn switching(key: &PoolKey) -> Error {
-    Error::NotServing {
-        tenant: key.target.tenant.clone(),
-        state: SWITCHING.to_owned(),
-    }
+    Error::NotServing { tenant: key.target.tenant.clone(), state: SWITCHING.to_owned() }
 }
 
 /// Whether a pool leads to the same place as the newest, with an earlier credential.

@@ -74,8 +74,6 @@ impl StandbyTracker {
 
     fn note(&self, host: &Host, answers: bool, holds: Duration) {
         let until = Instant::now() + holds;
-        self.0
-            .lock()
-            .insert(host.clone(), StandbyStatus { answers, until });
+        self.0.lock().insert(host.clone(), StandbyStatus { answers, until });
     }
 }

@@ -25,11 +25,7 @@ fn placed(tenant: u64, placement: u64) -> Resolution {
         database: tenant.clone(),
         role: format!("{tenant}_a"),
         credential_version: 1,
-        write: Some(v1::Endpoint {
-            host: "127.0.0.1".into(),
-            port: 1,
-            ..Default::default()
-        }),
+        write: Some(v1::Endpoint { host: "127.0.0.1".into(), port: 1, ..Default::default() }),
         schema_version: 1,
         mod_revision: 1,
         tenant_id: tenant,
@@ -50,21 +46,12 @@ fn pools(pools_max: usize, connections_max: u32) -> Pools {
 }
 
 fn within(limits: Limits, budget: Arc<Budget>) -> Pools {
-    Pools::new(
-        limits,
-        budget,
-        "test".into(),
-        tokio::sync::mpsc::unbounded_channel().0,
-    )
+    Pools::new(limits, budget, "test".into(), tokio::sync::mpsc::unbounded_channel().0)
 }
 
 /// Another fleet of the same process.
 fn beside(pools: &Pools, connections_max: u32, connections_per_pool_max: u32) -> Pools {
-    let limits = Limits {
-        connections_max,
-        connections_per_pool_max,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max, connections_per_pool_max, ..Limits::default() };
     within(limits, pools.budget.clone())
 }
 
@@ -94,16 +81,9 @@ async fn the_budget_holds_over_all_pools() {
     assert_eq!(free(&pools), 0);
     let c = get(&pools, &resolution(3, 1)).await.unwrap();
     assert!(a.is_closed() && !b.is_closed() && !c.is_closed());
-    let sizes = PoolSizes {
-        pools: 2,
-        ..PoolSizes::default()
-    };
+    let sizes = PoolSizes { pools: 2, ..PoolSizes::default() };
     assert_eq!(pools.sizes(), sizes, "nothing is dialled yet");
-    assert_eq!(
-        pools.tally().capacity_waits(),
-        1,
-        "only the last had to make room"
-    );
+    assert_eq!(pools.tally().capacity_waits(), 1, "only the last had to make room");
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
     assert_eq!(free(&pools), 0);
     pools.close().await;
@@ -124,11 +104,7 @@ async fn who_reads_shares_the_primarys_pool_while_there_is_no_standby() {
 #[tokio::test]
 async fn a_crowd_does_not_wait_for_idle_pools_one_after_the_other() {
     let crowd = 2 * Limits::default().patience.as_millis() / LENT.as_millis();
-    let limits = Limits {
-        connections_max: 8,
-        connections_per_pool_max: 4,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max: 8, connections_per_pool_max: 4, ..Limits::default() };
     let pools = within(limits, Arc::default());
     let tenants: Vec<_> = (0..crowd as u64).map(|tenant| placed(tenant, 1)).collect();
     let all = futures::future::join_all(tenants.iter().map(|tenant| get(&pools, tenant))).await;
@@ -141,9 +117,7 @@ async fn a_new_placement_closes_the_former_pool_and_refuses_the_former_wish() {
     let pools = pools(10, 100);
     let old = get(&pools, &resolution(1, 1)).await.unwrap();
     pools.supersede(&resolution(1, 2));
-    tokio::time::timeout(Duration::from_secs(5), old.close_event())
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(5), old.close_event()).await.unwrap();
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (0, 1));
     get(&pools, &resolution(1, 2)).await.unwrap();
     let refused = get(&pools, &resolution(1, 1)).await;
@@ -158,10 +132,7 @@ async fn closes(pool: &PgPool, within: Duration) -> bool {
 async fn whoever_does_not_serve_or_is_gone_has_no_pool() {
     let pools = pools(10, 100);
     let lent = get(&pools, &resolution(1, 1)).await.unwrap();
-    let suspended = Resolution {
-        state: State::Suspended,
-        ..resolution(1, 1)
-    };
+    let suspended = Resolution { state: State::Suspended, ..resolution(1, 1) };
     pools.supersede(&suspended);
     assert!(closes(&lent, Duration::from_secs(5)).await, "suspended");
     // The same place again, once it is active again.
@@ -172,11 +143,7 @@ async fn whoever_does_not_serve_or_is_gone_has_no_pool() {
 
 #[tokio::test]
 async fn whoever_makes_room_for_another_tenant_is_not_taken_for_one_with_a_new_credential() {
-    let limits = Limits {
-        pools_max: 1,
-        patience: Duration::from_secs(600),
-        ..Limits::default()
-    };
+    let limits = Limits { pools_max: 1, patience: Duration::from_secs(600), ..Limits::default() };
     let pools = within(limits, Arc::default());
     let evicted = get(&pools, &resolution(1, 1)).await.unwrap();
     get(&pools, &rotated(&resolution(2, 1))).await.unwrap();
@@ -263,18 +230,9 @@ async fn nothing_is_opened_for_who_does_not_serve_or_with_a_foreign_credential()
     let pools = pools(10, 100);
     let mut suspended = resolution(1, 1);
     suspended.state = State::Suspended;
-    assert!(matches!(
-        get(&pools, &suspended).await,
-        Err(Error::NotServing { .. })
-    ));
-    let foreign = GetCredentialResponse {
-        role: "t_other_a".into(),
-        version: 1,
-        ..Default::default()
-    };
-    let refused = pools
-        .get(&resolution(1, 1), Access::Write, || async { Ok(foreign.clone()) })
-        .await;
+    assert!(matches!(get(&pools, &suspended).await, Err(Error::NotServing { .. })));
+    let foreign = GetCredentialResponse { role: "t_other_a".into(), version: 1, ..Default::default() };
+    let refused = pools.get(&resolution(1, 1), Access::Write, || async { Ok(foreign.clone()) }).await;
     assert!(matches!(refused, Err(Error::Superseded { .. })));
     assert_eq!(free(&pools), 100);
 }

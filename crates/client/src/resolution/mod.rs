@@ -64,10 +64,7 @@ pub struct NotReady {
 
 impl From<v1::NotReady> for NotReady {
     fn from(wire: v1::NotReady) -> NotReady {
-        NotReady {
-            cause: wire.cause(),
-            detail: wire.detail,
-        }
+        NotReady { cause: wire.cause(), detail: wire.detail }
     }
 }
 
@@ -122,11 +119,7 @@ impl Resolution {
 
     /// All of the tenant's settings, ordered by name.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
-        let all = self
-            .strings
-            .settings()
-            .into_iter()
-            .flat_map(|settings| settings.iter());
+        let all = self.strings.settings().into_iter().flat_map(|settings| settings.iter());
         all.map(|(name, value)| (name.as_str(), value))
     }
 
@@ -167,10 +160,7 @@ impl Resolution {
             State::Failed => "failed",
             State::Unspecified => "unknown state",
         };
-        Error::NotServing {
-            tenant: self.tenant.to_string(),
-            state: state.to_owned(),
-        }
+        Error::NotServing { tenant: self.tenant.to_string(), state: state.to_owned() }
     }
 }
 
@@ -219,10 +209,7 @@ impl TryFrom<v1::Endpoint> for Host {
 
     fn try_from(wire: v1::Endpoint) -> Result<Host, Error> {
         match u16::try_from(wire.port) {
-            Ok(port) if port > 0 && !wire.host.is_empty() => Ok(Host {
-                host: wire.host,
-                port,
-            }),
+            Ok(port) if port > 0 && !wire.host.is_empty() => Ok(Host { host: wire.host, port }),
             _ => Err(Error::Answer(format!(
                 "endpoint {}:{} is not a valid host and port",
                 wire.host, wire.port

@@ -126,25 +126,14 @@ impl PackedStrings {
         if settings.is_none() {
             return self;
         }
-        PackedStrings::Elsewhere {
-            text: self.text().into(),
-            marks: self.marks(),
-            settings,
-        }
+        PackedStrings::Elsewhere { text: self.text().into(), marks: self.marks(), settings }
     }
 
     fn of(text: String, marks: Offsets<u16>) -> PackedStrings {
         match ArrayString::from(&text) {
             // No mark lies behind the text.
-            Ok(text) => PackedStrings::Inline {
-                text,
-                marks: marks.map(|mark| mark as u8),
-            },
-            Err(_) => PackedStrings::Elsewhere {
-                text: text.into_boxed_str(),
-                marks,
-                settings: None,
-            },
+            Ok(text) => PackedStrings::Inline { text, marks: marks.map(|mark| mark as u8) },
+            Err(_) => PackedStrings::Elsewhere { text: text.into_boxed_str(), marks, settings: None },
         }
     }
 
@@ -195,10 +184,8 @@ mod tests {
 
     #[test]
     fn every_text_comes_back_whole() {
-        let (slug, domain) = (
-            Selector::slug("cho-ray").unwrap(),
-            Selector::domain("cho-ray.example").unwrap(),
-        );
+        let (slug, domain) =
+            (Selector::slug("cho-ray").unwrap(), Selector::domain("cho-ray.example").unwrap());
         let long = Selector::domain(&format!("{0}.{0}.example", "a".repeat(60))).unwrap();
         for database in ["t_0123456789ab", "t_0123456789ab_a", "elsewhere", ""] {
             for names in [
@@ -212,12 +199,7 @@ mod tests {
                 assert_eq!(strings.slug(), "cho-ray");
                 assert_eq!(strings.role(), "t_0123456789ab_a");
                 assert_eq!(strings.database(), database);
-                assert!(
-                    strings
-                        .names()
-                        .map(|(_, name)| name)
-                        .eq(names.iter().map(Selector::key))
-                );
+                assert!(strings.names().map(|(_, name)| name).eq(names.iter().map(Selector::key)));
                 for (at, name) in strings.names() {
                     assert_eq!(strings.name(at), name);
                     assert!(strings.is_name(at, name) && !strings.is_name(at, &name[1..]));
@@ -230,10 +212,7 @@ mod tests {
             }
         }
         let nobody = PackedStrings::new("", "", "", []).unwrap();
-        assert_eq!(
-            (nobody.names().count(), nobody.database(), nobody.slug()),
-            (0, "", "")
-        );
+        assert_eq!((nobody.names().count(), nobody.database(), nobody.slug()), (0, "", ""));
         assert_eq!(PackedStrings::new(&"x".repeat(70_000), "", "", []), None);
     }
 }

@@ -44,26 +44,20 @@ pub struct Api {
 impl Api {
     /// Uses these nodes with this identity. Connections are opened on first use.
     pub fn connect(nodes: &[String], credentials: &Credentials) -> Result<Api, Error> {
-        let connector = connector(credentials, ExpectedNode::AnyNode).map_err(|e| Error::Invalid {
-            what: "credentials",
-            why: e.to_string(),
-        })?;
+        let connector = connector(credentials, ExpectedNode::AnyNode)
+            .map_err(|e| Error::Invalid { what: "credentials", why: e.to_string() })?;
         Api::over(nodes, &connector, &Tuning::default())
     }
 
     /// Uses these nodes with a custom connector.
     pub fn over(nodes: &[String], connector: &Connector, tuning: &Tuning) -> Result<Api, Error> {
-        Ok(Api {
-            channel: Failover::new(nodes, connector, tuning)?,
-        })
+        Ok(Api { channel: Failover::new(nodes, connector, tuning)? })
     }
 
     /// Over no node: every call fails at once.
     #[cfg(feature = "mock")]
     pub(crate) fn nowhere() -> Api {
-        Api {
-            channel: Failover::nowhere(),
-        }
+        Api { channel: Failover::nowhere() }
     }
 
     /// The underlying channel, for use with another generated client.

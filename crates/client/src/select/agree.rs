@@ -54,8 +54,5 @@ pub(crate) fn is_known(error: &Error) -> bool {
 }
 
 fn mismatch(first: Kind, one: &Resolution, kind: Kind, other: Option<TenantId>) -> Refused {
-    Refused::Mismatch(Mismatch {
-        one: (first, one.tenant.clone()),
-        other: (kind, other),
-    })
+    Refused::Mismatch(Mismatch { one: (first, one.tenant.clone()), other: (kind, other) })
 }

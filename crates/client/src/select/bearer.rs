@@ -16,9 +16,7 @@ pub(super) fn read(
     // One space and one word: what another reader might take for a token is none that is passed over here.
     let token = after.strip_prefix(' ').map(|rest| rest.trim_matches(' '));
     let is_token = |token: &&str| !token.is_empty() && !token.contains(char::is_whitespace);
-    let token = token
-        .filter(is_token)
-        .ok_or(Refused::TokenInvalid(InvalidToken::Malformed))?;
+    let token = token.filter(is_token).ok_or(Refused::TokenInvalid(InvalidToken::Malformed))?;
     let (verified, alternatives) = verify.verify_all(token).map_err(Refused::TokenInvalid)?;
     wishes.push(SelectorCandidate {
         kind: Kind::Token,

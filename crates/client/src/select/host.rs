@@ -88,15 +88,9 @@ fn is_address(host: &str) -> bool {
 }
 
 fn refused(why: &'static str) -> Refused {
-    Refused::Malformed {
-        what: "the host",
-        why,
-    }
+    Refused::Malformed { what: "the host", why }
 }
 
 fn invalid(what: &'static str, why: impl std::fmt::Display) -> Error {
-    Error::Invalid {
-        what,
-        why: why.to_string(),
-    }
+    Error::Invalid { what, why: why.to_string() }
 }

@@ -210,10 +210,7 @@ fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Selector>, Re
 
 /// The one value of a header. Two are refused even when they are alike: whoever stands in between may read another one.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refused> {
-    let refused = |why| Refused::Malformed {
-        what: "a header that names the tenant",
-        why,
-    };
+    let refused = |why| Refused::Malformed { what: "a header that names the tenant", why };
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else {
         return Ok(None);
@@ -238,12 +235,7 @@ impl SelectorCandidate {
     }
 
     fn unsigned(kind: Kind, selector: Selector) -> SelectorCandidate {
-        SelectorCandidate {
-            kind,
-            selector,
-            token: None,
-            alternatives: Vec::new(),
-        }
+        SelectorCandidate { kind, selector, token: None, alternatives: Vec::new() }
     }
 }
 

@@ -83,46 +83,33 @@ impl Refused {
     }
 
     pub(crate) fn details(&self) -> RejectionDetails {
-        let details = |status, reason, detail| RejectionDetails {
-            status,
-            reason,
-            detail,
-            retry_after: None,
-        };
+        let details = |status, reason, detail| RejectionDetails { status, reason, detail, retry_after: None };
         match self {
             Refused::Malformed { .. } => details(
                 StatusCode::BAD_REQUEST,
                 "TENANT_UNREADABLE",
                 "the host, header or token that names the tenant is malformed",
             ),
-            Refused::Unnamed => details(
-                StatusCode::BAD_REQUEST,
-                "TENANT_UNNAMED",
-                "nothing in the request names a tenant",
-            ),
+            Refused::Unnamed => {
+                details(StatusCode::BAD_REQUEST, "TENANT_UNNAMED", "nothing in the request names a tenant")
+            }
             Refused::Misdirected => details(
                 StatusCode::MISDIRECTED_REQUEST,
                 "HOST_IS_ADDRESS",
                 "use a domain name, not an IP address",
             ),
-            Refused::TokenMissing => details(
-                StatusCode::UNAUTHORIZED,
-                "TOKEN_MISSING",
-                "a bearer token is needed",
-            ),
+            Refused::TokenMissing => {
+                details(StatusCode::UNAUTHORIZED, "TOKEN_MISSING", "a bearer token is needed")
+            }
             Refused::TokenInvalid(InvalidToken::Expired) => {
                 details(StatusCode::UNAUTHORIZED, "TOKEN_EXPIRED", "the token has expired")
             }
-            Refused::TokenInvalid(_) => details(
-                StatusCode::UNAUTHORIZED,
-                "TOKEN_INVALID",
-                "the token is not valid",
-            ),
-            Refused::Mismatch(_) => details(
-                StatusCode::FORBIDDEN,
-                "TENANT_MISMATCH",
-                "the request names two tenants",
-            ),
+            Refused::TokenInvalid(_) => {
+                details(StatusCode::UNAUTHORIZED, "TOKEN_INVALID", "the token is not valid")
+            }
+            Refused::Mismatch(_) => {
+                details(StatusCode::FORBIDDEN, "TENANT_MISMATCH", "the request names two tenants")
+            }
             Refused::Failed(error) => failed(error),
         }
     }
@@ -146,16 +133,10 @@ fn failed(error: &Error) -> RejectionDetails {
         Error::Superseded { .. } | Error::Conflict(_) => {
             later("TENANT_MOVING", "the tenant is moving", REGISTRY_PAUSE)
         }
-        Error::Retry(_) => later(
-            "REGISTRY_UNAVAILABLE",
-            "the tenant registry is unavailable",
-            REGISTRY_PAUSE,
-        ),
-        Error::Database(_) => later(
-            "DATABASE_UNAVAILABLE",
-            "the tenant is unavailable",
-            REGISTRY_PAUSE,
-        ),
+        Error::Retry(_) => {
+            later("REGISTRY_UNAVAILABLE", "the tenant registry is unavailable", REGISTRY_PAUSE)
+        }
+        Error::Database(_) => later("DATABASE_UNAVAILABLE", "the tenant is unavailable", REGISTRY_PAUSE),
         Error::Busy { pause, .. } => later("BUSY", "too many concurrent requests", *pause),
         Error::Exhausted { .. } => later("BUSY", "too many concurrent requests", REGISTRY_PAUSE),
         // Our own certificate, setting or program is at fault: the sender can do nothing about it.
@@ -177,9 +158,7 @@ mod tests {
 
     #[test]
     fn the_list_holds_every_reason_with_its_status() {
-        let list = include_str!("refused.rs")
-            .lines()
-            .filter(|line| line.starts_with("/// | "));
+        let list = include_str!("refused.rs").lines().filter(|line| line.starts_with("/// | "));
         let list: Vec<&str> = list.collect();
         let own = [
             Refused::Malformed { what: "x", why: "y" },
@@ -195,10 +174,7 @@ mod tests {
         ];
         let errors = [
             Error::Unknown("x".into()),
-            Error::NotServing {
-                tenant: "t".into(),
-                state: "x".into(),
-            },
+            Error::NotServing { tenant: "t".into(), state: "x".into() },
             Error::Superseded { tenant: "t".into() },
             Error::Exhausted { connections_max: 1 },
             tonic::Status::unavailable("x").into(),
@@ -217,56 +193,24 @@ mod tests {
     fn a_sender_is_told_to_wait_only_when_waiting_helps() {
         let failed = |error| Refused::from(error);
         let status = |reason| failed(Error::from(error::status(reason, "x", &[])));
-        let not_serving = Error::NotServing {
-            tenant: "t".into(),
-            state: "suspended".into(),
-        };
+        let not_serving = Error::NotServing { tenant: "t".into(), state: "suspended".into() };
         let superseded = Error::Superseded { tenant: "t".into() };
         let retry_after = Duration::from_secs(7);
         let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", retry_after));
         for (refused, code, reason, pause) in [
             (failed(Error::Unknown("x".into())), 404, "TENANT_NOT_FOUND", None),
-            (
-                failed(not_serving),
-                503,
-                "TENANT_NOT_SERVING",
-                Some(SERVING_PAUSE),
-            ),
+            (failed(not_serving), 503, "TENANT_NOT_SERVING", Some(SERVING_PAUSE)),
             (failed(superseded), 503, "TENANT_MOVING", Some(REGISTRY_PAUSE)),
-            (
-                failed(Error::Exhausted { connections_max: 1 }),
-                503,
-                "BUSY",
-                Some(REGISTRY_PAUSE),
-            ),
+            (failed(Error::Exhausted { connections_max: 1 }), 503, "BUSY", Some(REGISTRY_PAUSE)),
             (failed(busy), 503, "BUSY", Some(retry_after)),
-            (
-                status(ErrorReason::NoLeader),
-                503,
-                "REGISTRY_UNAVAILABLE",
-                Some(REGISTRY_PAUSE),
-            ),
+            (status(ErrorReason::NoLeader), 503, "REGISTRY_UNAVAILABLE", Some(REGISTRY_PAUSE)),
             (status(ErrorReason::PermissionDenied), 500, "INTERNAL", None),
             (Refused::Misdirected, 421, "HOST_IS_ADDRESS", None),
-            (
-                Refused::TokenInvalid(InvalidToken::Expired),
-                401,
-                "TOKEN_EXPIRED",
-                None,
-            ),
-            (
-                Refused::TokenInvalid(InvalidToken::Signature),
-                401,
-                "TOKEN_INVALID",
-                None,
-            ),
+            (Refused::TokenInvalid(InvalidToken::Expired), 401, "TOKEN_EXPIRED", None),
+            (Refused::TokenInvalid(InvalidToken::Signature), 401, "TOKEN_INVALID", None),
         ] {
             assert_eq!(refused.status().as_u16(), code, "{refused}");
-            assert_eq!(
-                (refused.reason(), refused.retry_after()),
-                (reason, pause),
-                "{refused}"
-            );
+            assert_eq!((refused.reason(), refused.retry_after()), (reason, pause), "{refused}");
         }
     }
 }

@@ -16,10 +16,7 @@ struct FakeVerifier;
 impl Verify for FakeVerifier {
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
         let slug = token.strip_prefix("ok-").ok_or(InvalidToken::Signature)?;
-        Ok(Verified {
-            tenant: Selector::slug(slug).map_err(|_| InvalidToken::Claim)?,
-            claims: Map::new(),
-        })
+        Ok(Verified { tenant: Selector::slug(slug).map_err(|_| InvalidToken::Claim)?, claims: Map::new() })
     }
 }
 
@@ -30,11 +27,8 @@ fn read_from(peer: Option<&str>, select: &Select, target: &str, headers: &[(&str
         request = request.header(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
     }
     let (parts, ()) = request.body(()).unwrap().into_parts();
-    let head = Head {
-        uri: &parts.uri,
-        headers: &parts.headers,
-        peer: peer.map(|peer| peer.parse().unwrap()),
-    };
+    let head =
+        Head { uri: &parts.uri, headers: &parts.headers, peer: peer.map(|peer| peer.parse().unwrap()) };
     match select.read(&head) {
         Ok(wishes) => {
             let names: Vec<_> = wishes.iter().map(|wish| wish.selector.to_string()).collect();
@@ -51,14 +45,8 @@ fn read(select: &Select, headers: &[(&str, &str)]) -> String {
 #[test]
 fn an_international_shared_host_matches_what_browsers_send() {
     let select = Select::domain_of(Hosts::default().shared("https://bệnhviện.vn/").unwrap());
-    assert_eq!(
-        read(&select, &[("host", "xn--bnhvin-ik8be.vn")]),
-        read(&select, &[])
-    );
-    assert_eq!(
-        read(&select, &[("host", "https://a.example/")]),
-        "TENANT_UNREADABLE"
-    );
+    assert_eq!(read(&select, &[("host", "xn--bnhvin-ik8be.vn")]), read(&select, &[]));
+    assert_eq!(read(&select, &[("host", "https://a.example/")]), "TENANT_UNREADABLE");
 }
 
 #[test]
@@ -68,38 +56,17 @@ fn a_host_is_read_from_where_the_request_was_sent_and_nowhere_else() {
         |target: &str, headers: &[(&str, &str)]| read_from(Some("10.0.0.1"), &select, target, headers);
     assert_eq!(hosts("/", &[("host", "A.example:8443")]), "domain a.example");
     assert_eq!(hosts("http://a.example/", &[]), "domain a.example");
-    assert_eq!(
-        hosts("http://a.example/", &[("host", "A.EXAMPLE")]),
-        "domain a.example"
-    );
+    assert_eq!(hosts("http://a.example/", &[("host", "A.EXAMPLE")]), "domain a.example");
     assert_eq!(
         hosts("/", &[("host", "a.example"), ("x-forwarded-host", "b.example")]),
         "domain a.example",
         "nobody was told to trust it"
     );
-    assert_eq!(
-        hosts("http://a.example/", &[("host", "b.example")]),
-        "TENANT_UNREADABLE"
-    );
-    assert_eq!(
-        hosts("/", &[("host", "a.example"), ("host", "a.example")]),
-        "TENANT_UNREADABLE"
-    );
-    for hostile in [
-        "",
-        " ",
-        "a b",
-        "a.example,b.example",
-        "a.example/x",
-        "u@a.example",
-        "bệnh.vn",
-        "a..b",
-    ] {
-        assert_eq!(
-            hosts("/", &[("host", hostile)]),
-            "TENANT_UNREADABLE",
-            "{hostile:?}"
-        );
+    assert_eq!(hosts("http://a.example/", &[("host", "b.example")]), "TENANT_UNREADABLE");
+    assert_eq!(hosts("/", &[("host", "a.example"), ("host", "a.example")]), "TENANT_UNREADABLE");
+    for hostile in ["", " ", "a b", "a.example,b.example", "a.example/x", "u@a.example", "bệnh.vn", "a..b"]
+    {
+        assert_eq!(hosts("/", &[("host", hostile)]), "TENANT_UNREADABLE", "{hostile:?}");
     }
     for address in ["10.0.0.1", "10.0.0.1:80", "[::1]", "[::1]:80"] {
         assert_eq!(hosts("/", &[("host", address)]), "HOST_IS_ADDRESS", "{address}");
@@ -137,16 +104,11 @@ fn a_shared_host_names_nobody_and_something_else_must() {
 
 #[test]
 fn all_names_that_are_there_are_read() {
-    let select = Select::domain()
-        .or(Select::header(TENANT))
-        .or(Select::token(FakeVerifier));
+    let select = Select::domain().or(Select::header(TENANT)).or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "domain a.example");
     assert_eq!(
-        read(
-            &select,
-            &[host, ("x-tenant", "b"), ("authorization", "bearer ok-c")]
-        ),
+        read(&select, &[host, ("x-tenant", "b"), ("authorization", "bearer ok-c")]),
         "domain a.example, header x-tenant: b, slug c"
     );
     assert_eq!(
@@ -161,31 +123,21 @@ fn all_names_that_are_there_are_read() {
 
 #[test]
 fn what_is_there_and_unreadable_is_never_passed_over() {
-    let select = Select::domain()
-        .or(Select::header(TENANT))
-        .or(Select::token(FakeVerifier));
+    let select = Select::domain().or(Select::header(TENANT)).or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     for (bad, reason) in [
         (vec![("x-tenant", "")], "TENANT_UNREADABLE"),
         (vec![("x-tenant", "a b")], "TENANT_UNREADABLE"),
         (vec![("x-tenant", "a"), ("x-tenant", "a")], "TENANT_UNREADABLE"),
         (vec![("authorization", "Bearer forged")], "TOKEN_INVALID"),
-        (
-            vec![("authorization", "Bearer ok-a"), ("authorization", "Bearer ok-b")],
-            "TENANT_UNREADABLE",
-        ),
+        (vec![("authorization", "Bearer ok-a"), ("authorization", "Bearer ok-b")], "TENANT_UNREADABLE"),
     ] {
         let mut headers = vec![host];
         headers.extend(bad);
         assert_eq!(read(&select, &headers), reason, "{headers:?}");
     }
-    let odd = Select::header(TENANT)
-        .and(Select::token(FakeVerifier))
-        .or(Select::domain());
-    assert_eq!(
-        read(&odd, &[host, ("authorization", "Bearer forged")]),
-        "TOKEN_INVALID"
-    );
+    let odd = Select::header(TENANT).and(Select::token(FakeVerifier)).or(Select::domain());
+    assert_eq!(read(&odd, &[host, ("authorization", "Bearer forged")]), "TOKEN_INVALID");
 }
 
 #[test]
@@ -193,21 +145,12 @@ fn a_token_that_is_demanded_must_be_there() {
     let select = Select::domain().and(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "TOKEN_MISSING");
-    assert_eq!(
-        read(&select, &[host, ("authorization", "Bearer ok-a")]),
-        "domain a.example, slug a"
-    );
-    assert_eq!(
-        read(&select, &[("authorization", "Bearer ok-a")]),
-        "TENANT_UNNAMED"
-    );
+    assert_eq!(read(&select, &[host, ("authorization", "Bearer ok-a")]), "domain a.example, slug a");
+    assert_eq!(read(&select, &[("authorization", "Bearer ok-a")]), "TENANT_UNNAMED");
 }
 
 fn tenant(n: u64) -> Arc<Resolution> {
-    let wire = v1::Resolution {
-        tenant_id: TenantId::from_random(n).to_string(),
-        ..Default::default()
-    };
+    let wire = v1::Resolution { tenant_id: TenantId::from_random(n).to_string(), ..Default::default() };
     Arc::new(Resolution::try_from(wire).unwrap())
 }
 
@@ -216,22 +159,14 @@ fn names_must_lead_to_one_tenant() {
     let ok = |n| Ok(tenant(n));
     let nobody = || Err(Error::Unknown("x".into()));
     let away = || Err(tonic::Status::unavailable("down").into());
-    let asleep = || {
-        Err(Error::NotServing {
-            tenant: "t".into(),
-            state: "suspended".into(),
-        })
-    };
+    let asleep = || Err(Error::NotServing { tenant: "t".into(), state: "suspended".into() });
     let check = |answers: Vec<Result<Arc<Resolution>, Error>>| {
         let kinds = [Kind::Domain, Kind::Token, Kind::Header];
         agree(kinds.into_iter().zip(answers).collect()).map(|one| one.tenant.clone())
     };
     let reason = |answers| check(answers).unwrap_err().reason();
     assert_eq!(check(vec![ok(1)]).unwrap(), TenantId::from_random(1));
-    assert_eq!(
-        check(vec![ok(1), ok(1), ok(1)]).unwrap(),
-        TenantId::from_random(1)
-    );
+    assert_eq!(check(vec![ok(1), ok(1), ok(1)]).unwrap(), TenantId::from_random(1));
     assert_eq!(reason(vec![ok(1), ok(2)]), "TENANT_MISMATCH");
     assert_eq!(reason(vec![ok(1), ok(1), ok(2)]), "TENANT_MISMATCH");
     assert_eq!(reason(vec![ok(1), nobody()]), "TENANT_MISMATCH");
@@ -249,31 +184,13 @@ fn names_must_lead_to_one_tenant() {
 fn a_bearer_that_cannot_be_read_is_a_token_all_the_same() {
     let select = Select::domain().or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
-    for odd in [
-        "Bearer",
-        "bearer ",
-        "Bearer\tok-b",
-        "Bearer ok-b ok-c",
-        "Bearer,ok-b",
-        "BEARER  \t",
-    ] {
-        assert_eq!(
-            read(&select, &[host, ("authorization", odd)]),
-            "TOKEN_INVALID",
-            "{odd:?}"
-        );
+    for odd in ["Bearer", "bearer ", "Bearer\tok-b", "Bearer ok-b ok-c", "Bearer,ok-b", "BEARER  \t"] {
+        assert_eq!(read(&select, &[host, ("authorization", odd)]), "TOKEN_INVALID", "{odd:?}");
     }
     for other in ["Basic b2s=", "Bearers ok-b", "Digest x"] {
-        assert_eq!(
-            read(&select, &[host, ("authorization", other)]),
-            "domain a.example",
-            "{other:?}"
-        );
+        assert_eq!(read(&select, &[host, ("authorization", other)]), "domain a.example", "{other:?}");
     }
-    assert_eq!(
-        read(&select, &[host, ("authorization", "bearer  ok-b ")]),
-        "domain a.example, slug b"
-    );
+    assert_eq!(read(&select, &[host, ("authorization", "bearer  ok-b ")]), "domain a.example, slug b");
 }
 
 #[test]
@@ -293,9 +210,5 @@ fn who_forwards_a_host_must_be_known() {
     let headers = [("host", "a.example"), ("x-forwarded-host", "b.example")];
     assert_eq!(read(&select, &headers), "TENANT_UNREADABLE");
     assert_eq!(read(&select, &headers[..1]), "domain a.example");
-    assert_eq!(
-        read(&Select::domain(), &headers),
-        "domain a.example",
-        "nobody is trusted"
-    );
+    assert_eq!(read(&Select::domain(), &headers), "domain a.example", "nobody is trusted");
 }

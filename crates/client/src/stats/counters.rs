@@ -57,11 +57,7 @@ impl Counters {
 #[cfg(feature = "metrics")]
 impl Counters {
     pub(crate) fn resolves(&self, source: Source, outcome: Outcome) -> u64 {
-        let counts = self
-            .resolves
-            .all()
-            .iter()
-            .map(|lane| &lane[source as usize][outcome as usize]);
+        let counts = self.resolves.all().iter().map(|lane| &lane[source as usize][outcome as usize]);
         counts.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 

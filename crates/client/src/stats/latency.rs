@@ -7,9 +7,8 @@ use prometheus_client::metrics::histogram::Histogram;
 
 /// Seconds: from a round trip within a building to longer than anybody is waited for.
 #[cfg(feature = "metrics")]
-const BUCKETS: [f64; 15] = [
-    0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
+const BUCKETS: [f64; 15] =
+    [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// Durations of one kind.
 #[derive(Debug)]
@@ -22,17 +21,12 @@ pub(crate) struct LatencyHistogram {
 #[cfg(feature = "metrics")]
 impl Default for LatencyHistogram {
     fn default() -> LatencyHistogram {
-        LatencyHistogram {
-            shown: Histogram::new(BUCKETS),
-        }
+        LatencyHistogram { shown: Histogram::new(BUCKETS) }
     }
 }
 
 impl LatencyHistogram {
-    #[cfg_attr(
-        not(feature = "metrics"),
-        expect(unused_variables, reason = "nobody reads it")
-    )]
+    #[cfg_attr(not(feature = "metrics"), expect(unused_variables, reason = "nobody reads it"))]
     pub(crate) fn took(&self, duration: Duration) {
         #[cfg(feature = "metrics")]
         self.shown.observe(duration.as_secs_f64());

@@ -78,9 +78,7 @@ impl Key {
         let (family, usual) = kind(&jwk.algorithm)?;
         let algorithm = match jwk.common.key_algorithm {
             None => usual,
-            Some(named) => Algorithm::try_from(named)
-                .ok()
-                .filter(|named| fits(*named, family, usual))?,
+            Some(named) => Algorithm::try_from(named).ok().filter(|named| fits(*named, family, usual))?,
         };
         let key = DecodingKey::from_jwk(jwk).ok()?;
         Some(Key { key, algorithm })

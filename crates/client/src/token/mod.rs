@@ -103,18 +103,13 @@ impl Tokens {
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
         let keys = Arc::new(ArcSwap::from_pointee(KeySet::parse(jwks)?));
         let name = issuer.name.clone();
-        let invalid = |why: &str| Error::Invalid {
-            what: "issuer",
-            why: format!("{name:?} {why}"),
-        };
+        let invalid = |why: &str| Error::Invalid { what: "issuer", why: format!("{name:?} {why}") };
         // What follows the line is the tenant's part of the name that is resolved.
         if name.is_empty() || name.contains('|') || name.contains(char::is_whitespace) {
             return Err(invalid("is not a valid issuer name"));
         }
         if self.issuers.contains_key(&name) {
-            return Err(invalid(
-                "is already configured; use replace_keys to change its keys",
-            ));
+            return Err(invalid("is already configured; use replace_keys to change its keys"));
         }
         Arc::make_mut(&mut self.issuers).insert(name, TrustedIssuer { issuer, keys });
         Ok(self)
@@ -122,10 +117,10 @@ impl Tokens {
 
     /// Replaces an issuer's keys. If the new ones are invalid, the old ones are kept.
     pub fn replace_keys(&self, issuer: &str, jwks: &str) -> Result<(), Error> {
-        let known = self.issuers.get(issuer).ok_or_else(|| Error::Invalid {
-            what: "issuer",
-            why: format!("{issuer} is not known"),
-        })?;
+        let known = self
+            .issuers
+            .get(issuer)
+            .ok_or_else(|| Error::Invalid { what: "issuer", why: format!("{issuer} is not known") })?;
         known.keys.store(Arc::new(KeySet::parse(jwks)?));
         Ok(())
     }
@@ -134,10 +129,7 @@ impl Tokens {
 impl Verify for Tokens {
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken> {
         let (verified, others) = self.verify_all(token)?;
-        others
-            .is_empty()
-            .then_some(verified)
-            .ok_or(InvalidToken::SeveralTenants)
+        others.is_empty().then_some(verified).ok_or(InvalidToken::SeveralTenants)
     }
 
     fn verify_all(&self, token: &str) -> Result<(Verified, Vec<Selector>), InvalidToken> {
@@ -163,14 +155,10 @@ impl Verify for Tokens {
         validation.set_audience(&[&known.issuer.audience]);
         validation.validate_nbf = true;
         validation.leeway = LEEWAY_S;
-        let claims = decode::<Claims>(token, &key.key, &validation)
-            .map_err(|e| why(&e))?
-            .claims;
+        let claims = decode::<Claims>(token, &key.key, &validation).map_err(|e| why(&e))?.claims;
         let mut tenants = known.issuer.tenants(&claims).into_iter();
-        let verified = Verified {
-            tenant: tenants.next().ok_or(InvalidToken::Claim)?,
-            claims: claims.into_map(),
-        };
+        let verified =
+            Verified { tenant: tenants.next().ok_or(InvalidToken::Claim)?, claims: claims.into_map() };
         Ok((verified, tenants.collect()))
     }
 }
@@ -193,13 +181,9 @@ impl Issuer {
 /// Issuers sign other things with the same keys: logouts, events, proofs of possession. Those say so in `typ`.
 fn is_to_come_in_with(typ: &str) -> bool {
     const PREFIX: &str = "application/";
-    let has_prefix = typ
-        .get(..PREFIX.len())
-        .is_some_and(|own| own.eq_ignore_ascii_case(PREFIX));
+    let has_prefix = typ.get(..PREFIX.len()).is_some_and(|own| own.eq_ignore_ascii_case(PREFIX));
     let kind = if has_prefix { &typ[PREFIX.len()..] } else { typ };
-    ["JWT", "at+jwt"]
-        .iter()
-        .any(|known| kind.eq_ignore_ascii_case(known))
+    ["JWT", "at+jwt"].iter().any(|known| kind.eq_ignore_ascii_case(known))
 }
 
 fn why(error: &jsonwebtoken::errors::Error) -> InvalidToken {

@@ -47,10 +47,7 @@ impl Signer {
     }
 
     fn header(&self) -> Header {
-        Header {
-            kid: Some(self.id.to_owned()),
-            ..Header::new(Algorithm::ES256)
-        }
+        Header { kid: Some(self.id.to_owned()), ..Header::new(Algorithm::ES256) }
     }
 
     fn sign_as(&self, header: &Header, claims: &Value) -> String {
@@ -70,11 +67,7 @@ fn set(keys: &[Value]) -> String {
 }
 
 fn issuer(name: &str, tenant: TenantClaim) -> Issuer {
-    Issuer {
-        name: name.to_owned(),
-        audience: "ehr".to_owned(),
-        tenant,
-    }
+    Issuer { name: name.to_owned(), audience: "ehr".to_owned(), tenant }
 }
 
 fn tid() -> TenantClaim {
@@ -82,9 +75,7 @@ fn tid() -> TenantClaim {
 }
 
 fn believing(signer: &Signer) -> Tokens {
-    Tokens::default()
-        .issuer(issuer(ISSUER, tid()), &set(&[signer.jwk()]))
-        .unwrap()
+    Tokens::default().issuer(issuer(ISSUER, tid()), &set(&[signer.jwk()])).unwrap()
 }
 
 fn now() -> i64 {
@@ -124,10 +115,7 @@ fn a_good_token_speaks_for_its_tenant() {
         let verified = tokens.verify(&signer.sign(&good())).unwrap();
         assert_eq!(verified.tenant.to_string(), named);
         assert_eq!(verified.claims["sub"], "dr-lan");
-        assert!(
-            !format!("{verified:?}").contains("lan"),
-            "claims are not for logs"
-        );
+        assert!(!format!("{verified:?}").contains("lan"), "claims are not for logs");
     }
     let several = with("aud", json!(["lab", "ehr"]));
     assert!(believing(&signer).verify(&signer.sign(&several)).is_ok());
@@ -140,11 +128,7 @@ fn the_tenant_claim_may_be_an_array_an_object_or_nested() {
         ("org", "org", json!(["acme"])),
         ("org", "org", json!(["acme", "acme", "no slug!"])),
         ("org", "org", json!({ "acme": {} })),
-        (
-            "org",
-            "org",
-            json!({ "acme": { "id": "42c3", "plan": ["gold"] } }),
-        ),
+        ("org", "org", json!({ "acme": { "id": "42c3", "plan": ["gold"] } })),
         ("org", "org", json!([{ "acme": { "id": "42c3" } }])),
         ("org.name", "org", json!({ "id": "42c3", "name": "acme" })),
         ("https://id.example/org", "https://id.example/org", json!("acme")),
@@ -170,33 +154,20 @@ fn tokens_with_many_groups_are_accepted() {
 #[test]
 fn a_signature_counts_only_from_the_key_it_names() {
     let (signer, other, stranger) = (Signer::new("one"), Signer::new("two"), Signer::new("one"));
-    let tokens = Tokens::default()
-        .issuer(issuer(ISSUER, tid()), &set(&[signer.jwk(), other.jwk()]))
-        .unwrap();
+    let tokens = Tokens::default().issuer(issuer(ISSUER, tid()), &set(&[signer.jwk(), other.jwk()])).unwrap();
     assert!(tokens.verify(&signer.sign(&good())).is_ok());
     assert!(tokens.verify(&other.sign(&good())).is_ok());
     assert_eq!(refusal(&tokens, &stranger.sign(&good())), InvalidToken::Signature);
-    let named = |kid: Option<&str>| Header {
-        kid: kid.map(str::to_owned),
-        ..Header::new(Algorithm::ES256)
-    };
+    let named = |kid: Option<&str>| Header { kid: kid.map(str::to_owned), ..Header::new(Algorithm::ES256) };
     let as_two = signer.sign_as(&named(Some("two")), &good());
     assert_eq!(refusal(&tokens, &as_two), InvalidToken::Signature);
     let as_three = signer.sign_as(&named(Some("three")), &good());
     assert_eq!(refusal(&tokens, &as_three), InvalidToken::UnknownKey);
     let unnamed = signer.sign_as(&named(None), &good());
-    assert_eq!(
-        refusal(&tokens, &unnamed),
-        InvalidToken::UnknownKey,
-        "of two keys it names none"
-    );
+    assert_eq!(refusal(&tokens, &unnamed), InvalidToken::UnknownKey, "of two keys it names none");
     assert!(believing(&signer).verify(&unnamed).is_ok(), "there is only one");
 
-    let mut changed = signer
-        .sign(&good())
-        .split('.')
-        .map(str::to_owned)
-        .collect::<Vec<_>>();
+    let mut changed = signer.sign(&good()).split('.').map(str::to_owned).collect::<Vec<_>>();
     changed[1] = B64.encode(with("tid", json!("charite")).to_string());
     assert_eq!(refusal(&tokens, &changed.join(".")), InvalidToken::Signature);
 }
@@ -206,20 +177,14 @@ fn the_key_chooses_the_algorithm() {
     let signer = Signer::new("one");
     let tokens = believing(&signer);
     // The public key as a secret: whoever reads the JWKS could sign.
-    let confused = Header {
-        kid: Some("one".to_owned()),
-        ..Header::new(Algorithm::HS256)
-    };
+    let confused = Header { kid: Some("one".to_owned()), ..Header::new(Algorithm::HS256) };
     for secret in [signer.public.clone(), set(&[signer.jwk()]).into_bytes()] {
         let forged = encode(&confused, &good(), &EncodingKey::from_secret(&secret)).unwrap();
         assert_eq!(refusal(&tokens, &forged), InvalidToken::Algorithm);
     }
     let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
     let edwards = EncodingKey::from_ed_der(pkcs8.as_ref());
-    let header = Header {
-        kid: Some("one".to_owned()),
-        ..Header::new(Algorithm::EdDSA)
-    };
+    let header = Header { kid: Some("one".to_owned()), ..Header::new(Algorithm::EdDSA) };
     let token = encode(&header, &good(), &edwards).unwrap();
     assert_eq!(refusal(&tokens, &token), InvalidToken::Algorithm);
     for none in ["none", "None", "NONE", ""] {
@@ -232,13 +197,8 @@ fn the_key_chooses_the_algorithm() {
     }
     let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).unwrap();
     let jwk = json!({ "kty": "OKP", "crv": "Ed25519", "x": B64.encode(pair.public_key()) });
-    let tokens = Tokens::default()
-        .issuer(issuer(ISSUER, tid()), &set(&[jwk]))
-        .unwrap();
-    assert!(
-        tokens.verify(&token).is_err(),
-        "the only key has no id, and the token names one"
-    );
+    let tokens = Tokens::default().issuer(issuer(ISSUER, tid()), &set(&[jwk])).unwrap();
+    assert!(tokens.verify(&token).is_err(), "the only key has no id, and the token names one");
     let unnamed = encode(&Header::new(Algorithm::EdDSA), &good(), &edwards).unwrap();
     assert!(tokens.verify(&unnamed).is_ok());
 }
@@ -254,8 +214,7 @@ fn an_rsa_key_verifies_the_one_algorithm_it_is_for() {
         let message = format!("{}.{}", B64.encode(header), B64.encode(good().to_string()));
         let mut signature = vec![0; pair.public_modulus_len()];
         let random = SystemRandom::new();
-        pair.sign(padding, &random, message.as_bytes(), &mut signature)
-            .unwrap();
+        pair.sign(padding, &random, message.as_bytes(), &mut signature).unwrap();
         format!("{message}.{}", B64.encode(signature))
     };
     let (usual, other) = (sign("RS256", &RSA_PKCS1_SHA256), sign("PS256", &RSA_PSS_SHA256));
@@ -295,10 +254,7 @@ fn a_token_has_its_time_its_issuer_and_its_audience() {
         (with("tid", json!([])), InvalidToken::Claim),
         (with("tid", json!(7)), InvalidToken::Claim),
         (with("tid", json!({ "id": "cho-ray" })), InvalidToken::Claim),
-        (
-            with("tid", json!(["cho-ray", "hue"])),
-            InvalidToken::SeveralTenants,
-        ),
+        (with("tid", json!(["cho-ray", "hue"])), InvalidToken::SeveralTenants),
     ] {
         assert_eq!(refusal(&tokens, &signer.sign(&claims)), why, "{claims}");
     }
@@ -311,15 +267,11 @@ fn a_token_has_its_time_its_issuer_and_its_audience() {
 #[test]
 fn each_issuer_speaks_with_its_own_keys_alone() {
     let (signer, other) = (Signer::new("one"), Signer::new("one"));
-    let tokens = believing(&signer)
-        .issuer(issuer("https://other.example", tid()), &set(&[other.jwk()]))
-        .unwrap();
+    let tokens =
+        believing(&signer).issuer(issuer("https://other.example", tid()), &set(&[other.jwk()])).unwrap();
     let by_other = with("iss", json!("https://other.example"));
     let verified = tokens.verify(&other.sign(&by_other)).unwrap();
-    assert_eq!(
-        verified.tenant.to_string(),
-        "subject https://other.example|cho-ray"
-    );
+    assert_eq!(verified.tenant.to_string(), "subject https://other.example|cho-ray");
     assert_eq!(refusal(&tokens, &other.sign(&good())), InvalidToken::Signature);
     assert_eq!(refusal(&tokens, &signer.sign(&by_other)), InvalidToken::Signature);
 }
@@ -336,17 +288,8 @@ fn what_is_too_long_repeated_or_no_token_is_refused() {
     let twice = |name: &str| {
         format!(r#"{{"iss":"{ISSUER}","aud":"ehr","exp":{exp},"tid":"charite",{name},"tid2":"x"}}"#)
     };
-    assert!(
-        tokens
-            .verify(&signer.sign_raw(&header, &twice(r#""a":1"#)))
-            .is_ok()
-    );
-    for name in [
-        r#""tid":"cho-ray""#,
-        r#""\u0074id":"cho-ray""#,
-        r#""exp":99"#,
-        r#""iss":"x""#,
-    ] {
+    assert!(tokens.verify(&signer.sign_raw(&header, &twice(r#""a":1"#))).is_ok());
+    for name in [r#""tid":"cho-ray""#, r#""\u0074id":"cho-ray""#, r#""exp":99"#, r#""iss":"x""#] {
         let token = signer.sign_raw(&header, &twice(name));
         assert_eq!(refusal(&tokens, &token), InvalidToken::Repeated, "{name}");
     }
@@ -364,33 +307,17 @@ fn what_is_too_long_repeated_or_no_token_is_refused() {
         (Some("application/"), false),
         (Some(""), false),
     ] {
-        let header = Header {
-            typ: typ.map(str::to_owned),
-            ..signer.header()
-        };
+        let header = Header { typ: typ.map(str::to_owned), ..signer.header() };
         let verified = tokens.verify(&signer.sign_as(&header, &good()));
         let outcome = verified.map(drop);
-        let wanted = if is_believed {
-            Ok(())
-        } else {
-            Err(InvalidToken::Kind)
-        };
+        let wanted = if is_believed { Ok(()) } else { Err(InvalidToken::Kind) };
         assert_eq!(outcome, wanted, "{typ:?}");
     }
     let two_ids = r#"{"alg":"ES256","kid":"two","kid":"one"}"#;
     let token = signer.sign_raw(two_ids, &good().to_string());
     assert_eq!(refusal(&tokens, &token), InvalidToken::Repeated);
     let whole = signer.sign(&good());
-    for odd in [
-        "",
-        ".",
-        "..",
-        "a.b.c",
-        "{}",
-        &whole[1..],
-        &format!("{whole}.x"),
-        &format!("{whole}="),
-    ] {
+    for odd in ["", ".", "..", "a.b.c", "{}", &whole[1..], &format!("{whole}.x"), &format!("{whole}=")] {
         assert!(tokens.verify(odd).is_err(), "{odd:?}");
     }
 }
@@ -432,24 +359,12 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
     let unknown = with_field(signer.jwk(), "alg", "ES256K");
     let encrypting = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r", "alg": "RSA-OAEP" });
     let incomplete = json!({ "kid": 7 });
-    for other in [
-        with_field(signer.jwk(), "use", "enc"),
-        exchanging,
-        later,
-        curve,
-        unknown,
-        encrypting,
-        incomplete,
-    ] {
-        assert!(
-            parse(std::slice::from_ref(&other)).is_err(),
-            "none is left of {other}"
-        );
+    for other in
+        [with_field(signer.jwk(), "use", "enc"), exchanging, later, curve, unknown, encrypting, incomplete]
+    {
+        assert!(parse(std::slice::from_ref(&other)).is_err(), "none is left of {other}");
         let usual = with_field(Signer::new("two").jwk(), "use", "sig");
-        assert!(
-            parse(&[other.clone(), usual]).is_ok(),
-            "it is not passed over: {other}"
-        );
+        assert!(parse(&[other.clone(), usual]).is_ok(), "it is not passed over: {other}");
     }
     let rsa = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r", "alg": "PS384" });
     let keys = KeySet::parse(&set(&[rsa])).unwrap();
@@ -463,14 +378,7 @@ fn an_issuer_is_known_once_and_by_a_name_that_names_nobody_else() {
     let jwks = set(&[signer.jwk()]);
     let name = tokens.issuers.keys().next().unwrap().clone();
     for odd in [name.as_str(), "", "https://id|x", "an issuer"] {
-        assert!(
-            tokens.clone().issuer(issuer(odd, tid()), &jwks).is_err(),
-            "{odd:?}"
-        );
+        assert!(tokens.clone().issuer(issuer(odd, tid()), &jwks).is_err(), "{odd:?}");
     }
-    assert!(
-        tokens
-            .issuer(issuer("https://other.example", tid()), &jwks)
-            .is_ok()
-    );
+    assert!(tokens.issuer(issuer("https://other.example", tid()), &jwks).is_ok());
 }

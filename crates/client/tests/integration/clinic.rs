@@ -60,10 +60,7 @@ async fn visits(clinic: &Clinic, hospital: &str) -> Result<Vec<String>> {
 /// A hospital by its host, and by the name that the issuer has for it.
 async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
     let mut order = tenants::order(hospital, &host(hospital), "vn", "ehr");
-    order.claims.push(Claim {
-        kind: claim::Kind::Subject.into(),
-        key: format!("{ISSUER}|{hospital}"),
-    });
+    order.claims.push(Claim { kind: claim::Kind::Subject.into(), key: format!("{ISSUER}|{hospital}") });
     let operation = tenants::create(fleet.api(), order).await?;
     let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     ensure!(ended.state() == operation::State::Done, "{hospital}: {ended:?}");
@@ -72,10 +69,7 @@ async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -> Result<()> {
-    let fleet = Fleet::builder()
-        .schema("ehr", examples_dir()?.join("ehr"))
-        .start()
-        .await?;
+    let fleet = Fleet::builder().schema("ehr", examples_dir()?.join("ehr")).start().await?;
     let signer = Signer::new()?;
     try_join_all(HOSPITALS.map(|hospital| onboard(&fleet, hospital))).await?;
     let jwks = fleet.dir().join("jwks.json");
@@ -89,10 +83,7 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
         ("CLINIC_JWKS", &jwks),
         ("PGHOSTADDR", "127.0.0.2"),
         ("PGHOST", "127.0.0.2"),
-        (
-            "PGOPTIONS",
-            "-c search_path=nowhere -c default_transaction_read_only=on",
-        ),
+        ("PGOPTIONS", "-c search_path=nowhere -c default_transaction_read_only=on"),
         ("PGDATABASE", "postgres"),
         ("PGUSER", "postgres"),
         ("PGPASSWORD", "wrong"),
@@ -145,15 +136,11 @@ async fn strangers_stay_outside(clinic: &Clinic, signer: &Signer) -> Result<()> 
     ensure!(clinic.ask("GET /healthz", "127.0.0.1", None, "").await? == (200, json!("ok")));
     let (_, page) = clinic.ask("GET /metrics", "127.0.0.1", None, "").await?;
     let page = page.as_str().context("no page")?;
-    for line in [
-        "reeve_client_tenant_mismatches_total 2",
-        "reeve_client_watch_connected 1",
-    ] {
+    for line in ["reeve_client_tenant_mismatches_total 2", "reeve_client_watch_connected 1"] {
         ensure!(page.lines().any(|shown| shown == line), "{line} is not in {page}");
     }
-    let idle = page
-        .lines()
-        .find_map(|line| line.strip_prefix(r#"reeve_client_pool_connections{state="idle"} "#));
+    let idle =
+        page.lines().find_map(|line| line.strip_prefix(r#"reeve_client_pool_connections{state="idle"} "#));
     ensure!(idle.context("no connections")?.parse::<u32>()? > 0, "{page}");
     Ok(())
 }
@@ -171,9 +158,7 @@ async fn a_token_of_several_hospitals_opens_only_those(clinic: &Clinic, signer: 
     ] {
         let token = signer.token(&claim)?;
         for (hospital, expected) in HOSPITALS.into_iter().zip(statuses) {
-            let (status, answer) = clinic
-                .ask("GET /visits", &host(hospital), Some(&token), "")
-                .await?;
+            let (status, answer) = clinic.ask("GET /visits", &host(hospital), Some(&token), "").await?;
             ensure!(status == expected, "{claim} at {hospital}: {status} {answer}");
             ensure!(status != 200 || answer["hospital"] == hospital, "{answer}");
         }

@@ -34,10 +34,7 @@ async fn interrupt(server: &Server, function: &str) -> Result<()> {
     let mut owner = server.superuser().await?;
     let query = format!("SELECT {function}(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
     until("a commit that waits", TIMEOUT, async || {
-        Ok(owner
-            .fetch_optional(AssertSqlSafe(query.clone()))
-            .await?
-            .map(drop))
+        Ok(owner.fetch_optional(AssertSqlSafe(query.clone())).await?.map(drop))
     })
     .await
 }
@@ -54,18 +51,14 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
     server.superuser().await?.execute(allow_temporary_tables).await?;
     // It is the checkpointer that turns the waiting on.
     server.superuser().await?.execute("CHECKPOINT").await?;
-    let limits = Limits {
-        patience: TIMEOUT,
-        ..Limits::default()
-    };
+    let limits = Limits { patience: TIMEOUT, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([server.tenant(0, 1)], 9);
     let tenant = fleet.resolve(&Selector::slug(&slug(0))?).await?;
     let pool = fleet.pool(&tenant, Access::Write).await?;
 
     commit(begin(&pool, "SELECT lo_create(4242)").await?, Duration::MAX).await?;
-    pool.fetch_one("SELECT FROM pg_largeobject_metadata WHERE oid = 4242")
-        .await?;
+    pool.fetch_one("SELECT FROM pg_largeobject_metadata WHERE oid = 4242").await?;
     // The process's first warning comes outside a commit, which must not hide later ones.
     commit(begin(&pool, WARN).await?, TIMEOUT).await?;
     commit(begin(&pool, WARN_IN_DEFERRED_TRIGGER).await?, TIMEOUT).await?;
@@ -74,16 +67,11 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
     ensure!(failed.execute("SELECT 1 / 0").await.is_err());
     for transaction in [failed, begin(&pool, FAIL_IN_COMMIT).await?] {
         let outcome = commit(transaction, TIMEOUT).await;
-        ensure!(
-            matches!(outcome, Err(CommitError::NotCommitted(_))),
-            "{outcome:?}"
-        );
+        ensure!(matches!(outcome, Err(CommitError::NotCommitted(_))), "{outcome:?}");
     }
 
-    for (function, expected) in [
-        ("pg_cancel_backend", "stops waiting"),
-        ("pg_terminate_backend", "was lost"),
-    ] {
+    for (function, expected) in [("pg_cancel_backend", "stops waiting"), ("pg_terminate_backend", "was lost")]
+    {
         let committing = tokio::spawn(commit(begin(&pool, UNREPLICATED).await?, TIMEOUT));
         interrupt(&server, function).await?;
         let outcome = committing.await?;

@@ -25,15 +25,8 @@ fn resolution(state: State, mod_revision: u64) -> v1::Resolution {
         database: "t_0123456789ab".into(),
         role: "t_0123456789ab_a".into(),
         credential_version: 1,
-        write: Some(v1::Endpoint {
-            network: "default".into(),
-            host: "db".into(),
-            port: 5432,
-        }),
-        claims: vec![v1::Claim {
-            kind: v1::claim::Kind::Slug.into(),
-            key: "cho-ray".into(),
-        }],
+        write: Some(v1::Endpoint { network: "default".into(), host: "db".into(), port: 5432 }),
+        claims: vec![v1::Claim { kind: v1::claim::Kind::Slug.into(), key: "cho-ray".into() }],
         mod_revision,
         ..Default::default()
     }
@@ -42,12 +35,7 @@ fn resolution(state: State, mod_revision: u64) -> v1::Resolution {
 fn answer(state: State, staleness: Option<Duration>) -> v1::ResolveResponse {
     let staleness = staleness.map(|s| s.try_into().unwrap());
     let stale = staleness.is_none();
-    let freshness = v1::Freshness {
-        revision: 9,
-        staleness,
-        stale,
-        node_id: 1,
-    };
+    let freshness = v1::Freshness { revision: 9, staleness, stale, node_id: 1 };
     v1::ResolveResponse {
         resolution: Some(resolution(state, 5)),
         freshness: Some(freshness),
@@ -57,12 +45,7 @@ fn answer(state: State, staleness: Option<Duration>) -> v1::ResolveResponse {
 
 fn fleet(cluster: &Cluster, nodes: &[&Node], watch: bool) -> Fleet {
     let nodes = nodes.iter().map(|node| node.addr());
-    Fleet::builder()
-        .nodes(nodes)
-        .credentials(cluster.client())
-        .watch(watch)
-        .build()
-        .unwrap()
+    Fleet::builder().nodes(nodes).credentials(cluster.client()).watch(watch).build().unwrap()
 }
 
 /// A node whose answers are of unknown age, and that does not answer while it is told so.
@@ -86,12 +69,7 @@ fn cho_ray() -> Selector {
 #[tokio::test]
 async fn a_fresh_answer_is_asked_for_once_however_many_want_it() {
     let cluster = Cluster::new();
-    let node = cluster
-        .node(
-            1,
-            table([("Resolve", answer(State::Active, Some(Duration::ZERO)))]),
-        )
-        .await;
+    let node = cluster.node(1, table([("Resolve", answer(State::Active, Some(Duration::ZERO)))])).await;
     let fleet = fleet(&cluster, &[&node], false);
     let selector = cho_ray();
     let all = futures::future::join_all((0..50).map(|_| fleet.resolve(&selector))).await;
@@ -208,11 +186,7 @@ async fn an_older_word_that_it_serves_does_not_undo_a_refusal() {
         answer.freshness.as_mut().unwrap().revision = revision;
         Ok(one(frame(&answer)))
     };
-    let calls = [
-        Err(error::status(reason, "suspended", &[("revision", "100")])),
-        serves(90),
-        serves(101),
-    ];
+    let calls = [Err(error::status(reason, "suspended", &[("revision", "100")])), serves(90), serves(101)];
     let calls = Mutex::new(calls.into_iter());
     let handler: Handler = Arc::new(move |_, _| {
         let answer = calls.lock().unwrap().next().unwrap();
@@ -253,10 +227,8 @@ async fn whose_password_is_refused_does_not_serve() {
     use reeve_client::{Access, Refused};
     use reeve_proto::error;
     let cluster = Cluster::new();
-    for (reason, status) in [
-        (v1::ErrorReason::TenantNotServing, 503),
-        (v1::ErrorReason::TenantNotFound, 404),
-    ] {
+    for (reason, status) in [(v1::ErrorReason::TenantNotServing, 503), (v1::ErrorReason::TenantNotFound, 404)]
+    {
         let handler: Handler = Arc::new(move |path, _| {
             let answer = match path.ends_with("/Resolve") {
                 true => Ok(one(frame(&answer(State::Active, Some(Duration::ZERO))))),
@@ -275,12 +247,7 @@ async fn whose_password_is_refused_does_not_serve() {
 #[tokio::test]
 async fn a_suspended_tenant_fails_closed() {
     let cluster = Cluster::new();
-    let node = cluster
-        .node(
-            1,
-            table([("Resolve", answer(State::Suspended, Some(Duration::ZERO)))]),
-        )
-        .await;
+    let node = cluster.node(1, table([("Resolve", answer(State::Suspended, Some(Duration::ZERO)))])).await;
     let fleet = fleet(&cluster, &[&node], false);
     for _ in 0..2 {
         let refused = fleet.resolve(&cho_ray()).await;
@@ -325,11 +292,7 @@ async fn watched(cluster: &Cluster, number: u64) -> (Node, Streams) {
 
 fn delta(revision: u64, state: State) -> Event {
     let changed = vec![resolution(state, revision)];
-    Event::Delta(event::Delta {
-        revision,
-        changed,
-        removed_tenant_ids: Vec::new(),
-    })
+    Event::Delta(event::Delta { revision, changed, removed_tenant_ids: Vec::new() })
 }
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -348,43 +311,28 @@ async fn the_watch_fills_the_cache_and_carries_changes_into_it() {
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 0);
     events.send(Event::Initial(resolution(State::Active, 5))).unwrap();
-    events
-        .send(Event::InitialDone(event::InitialDone { revision: 9 }))
-        .unwrap();
+    events.send(Event::InitialDone(event::InitialDone { revision: 9 })).unwrap();
     fleet.ready().await.unwrap();
     fleet.resolve(&cho_ray()).await.unwrap();
     assert_eq!(node.calls(), 1, "only the watch itself");
 
     events.send(delta(10, State::Suspended)).unwrap();
-    until("suspended", async || {
-        matches!(fleet.resolve(&cho_ray()).await, Err(Error::NotServing { .. }))
-    })
-    .await;
+    until("suspended", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::NotServing { .. })))
+        .await;
 
     // A slow consumer is cut off, and resumes behind what it has seen.
-    events
-        .send(Event::Lagged(event::Lagged {
-            resume_after_revision: 10,
-        }))
-        .unwrap();
+    events.send(Event::Lagged(event::Lagged { resume_after_revision: 10 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 10);
     events.send(delta(12, State::Active)).unwrap();
     until("active again", async || fleet.resolve(&cho_ray()).await.is_ok()).await;
 
     // History that is gone means starting over; who is missing then is gone.
-    events
-        .send(Event::Compacted(event::Compacted { oldest_revision: 100 }))
-        .unwrap();
+    events.send(Event::Compacted(event::Compacted { oldest_revision: 100 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 0);
-    events
-        .send(Event::InitialDone(event::InitialDone { revision: 120 }))
-        .unwrap();
-    until("gone", async || {
-        matches!(fleet.resolve(&cho_ray()).await, Err(Error::Retry(_)))
-    })
-    .await;
+    events.send(Event::InitialDone(event::InitialDone { revision: 120 })).unwrap();
+    until("gone", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::Retry(_)))).await;
 }
 
 fn page(registry: &prometheus_client::registry::Registry) -> Vec<String> {
@@ -411,11 +359,7 @@ async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
             (false, "lab") => Ok(one(frame(&answer(State::Suspended, Some(Duration::ZERO))))),
             _ => {
                 let reason = v1::ErrorReason::TenantNotFound;
-                Err(reeve_proto::error::status(
-                    reason,
-                    "no such tenant",
-                    &[("revision", "7")],
-                ))
+                Err(reeve_proto::error::status(reason, "no such tenant", &[("revision", "7")]))
             }
         };
         Box::pin(async move { answer })
@@ -451,10 +395,7 @@ async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
     ] {
         assert!(shown.contains(&line), "{line} is not in {shown:#?}");
     }
-    assert!(
-        !shown.iter().any(|line| line.contains("staleness")),
-        "nothing was heard"
-    );
+    assert!(!shown.iter().any(|line| line.contains("staleness")), "nothing was heard");
     drop(fleet);
     assert_eq!(page(&registry), ["# EOF"], "the scrape keeps it alive");
 }
@@ -468,9 +409,7 @@ async fn a_watch_shows_that_it_lives_and_how_old_its_word_is() {
     fleet.register_metrics(&mut registry);
     let (_, events) = streams.recv().await.unwrap();
     events.send(Event::Initial(resolution(State::Active, 5))).unwrap();
-    events
-        .send(Event::InitialDone(event::InitialDone { revision: 9 }))
-        .unwrap();
+    events.send(Event::InitialDone(event::InitialDone { revision: 9 })).unwrap();
     fleet.ready().await.unwrap();
     fleet.resolve(&cho_ray()).await.unwrap();
     let shown = page(&registry);
@@ -481,9 +420,7 @@ async fn a_watch_shows_that_it_lives_and_how_old_its_word_is() {
     ] {
         assert!(shown.contains(&line), "{line} is not in {shown:#?}");
     }
-    let age = shown
-        .iter()
-        .find_map(|line| line.strip_prefix("reeve_client_cache_staleness_seconds "));
+    let age = shown.iter().find_map(|line| line.strip_prefix("reeve_client_cache_staleness_seconds "));
     let age: f64 = age.unwrap().parse().unwrap();
     assert!((0.0..5.0).contains(&age), "{age}");
     drop(events);
@@ -502,9 +439,7 @@ async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSende
         Some((0, events)) = at_one.recv() => (events, &mut at_two),
         Some((0, events)) = at_two.recv() => (events, &mut at_one),
     };
-    events
-        .send(Event::InitialDone(event::InitialDone { revision: 9 }))
-        .unwrap();
+    events.send(Event::InitialDone(event::InitialDone { revision: 9 })).unwrap();
     let resumed = async { tokio::join!(other.recv(), then(&events)).0 };
     let resumed = tokio::time::timeout(Duration::from_secs(60), resumed).await;
     assert_eq!(resumed.expect("it stays").unwrap().0, 9);

@@ -29,10 +29,7 @@ struct Registry {
 
 impl Registry {
     fn new() -> Registry {
-        Registry {
-            cluster: Arc::new(Cluster::new()),
-            renewals: Arc::default(),
-        }
+        Registry { cluster: Arc::new(Cluster::new()), renewals: Arc::default() }
     }
 
     async fn node(&self, number: u64) -> Node {
@@ -43,9 +40,7 @@ impl Registry {
                     renewals.fetch_add(1, Ordering::SeqCst);
                     let order = v1::RenewCertificateRequest::decode(message).unwrap();
                     let chain = cluster.issue(&order.csr_pem, "svc/ehr", &Usage::Client);
-                    Ok(frame(&v1::RenewCertificateResponse {
-                        certificate_chain_pem: chain,
-                    }))
+                    Ok(frame(&v1::RenewCertificateResponse { certificate_chain_pem: chain }))
                 }
                 Some("WhoAmI") => Ok(frame(&v1::WhoAmIResponse::default())),
                 _ => Err(Status::unimplemented("not here")),
@@ -58,9 +53,7 @@ impl Registry {
     /// Chain and key that end in a moment.
     fn first(&self) -> (String, String) {
         let own = KeyRequest::generate().unwrap();
-        let chain = self
-            .cluster
-            .issue_for(MOMENTS, &own.csr_pem, "svc/ehr", &Usage::Client);
+        let chain = self.cluster.issue_for(MOMENTS, &own.csr_pem, "svc/ehr", &Usage::Client);
         (chain, own.key_pem.to_string())
     }
 
@@ -75,12 +68,7 @@ impl Registry {
 
 fn fleet(nodes: &[&Node], files: IdentityFiles) -> Fleet {
     let nodes = nodes.iter().map(|node| node.addr());
-    Fleet::builder()
-        .nodes(nodes)
-        .identity(files)
-        .watch(false)
-        .build()
-        .unwrap()
+    Fleet::builder().nodes(nodes).identity(files).watch(false).build().unwrap()
 }
 
 /// Waits until a certificate has ended, and no longer.
@@ -106,14 +94,8 @@ async fn processes_that_share_an_identity_renew_it_once_and_outlive_it() {
     let files = registry.enroll(folder.path());
     let first = files.credentials().unwrap();
     let (one, other) = (registry.node(1).await, registry.node(2).await);
-    let fleets = [
-        fleet(&[&one, &other], files.clone()),
-        fleet(&[&one, &other], files.clone()),
-    ];
-    until("the next certificate", || {
-        files.credentials().unwrap().serial() != first.serial()
-    })
-    .await;
+    let fleets = [fleet(&[&one, &other], files.clone()), fleet(&[&one, &other], files.clone())];
+    until("the next certificate", || files.credentials().unwrap().serial() != first.serial()).await;
     end_of(&first).await;
     // What is open would go on; who dials anew shows what is in use now.
     drop(one);
@@ -123,14 +105,8 @@ async fn processes_that_share_an_identity_renew_it_once_and_outlive_it() {
     assert_eq!(registry.renewals.load(Ordering::SeqCst), 1, "one for both");
     let kept = files.credentials().unwrap();
     assert!(kept.not_after() > first.not_after() && kept.spiffe() == first.spiffe());
-    let left: Vec<_> = fs::read_dir(folder.path())
-        .unwrap()
-        .map(|file| file.unwrap().file_name())
-        .collect();
-    assert!(
-        left.iter().all(|name| !name.to_string_lossy().ends_with(".next")),
-        "{left:?}"
-    );
+    let left: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+    assert!(left.iter().all(|name| !name.to_string_lossy().ends_with(".next")), "{left:?}");
 }
 
 #[tokio::test]
@@ -147,27 +123,16 @@ async fn where_nothing_can_be_written_it_is_renewed_in_memory() {
     let (chain, key) = registry.first();
     let held = Credentials::from_pem(&chain, &key, &registry.cluster.root.cert_pem).unwrap();
     let nodes = [&one, &other].map(Node::addr);
-    let in_memory = Fleet::builder()
-        .nodes(nodes)
-        .credentials(held.clone())
-        .watch(false)
-        .build()
-        .unwrap();
+    let in_memory = Fleet::builder().nodes(nodes).credentials(held.clone()).watch(false).build().unwrap();
     let before = held.serial();
-    until("both to be renewed", || {
-        held.serial() != before && registry.renewals.load(Ordering::SeqCst) >= 2
-    })
-    .await;
+    until("both to be renewed", || held.serial() != before && registry.renewals.load(Ordering::SeqCst) >= 2)
+        .await;
     end_of(&first).await;
     drop(one);
     for fleet in [&on_disk, &in_memory] {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
-    assert_eq!(
-        files.credentials().unwrap().serial(),
-        first.serial(),
-        "it stays as it was"
-    );
+    assert_eq!(files.credentials().unwrap().serial(), first.serial(), "it stays as it was");
     assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "once each");
 }
 
@@ -181,10 +146,7 @@ fn a_renewal_that_was_cut_off_is_completed_and_what_fits_nothing_is_refused() {
     fs::write(folder.path().join("client.crt"), &chain).unwrap();
     fs::write(folder.path().join("client.key.next"), &foreign).unwrap();
     assert!(files.credentials().is_err(), "a key of something else");
-    assert!(
-        folder.path().join("client.key.next").exists(),
-        "and it is left where it is"
-    );
+    assert!(folder.path().join("client.key.next").exists(), "and it is left where it is");
     fs::write(folder.path().join("client.key.next"), &key).unwrap();
     files.credentials().unwrap();
     assert_eq!(fs::read_to_string(folder.path().join("client.key")).unwrap(), key);
@@ -196,16 +158,9 @@ async fn a_persons_session_is_not_made_longer() {
     let registry = Registry::new();
     let node = registry.node(1).await;
     let own = KeyRequest::generate().unwrap();
-    let chain = registry
-        .cluster
-        .issue_for(MOMENTS, &own.csr_pem, "person/ann", &Usage::Client);
+    let chain = registry.cluster.issue_for(MOMENTS, &own.csr_pem, "person/ann", &Usage::Client);
     let ann = Credentials::from_pem(&chain, &own.key_pem, &registry.cluster.root.cert_pem).unwrap();
-    let fleet = Fleet::builder()
-        .nodes([node.addr()])
-        .credentials(ann.clone())
-        .watch(false)
-        .build()
-        .unwrap();
+    let fleet = Fleet::builder().nodes([node.addr()]).credentials(ann.clone()).watch(false).build().unwrap();
     end_of(&ann).await;
     assert_eq!(registry.renewals.load(Ordering::SeqCst), 0);
     drop(fleet);

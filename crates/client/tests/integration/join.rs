@@ -59,10 +59,7 @@ async fn a_service_enrolls_and_can_call_at_once() {
     let own = KeyRequest::generate().unwrap();
     let enrolled = enroll(&[dead().await, node.addr()], &token, &own).await.unwrap();
     assert_eq!(enrolled.identity.root_pem.trim(), cluster.root.cert_pem.trim());
-    assert_eq!(
-        enrolled.identity.credentials.spiffe().to_string(),
-        enrolled.principal_id
-    );
+    assert_eq!(enrolled.identity.credentials.spiffe().to_string(), enrolled.principal_id);
     Api::connect(&enrolled.nodes, &enrolled.identity.credentials).unwrap();
 }
 
@@ -73,9 +70,7 @@ async fn an_agent_gets_both_certificates() {
     let token = JoinToken::mint(pin_of(&cluster.root.cert_pem).unwrap()).unwrap();
     let (own, postgres) = (KeyRequest::generate().unwrap(), KeyRequest::generate().unwrap());
     let hosts = ["db.example.org".to_owned()];
-    let joined = join_agent(&[node.addr()], &token, &own, &postgres, &hosts)
-        .await
-        .unwrap();
+    let joined = join_agent(&[node.addr()], &token, &own, &postgres, &hosts).await.unwrap();
     assert_eq!(joined.agent, "vn-1");
     assert_ne!(joined.postgres_chain_pem, joined.identity.chain_pem);
 }
@@ -86,11 +81,8 @@ async fn the_token_is_never_shown_to_a_cluster_with_another_root() {
     let node = signing(&cluster, cluster.clone(), "hospital").await;
     let token = JoinToken::mint(pin_of(&Cluster::new().root.cert_pem).unwrap()).unwrap();
     let own = KeyRequest::generate().unwrap();
-    let refused = tokio::time::timeout(
-        std::time::Duration::from_secs(2),
-        enroll(&[node.addr()], &token, &own),
-    )
-    .await;
+    let refused =
+        tokio::time::timeout(std::time::Duration::from_secs(2), enroll(&[node.addr()], &token, &own)).await;
     assert!(!matches!(refused, Ok(Ok(_))));
     assert_eq!(node.calls(), 0);
 }
@@ -129,9 +121,7 @@ async fn a_lost_answer_is_asked_for_again_with_the_same_request() {
     });
     let node = cluster.node(1, handler).await;
     let token = JoinToken::mint(pin_of(&cluster.root.cert_pem).unwrap()).unwrap();
-    enroll(&[node.addr()], &token, &KeyRequest::generate().unwrap())
-        .await
-        .unwrap();
+    enroll(&[node.addr()], &token, &KeyRequest::generate().unwrap()).await.unwrap();
     let received = received.lock().unwrap();
     assert_eq!(received.len(), 2);
     assert_eq!(received[0], received[1]);

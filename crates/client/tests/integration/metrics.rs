@@ -45,10 +45,7 @@ fn shown() -> BTreeSet<String> {
 
 #[test]
 fn every_metric_is_listed_as_it_is() {
-    docs::check("reference/metrics.md", |text| {
-        docs::with_rows(text, "A service", shown())
-    })
-    .unwrap();
+    docs::check("reference/metrics.md", |text| docs::with_rows(text, "A service", shown())).unwrap();
 }
 
 #[test]
@@ -69,12 +66,7 @@ fn the_documentation_of_the_call_lists_the_same_metrics_with_the_same_labels() {
 fn no_label_can_name_a_tenant() {
     let bounded = ["outcome", "reason", "source", "state", "wanted"].map(|label| format!("`{label}`"));
     for row in shown() {
-        let labels = row
-            .split('|')
-            .nth(3)
-            .unwrap()
-            .split_whitespace()
-            .map(str::to_owned);
+        let labels = row.split('|').nth(3).unwrap().split_whitespace().map(str::to_owned);
         let strange: Vec<_> = labels.filter(|label| !bounded.contains(label)).collect();
         assert!(strange.is_empty(), "{row}");
     }

@@ -20,16 +20,11 @@ fn app(mock: &FleetMock) -> Router {
         db.read().await?;
         Ok(db.tenant().slug().to_owned())
     };
-    Router::new()
-        .route("/", get(read))
-        .layer(TenantLayer::new(mock.fleet(), Select::domain()))
+    Router::new().route("/", get(read)).layer(TenantLayer::new(mock.fleet(), Select::domain()))
 }
 
 async fn status(app: &Router, host: &str) -> StatusCode {
-    let request = Request::get("/")
-        .header("host", host)
-        .body(Body::empty())
-        .unwrap();
+    let request = Request::get("/").header("host", host).body(Body::empty()).unwrap();
     app.clone().oneshot(request).await.unwrap().status()
 }
 
@@ -40,12 +35,9 @@ async fn a_service_is_tested_through_its_own_door() {
     let app = app(&mock);
     assert_eq!(status(&app, "cho-ray.example").await, 200);
     assert_eq!(status(&app, "charite.example").await, 404);
-    for (failure, code) in [
-        (Failure::Unavailable, 503),
-        (Failure::Busy, 503),
-        (Failure::Suspended, 503),
-        (Failure::Denied, 500),
-    ] {
+    for (failure, code) in
+        [(Failure::Unavailable, 503), (Failure::Busy, 503), (Failure::Suspended, 503), (Failure::Denied, 500)]
+    {
         mock.fail(&cho_ray(), failure);
         assert_eq!(status(&app, "cho-ray.example").await, code, "{failure:?}");
     }
@@ -77,14 +69,9 @@ async fn pools_lead_nowhere_or_where_the_test_says() {
     let pool = fleet.pool(&found, Access::Read).await.unwrap();
     let begun = Instant::now();
     assert!(pool.acquire().await.is_err());
-    assert!(
-        begun.elapsed() < Duration::from_secs(5),
-        "it waits as if something could come"
-    );
+    assert!(begun.elapsed() < Duration::from_secs(5), "it waits as if something could come");
 
-    let somewhere = PgConnectOptions::new_without_pgpass()
-        .host("db.example")
-        .database("visits");
+    let somewhere = PgConnectOptions::new_without_pgpass().host("db.example").database("visits");
     mock.database(&tenant, somewhere);
     let pool = fleet.pool(&found, Access::Write).await.unwrap();
     assert_eq!(pool.connect_options().get_database(), Some("visits"));

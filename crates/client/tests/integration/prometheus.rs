@@ -11,18 +11,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A step of the clinic's test, whose fleet it shares.
 pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .canonicalize()?;
-    let found = Command::new(root.join("scripts/prometheus.sh"))
-        .arg("prometheus")
-        .output()
-        .await?;
-    ensure!(
-        found.status.success(),
-        "{}",
-        String::from_utf8_lossy(&found.stderr)
-    );
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
+    let found = Command::new(root.join("scripts/prometheus.sh")).arg("prometheus").output().await?;
+    ensure!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
 
     let agent = fleet.agents()[0].http()?;
     let jobs = [
@@ -65,11 +56,7 @@ pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Resu
     until("all rules to be evaluated", TIMEOUT, async || {
         let loaded = get(&address, "rules").await?;
         let groups = loaded["groups"].as_array().context("no groups")?;
-        let rules: Vec<_> = groups
-            .iter()
-            .filter_map(|group| group["rules"].as_array())
-            .flatten()
-            .collect();
+        let rules: Vec<_> = groups.iter().filter_map(|group| group["rules"].as_array()).flatten().collect();
         let failing: Vec<_> = rules.iter().filter(|rule| rule["health"] != "ok").collect();
         ensure!(!rules.is_empty() && failing.is_empty(), "{failing:?}");
         Ok(Some(()))

@@ -39,30 +39,17 @@ async fn standby(service: &Fleet) -> Result<u16> {
 async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     let builder = reeve_local::Fleet::builder().nodes(1).regions(["vn"]).members(2);
     let fleet = builder
-        .schema(
-            "ehr",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"),
-        )
+        .schema("ehr", concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"))
         .direct()
         .start()
         .await?;
-    let operation = tenants::create(
-        fleet.api(),
-        tenants::order("cho-ray", "cho-ray.example", "vn", "ehr"),
-    )
-    .await?;
+    let operation =
+        tenants::create(fleet.api(), tenants::order("cho-ray", "cho-ray.example", "vn", "ehr")).await?;
     tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
     let credentials = fleet.enroll(Role::Service, "ehr", &[]).await?;
-    let limits = Limits {
-        patience: TIMEOUT,
-        ..Limits::default()
-    };
-    let builder = || {
-        Fleet::builder()
-            .nodes(fleet.addresses())
-            .credentials(credentials.clone())
-            .limits(limits.clone())
-    };
+    let limits = Limits { patience: TIMEOUT, ..Limits::default() };
+    let builder =
+        || Fleet::builder().nodes(fleet.addresses()).credentials(credentials.clone()).limits(limits.clone());
     let service = builder().build()?;
     service.ready().await?;
 
@@ -81,10 +68,7 @@ async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     tokio::time::timeout(TIMEOUT, old_pool.close_event()).await?;
     let unwatched = builder().watch(false).build()?;
     let ports = tokio::try_join!(write(&service), write(&unwatched))?;
-    ensure!(
-        ports == (second, second),
-        "writes went to {ports:?}, not to {second}"
-    );
+    ensure!(ports == (second, second), "writes went to {ports:?}, not to {second}");
     ensure!(standby(&service).await? == first);
     tokio::join!(service.close(), unwatched.close());
     fleet.shutdown().await

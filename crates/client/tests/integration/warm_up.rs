@@ -32,10 +32,7 @@ fn slugs(count: usize) -> impl Iterator<Item = Selector> {
 }
 
 fn resolution(claim: &v1::Claim, state: State) -> v1::Resolution {
-    let number: u64 = claim
-        .key
-        .bytes()
-        .fold(7, |hash, b| hash * 31 % 0xffff_ffff + u64::from(b));
+    let number: u64 = claim.key.bytes().fold(7, |hash, b| hash * 31 % 0xffff_ffff + u64::from(b));
     let tenant = format!("t_{number:012x}");
     v1::Resolution {
         slug: claim.key.clone(),
@@ -45,11 +42,7 @@ fn resolution(claim: &v1::Claim, state: State) -> v1::Resolution {
         database: tenant.clone(),
         role: format!("{tenant}_a"),
         credential_version: 1,
-        write: Some(v1::Endpoint {
-            network: "default".into(),
-            host: "db".into(),
-            port: 5432,
-        }),
+        write: Some(v1::Endpoint { network: "default".into(), host: "db".into(), port: 5432 }),
         claims: vec![claim.clone()],
         mod_revision: 5,
         tenant_id: tenant,
@@ -64,17 +57,10 @@ fn item(claim: v1::Claim) -> Item {
         "stale" => (None, ErrorReason::TenantNotServing),
         "sick" => (None, ErrorReason::TenantNotReady),
         "silent" => (None, ErrorReason::Unspecified),
-        "asleep" => (
-            Some(resolution(&claim, State::Suspended)),
-            ErrorReason::Unspecified,
-        ),
+        "asleep" => (Some(resolution(&claim, State::Suspended)), ErrorReason::Unspecified),
         _ => (Some(resolution(&claim, State::Active)), ErrorReason::Unspecified),
     };
-    Item {
-        claim: Some(claim),
-        resolution,
-        reason: reason.into(),
-    }
+    Item { claim: Some(claim), resolution, reason: reason.into() }
 }
 
 fn answer(items: Vec<Item>, revision: u64) -> v1::BatchResolveResponse {
@@ -84,10 +70,7 @@ fn answer(items: Vec<Item>, revision: u64) -> v1::BatchResolveResponse {
         stale: false,
         node_id: 1,
     };
-    v1::BatchResolveResponse {
-        items,
-        freshness: Some(freshness),
-    }
+    v1::BatchResolveResponse { items, freshness: Some(freshness) }
 }
 
 fn claims(message: bytes::Bytes) -> Vec<v1::Claim> {
@@ -119,14 +102,9 @@ fn fleet(cluster: &Cluster, node: &Node) -> Fleet {
 #[tokio::test]
 async fn each_tenant_is_kept_as_a_single_answer_would_be_and_found_without_a_node() {
     let cluster = Cluster::new();
-    let node = node(&cluster, |claims| {
-        Ok(answer(claims.into_iter().map(item).collect(), REVISION))
-    })
-    .await;
+    let node = node(&cluster, |claims| Ok(answer(claims.into_iter().map(item).collect(), REVISION))).await;
     let fleet = fleet(&cluster, &node);
-    let names = [
-        "cho-ray", "nobody", "stale", "sick", "silent", "asleep", "cho-ray", "hue",
-    ];
+    let names = ["cho-ray", "nobody", "stale", "sick", "silent", "asleep", "cho-ray", "hue"];
     let warm = fleet.warm_up(names.map(slug)).await;
     assert_eq!((warm.known, warm.nobody), (2, vec![slug("nobody")]));
     let refused: Vec<_> = warm.refused.iter().map(|(who, _)| who.clone()).collect();
@@ -134,12 +112,7 @@ async fn each_tenant_is_kept_as_a_single_answer_would_be_and_found_without_a_nod
     let why: Vec<_> = warm.refused.iter().map(|(_, why)| why).collect();
     assert!(matches!(
         why[..],
-        [
-            Error::NotServing { .. },
-            Error::Refused(_),
-            Error::Answer(_),
-            Error::NotServing { .. }
-        ]
+        [Error::NotServing { .. }, Error::Refused(_), Error::Answer(_), Error::NotServing { .. }]
     ));
     assert_eq!(why[1].reason(), Some(ErrorReason::TenantNotReady));
 
@@ -231,23 +204,21 @@ async fn a_node_that_is_behind_takes_nothing_back() {
     let cluster = Cluster::new();
     let calls = AtomicUsize::new(0);
     // First of unknown age, so that it is asked for again; then from a node that has not heard of anybody.
-    let node = node(&cluster, move |claims| {
-        match calls.fetch_add(1, Ordering::SeqCst) {
-            0 => {
-                let mut first = answer(claims.into_iter().map(item).collect(), REVISION);
-                first.freshness.as_mut().unwrap().staleness = None;
-                Ok(first)
-            }
-            1 => {
-                let nobody = |claim| Item {
-                    claim: Some(claim),
-                    resolution: None,
-                    reason: ErrorReason::TenantNotFound.into(),
-                };
-                Ok(answer(claims.into_iter().map(nobody).collect(), REVISION - 1))
-            }
-            _ => Err(Status::unavailable("down")),
+    let node = node(&cluster, move |claims| match calls.fetch_add(1, Ordering::SeqCst) {
+        0 => {
+            let mut first = answer(claims.into_iter().map(item).collect(), REVISION);
+            first.freshness.as_mut().unwrap().staleness = None;
+            Ok(first)
         }
+        1 => {
+            let nobody = |claim| Item {
+                claim: Some(claim),
+                resolution: None,
+                reason: ErrorReason::TenantNotFound.into(),
+            };
+            Ok(answer(claims.into_iter().map(nobody).collect(), REVISION - 1))
+        }
+        _ => Err(Status::unavailable("down")),
     })
     .await;
     let fleet = fleet(&cluster, &node);
@@ -263,11 +234,9 @@ async fn a_node_that_asks_for_a_pause_is_asked_again_and_not_for_ever() {
     let cluster = Cluster::new();
     let busy = || error::retry(ErrorReason::RateLimited, "later", Duration::from_millis(1));
     let calls = AtomicUsize::new(0);
-    let once = node(&cluster, move |claims| {
-        match calls.fetch_add(1, Ordering::SeqCst) {
-            0 => Err(busy()),
-            _ => Ok(answer(claims.into_iter().map(item).collect(), REVISION)),
-        }
+    let once = node(&cluster, move |claims| match calls.fetch_add(1, Ordering::SeqCst) {
+        0 => Err(busy()),
+        _ => Ok(answer(claims.into_iter().map(item).collect(), REVISION)),
     })
     .await;
     let warm = fleet(&cluster, &once).warm_up([slug("cho-ray")]).await;

@@ -50,15 +50,8 @@ fn load(text: &str, env: &[(&str, &str)], flags: &[&str]) -> Result<Layered<Conf
     let file = folder.path().join("app.toml");
     std::fs::write(&file, text).unwrap();
     let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
-    let env = env
-        .iter()
-        .map(|(name, text)| (name.to_string(), text.to_string()));
-    let sources = Sources {
-        file: Some(&file),
-        env_prefix: "APP_",
-        env: env.collect(),
-        flags: &flags,
-    };
+    let env = env.iter().map(|(name, text)| (name.to_string(), text.to_string()));
+    let sources = Sources { file: Some(&file), env_prefix: "APP_", env: env.collect(), flags: &flags };
     let validate = |config: &Config| match config.job.pause_s {
         61.. => Err(Error::field("job.pause_s", "must be 0 to 60")),
         _ if config.port == 1 => Err(Error::field("webhook", "must be set")),
@@ -88,10 +81,7 @@ fn durations_and_sizes_take_a_unit_and_the_old_keys_keep_working() {
         ("mb_per_s = '1GB/s'", "mb_per_s = 1024"),
     ] {
         let page = load(&format!("[job]\n{written}"), &[], &[]).unwrap().print(false);
-        assert!(
-            page.contains(&format!("job.{understood}\n")),
-            "{written}:\n{page}"
-        );
+        assert!(page.contains(&format!("job.{understood}\n")), "{written}:\n{page}");
     }
 }
 
@@ -127,47 +117,26 @@ fn an_error_names_the_key_what_is_allowed_and_the_file() {
     let duration = "job.every: must be a duration with a unit (d, h, m, s or ms)";
     let size = "job.reserve: must be a size with a unit (B, kB, MB, GB or TB)";
     for (text, expected) in [
-        (
-            "prot = 1",
-            "prot: unknown key; the keys here are port, format, webhook,",
-        ),
-        (
-            "job.evry = 1",
-            "job.evry: unknown key; the keys here are every (or every_ms), pause (or pause_s),",
-        ),
+        ("prot = 1", "prot: unknown key; the keys here are port, format, webhook,"),
+        ("job.evry = 1", "job.evry: unknown key; the keys here are every (or every_ms), pause (or pause_s),"),
         ("job.calls_per = '1s'", "job.calls_per: unknown key"),
-        (
-            "format = 'xml'",
-            "format: must be one of: text, json (set in app.toml)",
-        ),
+        ("format = 'xml'", "format: must be one of: text, json (set in app.toml)"),
         ("port = 70000", "port: must be a whole number from 0 to 65535"),
         ("port = 'hush'", "port: must be a whole number from 0 to 65535"),
         ("job.keep = '30d'", "job.keep: must be a whole number, 0 or more"),
         ("job = 1", "job: must be a table"),
         ("peers = '::1'", "peers: must be a list"),
-        (
-            "peers = ['::1', 'x']",
-            "peers: invalid IP address syntax (set in app.toml)",
-        ),
+        ("peers = ['::1', 'x']", "peers: invalid IP address syntax (set in app.toml)"),
         ("[networks.vpn]", "networks.vpn.host: must be set"),
         ("port = 1", "webhook: must be set (not set in app.toml)"),
         ("port = 2\nwebhook = 'hush", "app.toml:2: invalid TOML"),
-        (
-            "job.pause = '2m'",
-            "job.pause_s: must be 0 to 60 (set as job.pause in app.toml)",
-        ),
+        ("job.pause = '2m'", "job.pause_s: must be 0 to 60 (set as job.pause in app.toml)"),
         (
             "[job]\nevery = '1s'\nevery_ms = 1000",
             "job.every_ms: is the same setting as job.every; keep one of the two",
         ),
-        (
-            "job.pause = '500ms'",
-            "job.pause: must be a whole number of seconds",
-        ),
-        (
-            "job.reserve = '1kB'",
-            "job.reserve: must be a whole number of megabytes",
-        ),
+        ("job.pause = '500ms'", "job.pause: must be a whole number of seconds"),
+        ("job.reserve = '1kB'", "job.reserve: must be a whole number of megabytes"),
         ("job.every = 10", duration),
         ("job.every = '10'", duration),
         ("job.every = '-1s'", duration),

@@ -35,19 +35,15 @@ pub async fn plant(
     let at = log_id(TERM, node_id, INDEX);
     let members = BTreeMap::from([(node_id, BasicNode::new(peer_address))]);
     let membership = Membership::new(vec![[node_id].into()], members).map_err(io::Error::other)?;
-    let meta = SnapshotMeta {
-        last_log_id: Some(at),
-        last_membership: StoredMembership::new(Some(at), membership),
-    };
+    let meta =
+        SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership) };
     let snapshots = SnapshotStore::open(data_dir.join("snapshots"), cluster, sealer.clone())?;
     snapshots.write(&meta, state, || Ok(()))?;
     // Failing is told by the results: nobody is served from here.
     let mut log = LogStore::open(data_dir, sealer, Fatal::new(|_| {}))?;
     log.purge(at).await?;
     // The vote's flush takes the purge along.
-    let vote = Vote {
-        leader_id: openraft::impls::leader_id_adv::LeaderId { term: TERM, node_id },
-        committed: true,
-    };
+    let vote =
+        Vote { leader_id: openraft::impls::leader_id_adv::LeaderId { term: TERM, node_id }, committed: true };
     log.save_vote(&vote).await
 }

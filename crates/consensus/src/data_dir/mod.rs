@@ -38,10 +38,7 @@ pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
     if file.exists() {
         return Ok(());
     }
-    let owner = DataDirOwner {
-        cluster: cluster.to_owned(),
-        node_id,
-    };
+    let owner = DataDirOwner { cluster: cluster.to_owned(), node_id };
     reeve_storage::files::write(&file, &serde_json::to_vec(&owner)?)
 }
 
@@ -49,11 +46,7 @@ pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
 pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
     let file = path.join(OWNER);
     let with_context = |kind, why: &dyn std::fmt::Display| {
-        let why = format!(
-            "{} is not a node's data folder: {}: {why}",
-            path.display(),
-            file.display()
-        );
+        let why = format!("{} is not a node's data folder: {}: {why}", path.display(), file.display());
         io::Error::new(kind, why)
     };
     let bytes = fs::read(&file).map_err(|error| with_context(error.kind(), &error))?;
@@ -65,10 +58,7 @@ pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
 impl DataDirLock {
     /// Takes the folder, or says whose it is.
     pub(crate) fn take(path: &Path, cluster: &str, node_id: u64) -> io::Result<DataDirLock> {
-        let owner = DataDirOwner {
-            cluster: cluster.to_owned(),
-            node_id,
-        };
+        let owner = DataDirOwner { cluster: cluster.to_owned(), node_id };
         let file = path.join(OWNER);
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,

@@ -43,12 +43,7 @@ impl SurvivingNode {
         let rolled_back_from = divergence::rolled_back_from(data_dir)?;
         let (cluster, node_id) = data_dir::owner(data_dir)?;
         let folder = DataDirLock::take(data_dir, &cluster, node_id)?;
-        Ok(SurvivingNode {
-            cluster,
-            node_id,
-            rolled_back_from,
-            _folder: folder,
-        })
+        Ok(SurvivingNode { cluster, node_id, rolled_back_from, _folder: folder })
     }
 }
 
@@ -78,9 +73,7 @@ pub fn read(
     let lacking = log.lacking(last.as_ref());
     let mut from = covered.map_or(0, |id| id.index + 1);
     // What a later leader overwrote may stand at the end again: of that only what is committed counts.
-    let was_overwritten = lacking
-        .zip(last)
-        .is_some_and(|(was, last)| was.leader_id > last.leader_id);
+    let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
@@ -89,13 +82,8 @@ pub fn read(
         false => log.end()?,
     };
     let missing = match lacking {
-        Some(was) => Some(MissingEntries {
-            from: end.min(was.index),
-            to: Some(was.index),
-        }),
-        None => log
-            .has_damaged_mark()
-            .then_some(MissingEntries { from: end, to: None }),
+        Some(was) => Some(MissingEntries { from: end.min(was.index), to: Some(was.index) }),
+        None => log.has_damaged_mark().then_some(MissingEntries { from: end, to: None }),
     };
     while from < end {
         let to = end.min(from + CHUNK);

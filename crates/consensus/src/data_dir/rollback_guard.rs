@@ -96,10 +96,7 @@ impl RollbackGuard {
     /// What the leader tells everybody.
     fn all(&self) -> Vec<wire::Held> {
         let held = self.0.held.lock();
-        let entries = held.iter().map(|(node, index)| wire::Held {
-            node: *node,
-            index: *index,
-        });
+        let entries = held.iter().map(|(node, index)| wire::Held { node: *node, index: *index });
         entries.collect()
     }
 
@@ -119,9 +116,7 @@ impl RollbackGuard {
             home.folder.display()
         );
         divergence::condemn(&home.folder, &home.fatal, DataDirFault::RolledBack(upto), &why);
-        Err(Status::failed_precondition(
-            "the data folder of this node was rolled back",
-        ))
+        Err(Status::failed_precondition("the data folder of this node was rolled back"))
     }
 
     /// Writes it down when there is news: whoever was away and comes back remembers, too.
@@ -228,15 +223,9 @@ mod tests {
         assert!(messages.lock().is_empty() && divergence::check(folder.path()).is_ok());
         assert!(others.remind(41).is_err());
         let why = messages.lock().concat();
-        assert!(
-            why.contains("entry 41") && why.contains("entry 40") && why.contains("rejoin"),
-            "{why}"
-        );
+        assert!(why.contains("entry 41") && why.contains("entry 40") && why.contains("rejoin"), "{why}");
         let refused = divergence::check(folder.path()).unwrap_err().to_string();
-        assert!(
-            refused.contains("rolled back") && refused.contains("cluster recover"),
-            "{refused}"
-        );
+        assert!(refused.contains("rolled back") && refused.contains("cluster recover"), "{refused}");
     }
 
     #[test]

@@ -70,10 +70,7 @@ fn pause(stop: &CancellationToken, bytes: u64, bytes_per_second: u64) -> io::Res
     let end = Instant::now() + long;
     loop {
         if stop.is_cancelled() {
-            return Err(io::Error::new(
-                io::ErrorKind::Interrupted,
-                "this node is stopping",
-            ));
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "this node is stopping"));
         }
         let left = end.saturating_duration_since(Instant::now());
         if left.is_zero() {

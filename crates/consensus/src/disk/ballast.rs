@@ -56,11 +56,7 @@ mod tests {
     use super::*;
 
     fn settings(ballast_bytes: u64) -> DiskSettings {
-        DiskSettings {
-            reserve_bytes: 1 << 20,
-            ballast_bytes,
-            slow_flush: Duration::from_secs(1),
-        }
+        DiskSettings { reserve_bytes: 1 << 20, ballast_bytes, slow_flush: Duration::from_secs(1) }
     }
 
     #[test]
@@ -71,10 +67,7 @@ mod tests {
         assert_eq!(fs::metadata(path(dir.path())).unwrap().len(), 1 << 20);
         give_up_when_needed(dir.path(), settings).unwrap();
         assert!(path(dir.path()).exists(), "there is room");
-        let huge = DiskSettings {
-            ballast_bytes: u64::MAX / 4,
-            ..settings
-        };
+        let huge = DiskSettings { ballast_bytes: u64::MAX / 4, ..settings };
         give_up_when_needed(dir.path(), huge).unwrap();
         assert!(!path(dir.path()).exists());
         take_when_possible(dir.path(), settings, (3 << 20) - 1).unwrap();
@@ -92,10 +85,7 @@ mod tests {
         fs::write(path(dir.path()), &bytes).unwrap();
         take_when_possible(dir.path(), settings, 3 << 20).unwrap();
         assert_eq!(fs::read(path(dir.path())).unwrap(), bytes, "it is there already");
-        let huge = DiskSettings {
-            ballast_bytes: u64::MAX / 4,
-            ..settings
-        };
+        let huge = DiskSettings { ballast_bytes: u64::MAX / 4, ..settings };
         give_up_when_needed(dir.path(), huge).unwrap();
         assert!(!path(dir.path()).exists());
     }

@@ -39,10 +39,7 @@ mod tests {
             space.record(free, 10_000);
             space.is_full()
         };
-        assert_eq!(
-            [101, 99, 101, 124, 125, 101].map(&mut seen),
-            [false, true, true, true, false, false]
-        );
+        assert_eq!([101, 99, 101, 124, 125, 101].map(&mut seen), [false, true, true, true, false, false]);
     }
 
     #[test]

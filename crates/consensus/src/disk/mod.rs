@@ -97,10 +97,7 @@ impl DiskMonitor {
     /// This node's own.
     pub(crate) fn health(&self) -> DiskHealth {
         let inner = self.inner.lock();
-        DiskHealth {
-            full: inner.space.is_full(),
-            slow: inner.slowness.is_slow(),
-        }
+        DiskHealth { full: inner.space.is_full(), slow: inner.slowness.is_slow() }
     }
 
     /// Another node told of its own.
@@ -132,10 +129,9 @@ impl DiskMonitor {
         let before = self.health().full;
         self.inner.lock().space.record(free, total);
         match (before, self.health().full) {
-            (false, true) => tracing::error!(
-                free_bytes = free,
-                "the disk is full: writes are refused, reads continue"
-            ),
+            (false, true) => {
+                tracing::error!(free_bytes = free, "the disk is full: writes are refused, reads continue")
+            }
             (true, false) => tracing::warn!(free_bytes = free, "the disk has free space again"),
             _ => {}
         }
@@ -247,10 +243,7 @@ impl Consensus {
                 continue;
             }
             let voters: Vec<u64> = self.voters().into_iter().collect();
-            let decision = self
-                .0
-                .disk
-                .decide(self.node_id(), &voters, &self.transfer_candidates());
+            let decision = self.0.disk.decide(self.node_id(), &voters, &self.transfer_candidates());
             if let Decision::HandOver(target) = decision
                 && !self.is_shutting_down()
                 && self.0.disk.may_hand_over()
@@ -269,11 +262,8 @@ mod tests {
     use super::*;
 
     fn open(folder: &Path) -> DiskMonitor {
-        let settings = DiskSettings {
-            reserve_bytes: 0,
-            ballast_bytes: 0,
-            slow_flush: Duration::from_secs(1),
-        };
+        let settings =
+            DiskSettings { reserve_bytes: 0, ballast_bytes: 0, slow_flush: Duration::from_secs(1) };
         DiskMonitor::open(folder.to_owned(), settings).unwrap()
     }
 
@@ -288,10 +278,7 @@ mod tests {
         let disk = open(folder.path());
         std::fs::remove_file(wal.join("1.wal")).unwrap();
         let thrown_away = disk.check().unwrap();
-        let read: Vec<u64> = thrown_away
-            .iter()
-            .map(|file| file.metadata().unwrap().len())
-            .collect();
+        let read: Vec<u64> = thrown_away.iter().map(|file| file.metadata().unwrap().len()).collect();
         assert_eq!(read, [5], "it was freed with its name, while others waited");
         assert!(disk.check().unwrap().is_empty(), "it is freed once");
     }
@@ -301,21 +288,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let disk = open(folder.path());
         for other in [2, 3] {
-            disk.record_health(
-                other,
-                DiskHealth {
-                    full: true,
-                    slow: false,
-                },
-            );
+            disk.record_health(other, DiskHealth { full: true, slow: false });
         }
         let decision = disk.decide(1, &[1, 2, 3], &BTreeMap::new());
         assert_eq!(decision, Decision::Refuse(vec![2, 3]));
         assert!(disk.refusal().is_some());
         disk.follows();
-        assert!(
-            disk.refusal().is_none(),
-            "the first writes of its next time would hear it"
-        );
+        assert!(disk.refusal().is_none(), "the first writes of its next time would hear it");
     }
 }

@@ -36,18 +36,9 @@ pub(super) fn decide(
     if !own.full && !own.slow {
         return Decision::Go;
     }
-    let fit = |id: &u64| {
-        *id != me
-            && others
-                .get(id)
-                .is_some_and(|health| *health == DiskHealth::default())
-    };
-    let target = voters
-        .iter()
-        .copied()
-        .filter(fit)
-        .filter_map(|id| matched.get(&id).map(|at| (*at, id)))
-        .max();
+    let fit = |id: &u64| *id != me && others.get(id).is_some_and(|health| *health == DiskHealth::default());
+    let target =
+        voters.iter().copied().filter(fit).filter_map(|id| matched.get(&id).map(|at| (*at, id))).max();
     match target {
         Some((_, target)) => Decision::HandOver(target),
         None if own.full => Decision::Refuse(full),
@@ -59,10 +50,7 @@ pub(super) fn decide(
 mod tests {
     use super::*;
 
-    const WELL: DiskHealth = DiskHealth {
-        full: false,
-        slow: false,
-    };
+    const WELL: DiskHealth = DiskHealth { full: false, slow: false };
     const FULL: DiskHealth = DiskHealth { full: true, ..WELL };
     const SLOW: DiskHealth = DiskHealth { slow: true, ..WELL };
 
@@ -84,23 +72,14 @@ mod tests {
     fn nothing_is_handed_over_to_who_is_no_better() {
         assert_eq!(decision_for(SLOW, &[(2, SLOW), (3, SLOW)]), Decision::Go);
         assert_eq!(decision_for(SLOW, &[]), Decision::Go, "nobody was heard");
-        assert_eq!(
-            decision_for(FULL, &[(2, SLOW), (3, SLOW)]),
-            Decision::Refuse(vec![1])
-        );
+        assert_eq!(decision_for(FULL, &[(2, SLOW), (3, SLOW)]), Decision::Refuse(vec![1]));
     }
 
     #[test]
     fn writes_end_when_no_majority_has_room_and_go_on_while_one_has() {
         assert_eq!(decision_for(WELL, &[(2, WELL), (3, FULL)]), Decision::Go);
-        assert_eq!(
-            decision_for(WELL, &[(2, FULL), (3, FULL)]),
-            Decision::Refuse(vec![2, 3])
-        );
-        assert_eq!(
-            decision_for(FULL, &[(2, FULL), (3, WELL)]),
-            Decision::Refuse(vec![1, 2])
-        );
+        assert_eq!(decision_for(WELL, &[(2, FULL), (3, FULL)]), Decision::Refuse(vec![2, 3]));
+        assert_eq!(decision_for(FULL, &[(2, FULL), (3, WELL)]), Decision::Refuse(vec![1, 2]));
         let sole_voter = decide((1, FULL), &BTreeMap::new(), &[1], &BTreeMap::new());
         assert_eq!(sole_voter, Decision::Refuse(vec![1]));
     }

@@ -15,11 +15,7 @@ pub(super) struct SlowFlushDetector {
 
 impl SlowFlushDetector {
     pub(super) fn new(slow_flush: Duration) -> SlowFlushDetector {
-        SlowFlushDetector {
-            slow_flush,
-            slow: false,
-            against: 0,
-        }
+        SlowFlushDetector { slow_flush, slow: false, against: 0 }
     }
 
     /// One took so long. Between half of the limit and the limit nothing is learned.

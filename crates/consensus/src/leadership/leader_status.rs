@@ -44,9 +44,7 @@ impl Consensus {
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {
-            self.0
-                .fatal
-                .raise_for(&format!("{what} cannot be written"), &error);
+            self.0.fatal.raise_for(&format!("{what} cannot be written"), &error);
         }
         if was_written {
             tracing::warn!(%error, "{what} cannot be written; retrying");
@@ -70,14 +68,8 @@ impl Consensus {
         );
         let (known, held) = (self.known_to_tell(), self.held_to_tell(status.committed_index));
         let differed_age_ms = self.differed().map(|age| age.as_millis() as u64);
-        self.0
-            .log_time
-            .group(metrics.membership_config.voter_ids().collect());
-        for (id, node) in metrics
-            .membership_config
-            .nodes()
-            .filter(|(id, _)| **id != self.node_id())
-        {
+        self.0.log_time.group(metrics.membership_config.voter_ids().collect());
+        for (id, node) in metrics.membership_config.nodes().filter(|(id, _)| **id != self.node_id()) {
             let mut client = self.0.links.client(*id, &node.addr, ChannelKind::Beat);
             let request = wire::LeadRequest {
                 envelope: Some(self.0.links.envelope_of(*id, Bytes::new())),

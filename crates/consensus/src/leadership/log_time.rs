@@ -115,20 +115,13 @@ mod tests {
     const TRUE: u64 = 20_000 * DAY;
 
     fn asking(wall_ms: u64, at: Instant) -> StampRequest {
-        StampRequest {
-            node: 1,
-            is_alone: false,
-            wall_ms,
-            at,
-        }
+        StampRequest { node: 1, is_alone: false, wall_ms, at }
     }
 
     fn group(clocks: &[(u64, u64)], at: Instant) -> LogTime {
         let time = LogTime::default();
         time.group((1..=clocks.len() as u64 + 1).collect());
-        clocks
-            .iter()
-            .for_each(|(node, wall_ms)| time.record_clock(*node, *wall_ms, at));
+        clocks.iter().for_each(|(node, wall_ms)| time.record_clock(*node, *wall_ms, at));
         time
     }
 
@@ -141,10 +134,7 @@ mod tests {
         let far = group(&[(2, u64::MAX), (3, TRUE)], at).offsets(own);
         assert_eq!((far[&1], far[&2]), (-3_000, i64::MAX));
         let late = at + LATELY + Duration::from_millis(1);
-        assert!(
-            time.offsets(asking(TRUE, late)).is_empty(),
-            "nobody was heard lately"
-        );
+        assert!(time.offsets(asking(TRUE, late)).is_empty(), "nobody was heard lately");
     }
 
     #[test]
@@ -171,10 +161,7 @@ mod tests {
         let three = group(&[(2, TRUE + DAY), (3, TRUE)], at - 2 * LATELY);
         three.record_clock(3, TRUE, at);
         assert_eq!(three.stamp(Stamp(0), asking(TRUE + DAY, at)), Stamp(TRUE));
-        let sole_voter = StampRequest {
-            is_alone: true,
-            ..asking(TRUE, at)
-        };
+        let sole_voter = StampRequest { is_alone: true, ..asking(TRUE, at) };
         assert_eq!(LogTime::default().stamp(Stamp(0), sole_voter), Stamp(TRUE));
     }
 
@@ -183,10 +170,7 @@ mod tests {
         let at = Instant::now();
         let silent = group(&[(2, TRUE), (3, TRUE)], at);
         let later = at + LATELY + Duration::from_millis(1);
-        assert_eq!(
-            silent.stamp(Stamp(TRUE - 9), asking(TRUE, later)),
-            Stamp(TRUE - 9)
-        );
+        assert_eq!(silent.stamp(Stamp(TRUE - 9), asking(TRUE, later)), Stamp(TRUE - 9));
         assert_eq!(LogTime::default().stamp(Stamp(5), asking(TRUE, at)), Stamp(5));
         let behind = group(&[(2, TRUE), (3, TRUE)], at);
         assert_eq!(behind.stamp(Stamp(TRUE + 9), asking(TRUE, at)), Stamp(TRUE + 9));

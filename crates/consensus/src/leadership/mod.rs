@@ -54,14 +54,8 @@ impl Leadership {
     /// Takes what is true now, and says whether it is news to whoever waits. How far a leader is changes several times with
     /// each entry: to wake other threads for that costs more than the entry does, and who wants to know looks.
     pub(crate) fn renew(&mut self, now: Leadership) -> bool {
-        let news = |lead: &Leadership| {
-            (
-                lead.leader,
-                lead.term,
-                lead.is_sole_voter,
-                lead.commit_status().is_some(),
-            )
-        };
+        let news =
+            |lead: &Leadership| (lead.leader, lead.term, lead.is_sole_voter, lead.commit_status().is_some());
         let is_news = news(self) != news(&now);
         *self = now;
         is_news
@@ -72,10 +66,7 @@ impl Leadership {
             true => Duration::ZERO,
             false => time::now() - self.quorum_acked?,
         };
-        self.settled.map(|committed_index| CommitStatus {
-            committed_index,
-            quorum_age,
-        })
+        self.settled.map(|committed_index| CommitStatus { committed_index, quorum_age })
     }
 }
 
@@ -83,9 +74,7 @@ impl Leadership {
 /// takes that for a leader, and nobody leads there.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     let leads = metrics.state == openraft::ServerState::Leader;
-    metrics
-        .current_leader
-        .filter(|leader| *leader != metrics.id || leads)
+    metrics.current_leader.filter(|leader| *leader != metrics.id || leads)
 }
 
 #[cfg(test)]
@@ -114,17 +103,9 @@ mod tests {
         let now = openraft::alias::InstantOf::<types::C>::now();
         metrics.last_quorum_acked = Some(now.into());
         metrics.cluster_committed = Some(types::log_id(2, 2, 10));
-        assert!(
-            Leadership::of(&metrics).commit_status().is_none(),
-            "what came after 10 may be acknowledged"
-        );
+        assert!(Leadership::of(&metrics).commit_status().is_none(), "what came after 10 may be acknowledged");
         metrics.cluster_committed = Some(types::log_id(3, 1, 11));
-        assert_eq!(
-            Leadership::of(&metrics)
-                .commit_status()
-                .map(|status| status.committed_index),
-            Some(11)
-        );
+        assert_eq!(Leadership::of(&metrics).commit_status().map(|status| status.committed_index), Some(11));
         metrics.state = openraft::ServerState::Follower;
         assert!(Leadership::of(&metrics).commit_status().is_none());
     }

@@ -42,10 +42,8 @@ impl Consensus {
     /// then could block all writes until it is back.
     async fn end_change(&self) {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
-        let finished = wait.metrics(
-            |metrics| voter_sets(metrics).len() <= 1,
-            "a membership change to finish",
-        );
+        let finished =
+            wait.metrics(|metrics| voter_sets(metrics).len() <= 1, "a membership change to finish");
         if let Err(error) = finished.await {
             tracing::warn!(%error, "a membership change is left unfinished");
         }
@@ -57,10 +55,7 @@ impl Consensus {
         }
         // Whoever was silent for a moment, or had no room, may be fit in the next.
         let one_election = Duration::from_millis(self.0.settings.timing.election_max_ms);
-        self.until(one_election, || {
-            self.is_alone() || self.transfer_target().is_some()
-        })
-        .await;
+        self.until(one_election, || self.is_alone() || self.transfer_target().is_some()).await;
         let Some(target) = self.transfer_target() else {
             return;
         };

@@ -103,13 +103,7 @@ impl LogStore {
     /// Opens what is left of a log, to read it. No node may run on it: it may have forgotten what it promised.
     pub(crate) fn open_remains(folder: &Path, sealer: EnvelopeKey) -> io::Result<LogStore> {
         let fatal = Fatal::new(|_| {});
-        LogStore::open_as_it_is(
-            folder,
-            sealer,
-            fatal,
-            CHUNK_BYTES_MAX,
-            DurableWatermark::open_remains,
-        )
+        LogStore::open_as_it_is(folder, sealer, fatal, CHUNK_BYTES_MAX, DurableWatermark::open_remains)
     }
 
     fn open_as_it_is(
@@ -139,17 +133,8 @@ impl LogStore {
             in_flight: None,
             failed: false,
         });
-        let shared = Arc::new(Shared {
-            inner,
-            sealer,
-            fatal,
-            mark,
-            timer: OnceLock::new(),
-        });
-        Ok(LogStore {
-            _closing: Arc::new(CloseOnDrop(shared.clone())),
-            shared,
-        })
+        let shared = Arc::new(Shared { inner, sealer, fatal, mark, timer: OnceLock::new() });
+        Ok(LogStore { _closing: Arc::new(CloseOnDrop(shared.clone())), shared })
     }
 
     /// From now on this hears how long each flush takes; the first one to be told stays.
@@ -290,18 +275,13 @@ impl Shared {
         inner.in_flight = Some(Instant::now());
         let waiters = std::mem::take(&mut inner.pending);
         let end = self.mark.end(log.log_state().last().map(|id| from_wal(*id)));
-        self.hand_over(
-            log,
-            FlushCallback::Group(FlushGuard::of(self.clone()), waiters, end),
-        )
+        self.hand_over(log, FlushCallback::Group(FlushGuard::of(self.clone()), waiters, end))
     }
 
     /// Gives a flush to the writer, which takes none once it has ended.
     fn hand_over(&self, log: &mut RaftLog<Wal>, then: FlushCallback) -> io::Result<()> {
         let taken = log.flush(true, Some(self.timed(then)));
-        taken
-            .map_err(|_| end_of_writer(log))
-            .inspect_err(|error| self.fatal.raise_for(WRITER_ENDED, error))
+        taken.map_err(|_| end_of_writer(log)).inspect_err(|error| self.fatal.raise_for(WRITER_ENDED, error))
     }
 
     /// The writer has ended, and a flush with it.
@@ -352,31 +332,20 @@ impl Shared {
             sealed.push((id, payload));
         }
         drop(inner);
-        sealed
-            .into_iter()
-            .map(|(id, payload)| self.unseal(from_wal(id), &payload))
-            .collect()
+        sealed.into_iter().map(|(id, payload)| self.unseal(from_wal(id), &payload)).collect()
     }
 
     fn seal(&self, entry: &Entry) -> io::Result<Vec<u8>> {
         let mut plain = Vec::with_capacity(cache::size(entry));
         rmp_serde::encode::write_named(&mut plain, &entry.payload).map_err(io::Error::other)?;
-        self.sealer
-            .seal(&aad(entry.log_id.index), &plain)
-            .map_err(io::Error::other)
+        self.sealer.seal(&aad(entry.log_id.index), &plain).map_err(io::Error::other)
     }
 
     fn unseal(&self, id: LogId, sealed: &[u8]) -> io::Result<Entry> {
         let corrupt = |why: String| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("log entry {} is damaged: {why}", id.index),
-            )
+            io::Error::new(io::ErrorKind::InvalidData, format!("log entry {} is damaged: {why}", id.index))
         };
-        let plain = self
-            .sealer
-            .open(&aad(id.index), sealed)
-            .map_err(|e| corrupt(e.to_string()))?;
+        let plain = self.sealer.open(&aad(id.index), sealed).map_err(|e| corrupt(e.to_string()))?;
         let payload: EntryPayload<_, _> = rmp_serde::from_slice(&plain)
             .map_err(|e| corrupt(format!("{e} (or a later release wrote it)")))?;
         Ok(Entry { log_id: id, payload })
@@ -427,14 +396,7 @@ impl RaftLogReader<C> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self
-            .shared
-            .inner
-            .lock()
-            .log()?
-            .log_state()
-            .vote()
-            .map(|vote| vote_from_wal(*vote)))
+        Ok(self.shared.inner.lock().log()?.log_state().vote().map(|vote| vote_from_wal(*vote)))
     }
 }
 
@@ -446,10 +408,7 @@ impl RaftLogStorage<C> for LogStore {
         let state = inner.log()?.log_state();
         let purged = state.purged().map(|id| from_wal(*id));
         let last = state.last().map(|id| from_wal(*id));
-        Ok(LogState {
-            last_log_id: last.max(purged),
-            last_purged_log_id: purged,
-        })
+        Ok(LogState { last_log_id: last.max(purged), last_purged_log_id: purged })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -473,14 +432,7 @@ impl RaftLogStorage<C> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self
-            .shared
-            .inner
-            .lock()
-            .log()?
-            .log_state()
-            .committed()
-            .map(|id| from_wal(*id)))
+        Ok(self.shared.inner.lock().log()?.log_state().committed().map(|id| from_wal(*id)))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
@@ -506,14 +458,7 @@ impl RaftLogStorage<C> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.as_ref().map_or(0, |id| id.index + 1);
-        let end = self
-            .shared
-            .inner
-            .lock()
-            .log()?
-            .log_state()
-            .last()
-            .map_or(0, |id| id.1 + 1);
+        let end = self.shared.inner.lock().log()?.log_state().last().map_or(0, |id| id.1 + 1);
         if from >= end {
             return Ok(());
         }

@@ -51,10 +51,7 @@ pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     files.iter().try_for_each(|path| {
         let bytes = read(path)?;
         match odd(path, &bytes, readable(&bytes)) {
-            Some(odd) => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("{}; {REJOIN}", odd.why),
-            )),
+            Some(odd) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}; {REJOIN}", odd.why))),
             None => Ok(()),
         }
     })
@@ -162,10 +159,7 @@ fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     let all = bytes.len();
     (at < all).then(|| UnreadableRecord {
         at,
-        why: format!(
-            "{} cannot be read at byte {at} of {all}: it is damaged",
-            path.display()
-        ),
+        why: format!("{} cannot be read at byte {at} of {all}: it is damaged", path.display()),
     })
 }
 

@@ -65,13 +65,7 @@ impl OnDisk {
     fn of(id: &LogId, vote: Option<WalVote>) -> OnDisk {
         let ((term, node), index) = to_wal(id);
         let crc32c = OnDisk::sum(term, node, index, vote);
-        OnDisk {
-            term,
-            node,
-            index,
-            vote,
-            crc32c,
-        }
+        OnDisk { term, node, index, vote, crc32c }
     }
 
     fn sum(term: u64, node: u64, index: u64, vote: Option<WalVote>) -> u32 {
@@ -106,17 +100,8 @@ impl DurableWatermark {
     }
 
     fn at(path: PathBuf, saved: DurablePosition) -> DurableWatermark {
-        let known = WatermarkState {
-            reached: saved,
-            saved,
-            cuts: 0,
-        };
-        DurableWatermark {
-            path,
-            state: Mutex::new(known),
-            writing: Mutex::new(()),
-            is_damaged: false,
-        }
+        let known = WatermarkState { reached: saved, saved, cuts: 0 };
+        DurableWatermark { path, state: Mutex::new(known), writing: Mutex::new(()), is_damaged: false }
     }
 
     fn parse(path: &Path, bytes: &[u8]) -> io::Result<DurablePosition> {
@@ -133,10 +118,7 @@ impl DurableWatermark {
                 read.crc32c
             )));
         }
-        Ok(DurablePosition {
-            last: Some(log_id(read.term, read.node, read.index)),
-            vote: read.vote,
-        })
+        Ok(DurablePosition { last: Some(log_id(read.term, read.node, read.index)), vote: read.vote })
     }
 
     /// Refuses a log that ends, or a vote that stands, before the mark.
@@ -179,10 +161,7 @@ impl DurableWatermark {
 
     /// The end that a flush which begins now will make durable.
     pub(crate) fn end(&self, last: Option<LogId>) -> LogEnd {
-        LogEnd {
-            last,
-            cuts: self.state.lock().cuts,
-        }
+        LogEnd { last, cuts: self.state.lock().cuts }
     }
 
     /// A flush is over. One that began before entries were cut off says nothing any more.
@@ -279,14 +258,8 @@ mod tests {
         mark.save().unwrap();
         let again = DurableWatermark::open(folder.path()).unwrap();
         assert!(again.check(Some(&log_id(2, 1, 12)), None).is_ok());
-        assert!(
-            again.check(Some(&log_id(1, 1, 30)), None).is_err(),
-            "an older term is not further"
-        );
-        assert!(
-            again.check(Some(&log_id(3, 1, 11)), None).is_err(),
-            "a newer term is not longer"
-        );
+        assert!(again.check(Some(&log_id(1, 1, 30)), None).is_err(), "an older term is not further");
+        assert!(again.check(Some(&log_id(3, 1, 11)), None).is_err(), "a newer term is not longer");
         assert!(again.check(None, None).is_err());
     }
 
@@ -316,10 +289,7 @@ mod tests {
         assert!(again.check(Some(&last), Some(&((3, 2), 0))).is_ok());
         assert!(again.check(Some(&last), Some(&((3, 2), 1))).is_ok());
         for forgotten in [None, Some(((2, 3), 1))] {
-            let error = again
-                .check(Some(&last), forgotten.as_ref())
-                .unwrap_err()
-                .to_string();
+            let error = again.check(Some(&last), forgotten.as_ref()).unwrap_err().to_string();
             assert!(error.contains("the last vote"), "{error}");
         }
     }

@@ -52,13 +52,8 @@ impl ArchiveStatuses {
     /// A node answered. A word is as old as its question; one that was overtaken is not heard.
     pub(crate) fn record_response(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
         // An older program does not say how far.
-        let upto = answer
-            .archive_whole
-            .then(|| answer.archive_whole_index.unwrap_or(u64::MAX));
-        let whole = upto.map(|upto| CompleteArchive {
-            upto,
-            lag: question.last_index.saturating_sub(upto),
-        });
+        let upto = answer.archive_whole.then(|| answer.archive_whole_index.unwrap_or(u64::MAX));
+        let whole = upto.map(|upto| CompleteArchive { upto, lag: question.last_index.saturating_sub(upto) });
         let mut reports = self.0.lock();
         let order_key = |question: &StatusPoll| (question.term, question.at);
         let is_newer = |last: &ArchiveReport| order_key(&last.question) <= order_key(&question);
@@ -79,9 +74,7 @@ impl ArchiveStatuses {
             question.term == term && now.saturating_duration_since(question.at) <= LATELY
         };
         let recent = reports.iter().filter(|(_, report)| counts(&report.question));
-        recent
-            .filter_map(|(id, report)| Some((*id, report.whole?)))
-            .collect()
+        recent.filter_map(|(id, report)| Some((*id, report.whole?))).collect()
     }
 }
 
@@ -97,8 +90,7 @@ impl IncompleteSince {
             true => self.0 = None,
             false => _ = self.0.get_or_insert(now),
         }
-        self.0
-            .is_some_and(|since| now.saturating_duration_since(since) >= NOBODY_MAX)
+        self.0.is_some_and(|since| now.saturating_duration_since(since) >= NOBODY_MAX)
     }
 }
 
@@ -116,19 +108,11 @@ mod tests {
     use super::*;
 
     fn lead_response(whole: bool, upto: Option<u64>) -> wire::LeadResponse {
-        wire::LeadResponse {
-            archive_whole: whole,
-            archive_whole_index: upto,
-            ..Default::default()
-        }
+        wire::LeadResponse { archive_whole: whole, archive_whole_index: upto, ..Default::default() }
     }
 
     fn status_poll(term: u64, at: Instant) -> StatusPoll {
-        StatusPoll {
-            term,
-            at,
-            last_index: 1000,
-        }
+        StatusPoll { term, at, last_index: 1000 }
     }
 
     #[test]
@@ -150,16 +134,9 @@ mod tests {
         let later = start + Duration::from_millis(100);
         wholes.record_response(2, status_poll(3, later), &lead_response(false, None));
         wholes.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
-        assert_eq!(
-            wholes.lately(3, later),
-            [].into(),
-            "it was whole before, and is not now"
-        );
+        assert_eq!(wholes.lately(3, later), [].into(), "it was whole before, and is not now");
         wholes.record_response(2, status_poll(3, later), &lead_response(true, None));
-        let older = CompleteArchive {
-            upto: u64::MAX,
-            lag: 0,
-        };
+        let older = CompleteArchive { upto: u64::MAX, lag: 0 };
         assert_eq!(wholes.lately(3, later), [(2, older)].into(), "an older program");
     }
 

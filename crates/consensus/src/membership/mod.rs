@@ -109,12 +109,8 @@ impl MembershipView {
         let Some(voters) = self.configs.first().filter(|_| is_settled) else {
             return Vec::new();
         };
-        let gone = voters
-            .iter()
-            .filter(|id| !state.nodes.contains_key(&NodeId(**id)));
-        gone.copied()
-            .filter(|id| !self.can_decide_without(voters, *id))
-            .collect()
+        let gone = voters.iter().filter(|id| !state.nodes.contains_key(&NodeId(**id)));
+        gone.copied().filter(|id| !self.can_decide_without(voters, *id)).collect()
     }
 
     /// Whether nothing was missing in a node's archive a moment ago, and nothing will be by a snapshot that is still to
@@ -165,27 +161,17 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
 /// The distinct sets of voters in the newest and in the committed membership. There are several during a change.
 pub(crate) fn voter_sets(metrics: &Metrics) -> BTreeSet<&BTreeSet<u64>> {
     let both = [&metrics.membership_config, &metrics.committed_membership_config];
-    both.into_iter()
-        .flat_map(|stored| stored.membership().get_joint_config())
-        .collect()
+    both.into_iter().flat_map(|stored| stored.membership().get_joint_config()).collect()
 }
 
 impl Consensus {
     /// Makes this node the first one of a new group.
     pub async fn initialize(&self, peer_address: &str) -> Result<(), Unavailable> {
-        if self
-            .raft()
-            .is_initialized()
-            .await
-            .map_err(|e| Unavailable::Broken(e.to_string()))?
-        {
+        if self.raft().is_initialized().await.map_err(|e| Unavailable::Broken(e.to_string()))? {
             return Ok(());
         }
         let members = BTreeMap::from([(self.node_id(), BasicNode::new(peer_address))]);
-        self.raft()
-            .initialize(members)
-            .await
-            .map_err(|error| Unavailable::Broken(error.to_string()))
+        self.raft().initialize(members).await.map_err(|error| Unavailable::Broken(error.to_string()))
     }
 
     /// Hands leadership to another voter.
@@ -271,9 +257,8 @@ impl Consensus {
         let membership = metrics.membership_config.membership();
         let replication = metrics.replication.into_iter().flatten();
         let last_index = metrics.last_log_index.unwrap_or_default();
-        let mut matched: BTreeMap<u64, u64> = replication
-            .filter_map(|(id, at)| at.map(|at| (id, at.index)))
-            .collect();
+        let mut matched: BTreeMap<u64, u64> =
+            replication.filter_map(|(id, at)| at.map(|at| (id, at.index))).collect();
         matched.remove(&self.node_id());
         let mut whole = self.wholes().lately(metrics.current_term, time::now());
         let own = self.own_whole().map(|upto| CompleteArchive { upto, lag: 0 });
@@ -357,10 +342,7 @@ impl Consensus {
             MembershipChange::RemoveLearner(id) => ChangeMembers::RemoveNodes([id].into()),
         };
         // A removed voter is not kept as a learner: its id is never used again.
-        raft.change_membership(change, false)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
+        raft.change_membership(change, false).await.map(drop).map_err(|error| error.to_string())
     }
 }
 
@@ -385,10 +367,7 @@ mod tests {
     }
 
     fn whole(upto: u64) -> CompleteArchive {
-        CompleteArchive {
-            upto,
-            lag: 1000 - upto,
-        }
+        CompleteArchive { upto, lag: 1000 - upto }
     }
 
     fn group(voters: &[u64], learners: &[u64], matched: &[(u64, u64)]) -> MembershipView {
@@ -425,10 +404,7 @@ mod tests {
         holed.whole.clear();
         assert_eq!(next_move(&roll(&[1, 2]), &holed), None);
         holed.whole.insert(2, whole(1000));
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &holed),
-            Some(MembershipChange::Promote(2))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &holed), Some(MembershipChange::Promote(2)));
     }
 
     #[test]
@@ -438,16 +414,9 @@ mod tests {
         assert_eq!(next_move(&roll(&[1, 2]), &group), None, "it had nothing yet");
         group.whole.insert(2, whole(950));
         group.purged = 960;
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &group),
-            None,
-            "what comes next is a snapshot"
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &group), None, "what comes next is a snapshot");
         group.purged = 950;
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &group),
-            Some(MembershipChange::Promote(2))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &group), Some(MembershipChange::Promote(2)));
     }
 
     #[test]
@@ -455,10 +424,7 @@ mod tests {
         let mut holed = group(&[1], &[2], &[(2, 1000)]);
         holed.whole.clear();
         holed.nobody_is_whole = true;
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &holed),
-            Some(MembershipChange::Promote(2))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &holed), Some(MembershipChange::Promote(2)));
         holed.matched.insert(2, 10);
         assert_eq!(next_move(&roll(&[1, 2]), &holed), None, "it lags all the same");
     }
@@ -469,14 +435,8 @@ mod tests {
             next_move(&roll(&[2]), &group(&[1, 2, 3], &[], &[])),
             Some(MembershipChange::RemoveVoter(3))
         );
-        assert_eq!(
-            next_move(&roll(&[2]), &group(&[1, 2], &[], &[])),
-            Some(MembershipChange::RemoveVoter(1))
-        );
-        assert_eq!(
-            next_move(&roll(&[1]), &group(&[1], &[9], &[])),
-            Some(MembershipChange::RemoveLearner(9))
-        );
+        assert_eq!(next_move(&roll(&[2]), &group(&[1, 2], &[], &[])), Some(MembershipChange::RemoveVoter(1)));
+        assert_eq!(next_move(&roll(&[1]), &group(&[1], &[9], &[])), Some(MembershipChange::RemoveLearner(9)));
         assert_eq!(next_move(&State::default(), &group(&[1], &[9], &[])), None);
     }
 
@@ -486,10 +446,7 @@ mod tests {
         assert_eq!(next_move(&roll(&[2]), &single), None, "node 2 is on its way");
         let ready = group(&[1], &[2], &[(2, 1000)]);
         assert_eq!(next_move(&roll(&[2]), &ready), Some(MembershipChange::Promote(2)));
-        assert_eq!(
-            next_move(&roll(&[2]), &group(&[1, 2], &[], &[])),
-            Some(MembershipChange::RemoveVoter(1))
-        );
+        assert_eq!(next_move(&roll(&[2]), &group(&[1, 2], &[], &[])), Some(MembershipChange::RemoveVoter(1)));
         assert_eq!(
             next_move(&roll(&[2]), &group(&[1], &[], &[])),
             Some(MembershipChange::AddLearner(2, "n2".into()))
@@ -501,20 +458,11 @@ mod tests {
         // Nodes 3, 4 and 5 are off the roll, and 4 and 5 are dead.
         let mut dead = group(&[1, 2, 3, 4, 5], &[], &[]);
         dead.well = [1, 2, 3].into();
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &dead),
-            Some(MembershipChange::RemoveVoter(4))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(4)));
         dead.configs = vec![[1, 2, 3, 5].into()];
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &dead),
-            Some(MembershipChange::RemoveVoter(5))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(5)));
         dead.configs = vec![[1, 2, 3].into()];
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &dead),
-            Some(MembershipChange::RemoveVoter(3))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(3)));
 
         // Without node 2 node 1 would wait for node 3 for ever.
         let mut needed = group(&[1, 2, 3], &[], &[]);
@@ -523,18 +471,12 @@ mod tests {
         assert_eq!(needed.needed(&roll(&[1, 3])), [2]);
         assert!(needed.needed(&roll(&[])).is_empty());
         needed.well.insert(3);
-        assert_eq!(
-            next_move(&roll(&[1, 3]), &needed),
-            Some(MembershipChange::RemoveVoter(2))
-        );
+        assert_eq!(next_move(&roll(&[1, 3]), &needed), Some(MembershipChange::RemoveVoter(2)));
         // Another one takes its place meanwhile.
         needed.well.remove(&3);
         needed.learners.insert(4);
         (needed.matched, needed.whole) = ([(4, 1000)].into(), [(4, whole(1000))].into());
-        assert_eq!(
-            next_move(&roll(&[1, 3, 4]), &needed),
-            Some(MembershipChange::Promote(4))
-        );
+        assert_eq!(next_move(&roll(&[1, 3, 4]), &needed), Some(MembershipChange::Promote(4)));
     }
 
     #[test]
@@ -542,19 +484,13 @@ mod tests {
         assert_eq!(next_move(&roll(&[2, 3, 4]), &group(&[2, 3], &[], &[])), None);
         let mut joint = group(&[1, 2], &[], &[]);
         joint.configs.push([2].into());
-        assert_eq!(
-            next_move(&roll(&[2]), &joint),
-            Some(MembershipChange::FinishJoint([2].into()))
-        );
+        assert_eq!(next_move(&roll(&[2]), &joint), Some(MembershipChange::FinishJoint([2].into())));
     }
 
     #[test]
     fn a_joint_configuration_is_finished_first() {
         let mut joint = group(&[1], &[], &[]);
         joint.configs.push([1, 2].into());
-        assert_eq!(
-            next_move(&roll(&[1, 2]), &joint),
-            Some(MembershipChange::FinishJoint([1, 2].into()))
-        );
+        assert_eq!(next_move(&roll(&[1, 2]), &joint), Some(MembershipChange::FinishJoint([1, 2].into())));
     }
 }

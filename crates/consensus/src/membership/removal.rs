@@ -43,12 +43,7 @@ pub enum RemovalBlocker {
         "without node {node} there would be {voters} voters and a quorum of {quorum}, but only {healthy} \
          of them are reachable and have disk space; all writes would fail"
     )]
-    NoQuorum {
-        node: u64,
-        voters: usize,
-        quorum: usize,
-        healthy: usize,
-    },
+    NoQuorum { node: u64, voters: usize, quorum: usize, healthy: usize },
 }
 
 /// Decides it. Force goes as far as the last voter, and no further.
@@ -66,12 +61,7 @@ pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalB
     let quorum = left / 2 + 1;
     let healthy = voters.healthy.iter().filter(|id| **id != node).count();
     if healthy < quorum && !force {
-        return Err(RemovalBlocker::NoQuorum {
-            node,
-            voters: left,
-            quorum,
-            healthy,
-        });
+        return Err(RemovalBlocker::NoQuorum { node, voters: left, quorum, healthy });
     }
     Ok(())
 }
@@ -141,11 +131,7 @@ impl Consensus {
         let voters = of.iter().flat_map(|config| config.voter_ids());
         let (all, being_removed): (BTreeSet<u64>, _) = voters.partition(on_roll);
         let healthy = all.iter().copied().filter(|id| self.is_well(*id)).collect();
-        Voters {
-            all,
-            healthy,
-            being_removed,
-        }
+        Voters { all, healthy, being_removed }
     }
 
     /// Whether a node can be counted on, as the leader sees it.
@@ -176,12 +162,7 @@ mod tests {
     fn a_dead_node_may_leave_and_a_live_one_that_is_needed_stays() {
         let group = voters(&[1, 2, 3], &[1, 2]);
         assert_eq!(may_leave(&group, 3, false), Ok(()));
-        let stays = RemovalBlocker::NoQuorum {
-            node: 2,
-            voters: 2,
-            quorum: 2,
-            healthy: 1,
-        };
+        let stays = RemovalBlocker::NoQuorum { node: 2, voters: 2, quorum: 2, healthy: 1 };
         assert_eq!(may_leave(&group, 2, false), Err(stays));
         assert_eq!(may_leave(&group, 2, true), Ok(()), "it was asked for twice");
         let whole = voters(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]);
@@ -195,10 +176,7 @@ mod tests {
         group.being_removed.insert(4);
         assert_eq!(
             may_leave(&group, 3, false),
-            Err(RemovalBlocker::AnotherLeaves {
-                node: 3,
-                being_removed: 4
-            })
+            Err(RemovalBlocker::AnotherLeaves { node: 3, being_removed: 4 })
         );
         assert_eq!(may_leave(&group, 4, false), Ok(()), "it was asked for twice");
         assert_eq!(may_leave(&group, 3, true), Ok(()));

@@ -45,10 +45,7 @@ pub(crate) struct PeerVersions(Arc<Mutex<BTreeMap<u64, VersionReport>>>);
 impl PeerVersions {
     /// A node told the leader, when it was asked at that time.
     pub(crate) fn record_response(&self, node: u64, answer: &wire::LeadResponse, at: Instant) {
-        let known = Versions {
-            min: answer.version_min,
-            max: answer.version_max,
-        };
+        let known = Versions { min: answer.version_min, max: answer.version_max };
         let version = answer.program.clone();
         self.keep(node, VersionReport { version, known, at });
     }
@@ -56,14 +53,9 @@ impl PeerVersions {
     /// The leader told at that time what it heard.
     pub(crate) fn merge_known(&self, all: Vec<wire::Known>, state: &State, at: Instant) {
         let on_the_roll = |one: &wire::Known| state.nodes.contains_key(&NodeId(one.node));
-        self.0
-            .lock()
-            .retain(|id, _| state.nodes.contains_key(&NodeId(*id)));
+        self.0.lock().retain(|id, _| state.nodes.contains_key(&NodeId(*id)));
         for one in all.into_iter().filter(on_the_roll) {
-            let known = Versions {
-                min: one.version_min,
-                max: one.version_max,
-            };
+            let known = Versions { min: one.version_min, max: one.version_max };
             let silence = Duration::from_millis(one.silence_ms.into());
             let Some(at) = at.checked_sub(silence) else {
                 continue;
@@ -87,25 +79,15 @@ impl Consensus {
     pub fn versions(&self) -> BTreeMap<u64, NodeVersion> {
         let reports = self.programs().0.lock().clone();
         let published = self.published();
-        let own = NodeVersion {
-            version: release::program(),
-            known: release::known(),
-            silence: Duration::ZERO,
-        };
+        let own =
+            NodeVersion { version: release::program(), known: release::known(), silence: Duration::ZERO };
         let others = reports
             .into_iter()
             .filter(|(id, _)| published.state.nodes.contains_key(&NodeId(*id)))
             .map(|(id, reports)| {
                 let silence = time::now().saturating_duration_since(reports.at);
                 let (version, known) = (reports.version, reports.known);
-                (
-                    id,
-                    NodeVersion {
-                        version,
-                        known,
-                        silence,
-                    },
-                )
+                (id, NodeVersion { version, known, silence })
             });
         others.chain([(self.node_id(), own)]).collect()
     }
@@ -123,10 +105,7 @@ impl Consensus {
 
     /// The same, for the others.
     pub(crate) fn known_to_tell(&self) -> Vec<wire::Known> {
-        let all = self
-            .versions()
-            .into_iter()
-            .filter(|(_, program)| program.silence <= LATELY);
+        let all = self.versions().into_iter().filter(|(_, program)| program.silence <= LATELY);
         all.map(|(node, program)| wire::Known {
             node,
             version_min: program.known.min,
@@ -143,14 +122,9 @@ impl Consensus {
             return Ok(());
         }
         version::check(state, command).map_err(|refusal| match refusal {
-            Refusal::ClusterVersionTooLow {
-                command, needs, is, ..
-            } => Refusal::ClusterVersionTooLow {
-                behind: self.behind(state, needs),
-                command,
-                needs,
-                is,
-            },
+            Refusal::ClusterVersionTooLow { command, needs, is, .. } => {
+                Refusal::ClusterVersionTooLow { behind: self.behind(state, needs), command, needs, is }
+            }
             other => other,
         })
     }
@@ -176,13 +150,7 @@ mod tests {
     use reeve_domain::state::Node;
 
     fn known(program: &str, silence_ms: u32) -> Vec<wire::Known> {
-        vec![wire::Known {
-            node: 2,
-            version_min: 1,
-            version_max: 1,
-            program: program.to_owned(),
-            silence_ms,
-        }]
+        vec![wire::Known { node: 2, version_min: 1, version_max: 1, program: program.to_owned(), silence_ms }]
     }
 
     fn roll() -> State {
@@ -193,10 +161,7 @@ mod tests {
             joined: Default::default(),
             successor: None,
         };
-        State {
-            nodes: [(NodeId(2), node)].into_iter().collect(),
-            ..State::default()
-        }
+        State { nodes: [(NodeId(2), node)].into_iter().collect(), ..State::default() }
     }
 
     #[test]
@@ -211,11 +176,7 @@ mod tests {
         programs.merge_known(known("0.2", 300), &roll(), ago(100));
         assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))));
         programs.merge_known(known("0.1", 0), &roll(), ago(500));
-        assert_eq!(
-            recorded(&programs),
-            Some(("0.2".to_owned(), ago(400))),
-            "that was said before"
-        );
+        assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))), "that was said before");
         programs.merge_known(known("0.3", 0), &roll(), ago(300));
         assert_eq!(recorded(&programs), Some(("0.3".to_owned(), ago(300))));
         programs.merge_known(known("0.4", 0), &State::default(), ago(0));

@@ -93,9 +93,7 @@ impl PeerChannels {
 
 pub(crate) fn pack<T: Serialize>(message: &T) -> Result<bytes::Bytes, tonic::Status> {
     let packed = rmp_serde::to_vec_named(message);
-    packed
-        .map(Into::into)
-        .map_err(|error| tonic::Status::internal(format!("cannot encode: {error}")))
+    packed.map(Into::into).map_err(|error| tonic::Status::internal(format!("cannot encode: {error}")))
 }
 
 pub(crate) fn unpack<T: DeserializeOwned>(body: &[u8]) -> Result<T, tonic::Status> {

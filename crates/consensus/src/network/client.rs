@@ -131,9 +131,7 @@ impl RaftNetworkV2<C> for PeerClient {
     ) -> RpcResult<AppendResult<C>> {
         let limit = option.hard_ttl().max(IDLE_MAX);
         self.call(RPCTypes::AppendEntries, limit, async {
-            let request = wire::AppendRequest {
-                envelope: self.links.envelope(self.target, &rpc)?,
-            };
+            let request = wire::AppendRequest { envelope: self.links.envelope(self.target, &rpc)? };
             let response: AppendResponse = unpack(&self.client().append(request).await?.into_inner().body)?;
             let result = response.into_result(&rpc);
             result
@@ -167,10 +165,7 @@ impl RaftNetworkV2<C> for PeerClient {
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, _option: RPCOption) -> RpcResult<VoteResponse<C>> {
         self.request_vote(rpc, |envelope, mut client| async move {
-            let answer = client
-                .pre_vote(wire::PreVoteRequest { envelope })
-                .await?
-                .into_inner();
+            let answer = client.pre_vote(wire::PreVoteRequest { envelope }).await?.into_inner();
             Ok((answer.body, answer.caller_held))
         })
         .await
@@ -234,9 +229,7 @@ impl RaftNetworkV2<C> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse> {
         self.call(RPCTypes::TransferLeader, option.hard_ttl(), async {
-            let request = wire::TransferLeaderRequest {
-                envelope: self.links.envelope(self.target, &rpc)?,
-            };
+            let request = wire::TransferLeaderRequest { envelope: self.links.envelope(self.target, &rpc)? };
             unpack(&self.client().transfer_leader(request).await?.into_inner().body)
         })
         .await
@@ -276,10 +269,7 @@ impl PeerClient {
 
     /// How much of this file the other node has already.
     async fn offset_of(&self, id: &[u8], envelope: Option<wire::Envelope>) -> Result<u64, String> {
-        let request = wire::SnapshotOffsetRequest {
-            envelope,
-            snapshot_id: id.to_vec().into(),
-        };
+        let request = wire::SnapshotOffsetRequest { envelope, snapshot_id: id.to_vec().into() };
         let mut client = self.client();
         match time::timeout(OFFSET_MAX, client.snapshot_offset(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().offset),
@@ -320,21 +310,14 @@ async fn feed(
         let Some(block) = block? else { break };
         let len = block.len() as u64;
         if offset >= from {
-            let request = wire::InstallSnapshotRequest {
-                offset,
-                block: block.into(),
-                ..Default::default()
-            };
+            let request = wire::InstallSnapshotRequest { offset, block: block.into(), ..Default::default() };
             sender.send(request).await.map_err(gone)?;
         }
         taken.fetch_add(1, Ordering::Relaxed);
         offset += len;
     }
-    let request = wire::InstallSnapshotRequest {
-        offset,
-        sha256: sum.finalize().to_vec().into(),
-        ..Default::default()
-    };
+    let request =
+        wire::InstallSnapshotRequest { offset, sha256: sum.finalize().to_vec().into(), ..Default::default() };
     sender.send(request).await.map_err(gone)
 }
 

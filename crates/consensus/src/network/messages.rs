@@ -29,10 +29,9 @@ impl AppendResponse {
         Some(match self {
             AppendResponse::Success => Ok(request.last_log_id()),
             AppendResponse::PartialSuccess(last) => Ok(last),
-            AppendResponse::Conflict => Err(AppendError::Conflict {
-                log_id: request.prev_log_id?,
-                hint: None,
-            }),
+            AppendResponse::Conflict => {
+                Err(AppendError::Conflict { log_id: request.prev_log_id?, hint: None })
+            }
             AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
     }
@@ -87,15 +86,10 @@ mod tests {
             })
         };
         assert!(sent(Some(own)).leadership_transfer && !sent(None).leadership_transfer);
-        let of_older_node = VoteMessage {
-            leadership_transfer: true,
-            ..sent(None)
-        };
-        for (message, from) in [
-            (of_older_node, Some(own)),
-            (sent(Some(other)), Some(other)),
-            (sent(None), None),
-        ] {
+        let of_older_node = VoteMessage { leadership_transfer: true, ..sent(None) };
+        for (message, from) in
+            [(of_older_node, Some(own)), (sent(Some(other)), Some(other)), (sent(None), None)]
+        {
             assert_eq!(message.into_request(Some(own)).leadership_transfer_from, from);
         }
     }

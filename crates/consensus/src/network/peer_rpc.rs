@@ -20,10 +20,7 @@ impl Consensus {
                 return self.0.handlers.ask(question).await.map_err(Unavailable::Broken);
             }
             let mut leadership = self.leadership();
-            let leader = leadership
-                .borrow_and_update()
-                .leader
-                .ok_or(Unavailable::NoLeader)?;
+            let leader = leadership.borrow_and_update().leader.ok_or(Unavailable::NoLeader)?;
             let address = self.address_of(leader).ok_or(Unavailable::NoLeader)?;
             let mut client = self.0.links.client(leader, &address, ChannelKind::Forward);
             let envelope = Some(self.0.links.envelope_of(leader, question));

@@ -38,12 +38,8 @@ where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
     let (queue, queued) = mpsc::channel(QUEUE);
-    let mut outbound = Outbound {
-        links,
-        target,
-        open: Some((input, queue)),
-        pending: PendingResponses::new(time::now()),
-    };
+    let mut outbound =
+        Outbound { links, target, open: Some((input, queue)), pending: PendingResponses::new(time::now()) };
     let opening = client.append_stream(ReceiverStream::new(queued));
     let mut opening = pin!(time::timeout(IDLE_MAX, opening));
     // What follows does not wait for the other node's first word; nor does the end of a stream of one request.

@@ -111,9 +111,7 @@ impl PeerServer {
         let spiffe = peer.and_then(|p| p.spiffe.as_ref());
         let is_shown = matches!(spiffe.map(|id| id.kind()), Some(Kind::Node(id)) if *id == envelope.from);
         if self.check_identity && !is_shown {
-            return Err(Status::permission_denied(
-                "the certificate does not belong to the sending node",
-            ));
+            return Err(Status::permission_denied("the certificate does not belong to the sending node"));
         }
         let by_vote = by != RequiredCaller::Roll && !Mutant::DenyByRoll.is_planted();
         let leads = || {
@@ -145,18 +143,9 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendResponse>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Member,
-        )?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let entries = self.admit(&body)?;
-        let answer = self
-            .consensus
-            .raft()
-            .append_entries(entries)
-            .await
-            .map_err(fatal)?;
+        let answer = self.consensus.raft().append_entries(entries).await.map_err(fatal)?;
         if answer.is_ok() && (self.consensus.0.flushing_for)().is_some_and(|age| age > STALLED_FLUSH) {
             return Err(Status::unavailable("the disk of this node has stalled"));
         }
@@ -200,11 +189,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Member,
-        )?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let caller_held = self.held_by(request.get_ref().envelope.as_ref());
         let request = self.vote_request(&body).await?;
         let answer = self.consensus.raft().vote(request).await.map_err(fatal)?;
@@ -216,11 +201,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::PreVoteRequest>,
     ) -> Result<Response<wire::PreVoteResponse>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Member,
-        )?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let caller_held = self.held_by(request.get_ref().envelope.as_ref());
         let answer = self
             .consensus
@@ -236,20 +217,9 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Leader,
-        )?;
-        let answer = self
-            .consensus
-            .raft()
-            .handle_transfer_leader(unpack(&body)?)
-            .await
-            .map_err(fatal)?;
-        Ok(Response::new(wire::TransferLeaderResponse {
-            body: pack(&answer)?,
-        }))
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Leader)?;
+        let answer = self.consensus.raft().handle_transfer_leader(unpack(&body)?).await.map_err(fatal)?;
+        Ok(Response::new(wire::TransferLeaderResponse { body: pack(&answer)? }))
     }
 
     async fn install_snapshot(
@@ -258,20 +228,12 @@ impl PeerService for PeerServer {
     ) -> Result<Response<wire::InstallSnapshotResponse>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
         let mut inbound = request.into_inner();
-        let first = inbound
-            .message()
-            .await?
-            .ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
-        let envelope = first
-            .envelope
-            .ok_or_else(|| Status::invalid_argument("no envelope"))?;
+        let first = inbound.message().await?.ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
+        let envelope = first.envelope.ok_or_else(|| Status::invalid_argument("no envelope"))?;
         self.check(&envelope, peer.as_ref(), RequiredCaller::Member)?;
         let (vote, which) = self.which(&envelope, first.snapshot_id)?;
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let (incoming, store) = (
-            self.consensus.incoming().clone(),
-            self.consensus.snapshots().clone(),
-        );
+        let (incoming, store) = (self.consensus.incoming().clone(), self.consensus.snapshots().clone());
         let (raft, meta) = (self.consensus.raft().clone(), which.meta.clone());
         // A task of its own: when the caller is gone, this call is dropped, and what has come must be kept.
         self.consensus.spawn(async move {
@@ -286,20 +248,14 @@ impl PeerService for PeerServer {
             let _ = answer.send(installed);
         });
         let installed = answered.await.map_err(|_| fatal("this node is stopping"))??;
-        Ok(Response::new(wire::InstallSnapshotResponse {
-            body: pack(&installed)?,
-        }))
+        Ok(Response::new(wire::InstallSnapshotResponse { body: pack(&installed)? }))
     }
 
     async fn snapshot_offset(
         &self,
         request: Request<wire::SnapshotOffsetRequest>,
     ) -> Result<Response<wire::SnapshotOffsetResponse>, Status> {
-        self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Member,
-        )?;
+        self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let message = request.into_inner();
         let envelope = message.envelope.unwrap_or_default();
         let (_, which) = self.which(&envelope, message.snapshot_id)?;
@@ -315,10 +271,7 @@ impl PeerService for PeerServer {
         let body = self.open(&request, envelope, RequiredCaller::Roll)?;
         // An older program does not say its vote.
         let reported = envelope.zip(unpack(&body).ok());
-        let witness = reported.map(|(envelope, vote)| FollowerConfirmation {
-            node: envelope.from,
-            vote,
-        });
+        let witness = reported.map(|(envelope, vote)| FollowerConfirmation { node: envelope.from, vote });
         let index = self.consensus.read_index_for(witness).await.map_err(fatal)?;
         let caller_held = self.held_by(envelope);
         Ok(Response::new(wire::ReadIndexResponse { index, caller_held }))
@@ -328,11 +281,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeResponse>, Status> {
-        self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Roll,
-        )?;
+        self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
         let proposals = request.into_inner().entries.into_iter().map(|bytes| async move {
             // One that cannot be read is tried again alone; the others have nothing to do with it.
             let verdict = match proposal::decode(&bytes) {
@@ -350,11 +299,7 @@ impl PeerService for PeerServer {
     }
 
     async fn ask(&self, request: Request<wire::AskRequest>) -> Result<Response<wire::AskResponse>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Roll,
-        )?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
         if !self.consensus.is_leader() {
             return Err(Status::unavailable("this node is not the leader"));
         }
@@ -367,11 +312,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::LeadRequest>,
     ) -> Result<Response<wire::LeadResponse>, Status> {
-        self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Member,
-        )?;
+        self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Member)?;
         let mut message = request.into_inner();
         self.consensus.freshness().record_contact(
             message.term,
@@ -385,8 +326,7 @@ impl PeerService for PeerServer {
             self.consensus.programs().merge_known(known, &published.state, at);
             self.consensus.hear_differed(message.differed_age_ms, at);
             // Either can end a node for good.
-            self.consensus
-                .hear_compare(message.compare_index, message.odd_index);
+            self.consensus.hear_compare(message.compare_index, message.odd_index);
             self.consensus.hear_held(&message.held, message.committed_index);
         }
         let own = self.consensus.compare().own();
@@ -415,16 +355,10 @@ impl PeerService for PeerServer {
         &self,
         request: Request<wire::FetchArchiveRequest>,
     ) -> Result<Response<Self::FetchArchiveStream>, Status> {
-        let body = self.open(
-            &request,
-            request.get_ref().envelope.as_ref(),
-            RequiredCaller::Roll,
-        )?;
+        let body = self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
         let handler: Arc<dyn crate::PeerHandlers> = self.consensus.handlers();
         let found = handler.fetch_archive(body).await.map_err(fatal)?;
-        let answers = found
-            .into_iter()
-            .map(|body| Ok(wire::FetchArchiveResponse { body }));
+        let answers = found.into_iter().map(|body| Ok(wire::FetchArchiveResponse { body }));
         Ok(Response::new(Box::pin(futures::stream::iter(answers))))
     }
 }

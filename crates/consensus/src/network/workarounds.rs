@@ -16,9 +16,7 @@ pub(crate) async fn install(
 ) -> Result<SnapshotResponse<C>, RaftError<C>> {
     let last = snapshot.meta.last_log_id;
     if let Some(last) = last.filter(|_| !Mutant::KeepLaterTail.is_planted()) {
-        raft.append_entries(beat(vote, Some(last), Some(last)))
-            .await?
-            .ok();
+        raft.append_entries(beat(vote, Some(last), Some(last))).await?.ok();
         cut_later_tail(raft, vote, last).await?;
     }
     Ok(raft.install_full_snapshot(vote, snapshot).await?)
@@ -46,10 +44,5 @@ async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), Raft
 /// A request without entries, in the leader's name. A rejection needs no handling: it is expected, or the
 /// snapshot gets it too.
 fn beat(vote: Vote, previous: Option<LogId>, committed: Option<LogId>) -> AppendEntriesRequest<C> {
-    AppendEntriesRequest {
-        vote,
-        prev_log_id: previous,
-        entries: Vec::new(),
-        leader_commit: committed,
-    }
+    AppendEntriesRequest { vote, prev_log_id: previous, entries: Vec::new(), leader_commit: committed }
 }

@@ -33,10 +33,7 @@ impl InFlightRequests {
         let hash = self.hash(entry);
         let mut written = self.0.written.lock();
         if written.term != term {
-            *written = TermRequests {
-                term,
-                requests: HashSet::new(),
-            };
+            *written = TermRequests { term, requests: HashSet::new() };
         }
         written.requests.insert(hash);
     }
@@ -86,14 +83,9 @@ mod tests {
             actor: Actor::Principal(who.to_owned()),
             principal_rev: 1,
             policy_rev: 1,
-            request: id.map(|id| Key {
-                id: RequestId::parse(id).unwrap(),
-                hash: [7; 32],
-            }),
+            request: id.map(|id| Key { id: RequestId::parse(id).unwrap(), hash: [7; 32] }),
             seed: Seed::default(),
-            command: Command::RevokePrincipal {
-                principal: "x".to_owned(),
-            },
+            command: Command::RevokePrincipal { principal: "x".to_owned() },
         }
     }
 
@@ -103,16 +95,10 @@ mod tests {
         let (one, other) = (entry("ann", Some("r-1")), entry("ann", Some("r-2")));
         under_way.write(3, &one);
         assert!(under_way.holds(&one) && !under_way.holds(&other));
-        assert!(
-            !under_way.holds(&entry("ben", Some("r-1"))),
-            "another's of the same name"
-        );
+        assert!(!under_way.holds(&entry("ben", Some("r-1"))), "another's of the same name");
         assert!(!under_way.holds(&entry("ann", None)));
         under_way.write(3, &entry("ann", None));
-        assert!(
-            under_way.holds(&entry("ann", None)),
-            "without a name it is what it says"
-        );
+        assert!(under_way.holds(&entry("ann", None)), "without a name it is what it says");
         under_way.write(3, &other);
         let hash = under_way.hash_if_any(&one);
         under_way.settled(hash.into_iter());

@@ -131,9 +131,7 @@ async fn send(consensus: &Consensus, batch: Vec<QueuedProposal>) {
     };
     let mut results = results.unwrap_or_default().into_iter();
     for answer in answers {
-        let verdict = results
-            .next()
-            .and_then(|bytes| proposal::decode_decision(&bytes).ok());
+        let verdict = results.next().and_then(|bytes| proposal::decode_decision(&bytes).ok());
         // Whoever asked may have reached its deadline.
         drop(answer.send(verdict));
     }
@@ -194,10 +192,7 @@ impl Consensus {
     }
 
     pub(crate) fn refused(&self, refusal: Refusal) -> Committed {
-        Committed {
-            revision: self.published().state.revision,
-            outcome: Err(refusal),
-        }
+        Committed { revision: self.published().state.revision, outcome: Err(refusal) }
     }
 
     /// Packs it once, and only when it has to travel.
@@ -240,10 +235,7 @@ impl Consensus {
         // Looked at behind that: what is under way no longer is in it.
         let published = self.published();
         let requests = &published.state.requests;
-        let known = entry
-            .request
-            .as_ref()
-            .and_then(|key| requests.recall(entry.actor.name(), key));
+        let known = entry.request.as_ref().and_then(|key| requests.recall(entry.actor.name(), key));
         match known {
             Some(Ok(known)) => LeaderDecision::Committed(Committed {
                 revision: known.revision,
@@ -315,10 +307,8 @@ mod tests {
 
     #[test]
     fn a_batch_is_what_fits_in_one_message_and_never_nothing() {
-        let queued = |bytes: usize| QueuedProposal {
-            bytes: vec![0; bytes].into(),
-            answer: oneshot::channel().0,
-        };
+        let queued =
+            |bytes: usize| QueuedProposal { bytes: vec![0; bytes].into(), answer: oneshot::channel().0 };
         let half = BATCH_BYTES_MAX / 2;
         assert_eq!(fitting(&[queued(half), queued(half), queued(1)]), 2);
         assert_eq!(fitting(&[queued(BATCH_BYTES_MAX + 1), queued(1)]), 1);

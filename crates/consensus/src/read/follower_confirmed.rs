@@ -45,9 +45,7 @@ impl Consensus {
             let is_confirmed =
                 witness.confirms(vote, group.get_joint_config()) || Mutant::BelieveWitness.is_planted();
             // Until an entry of its own is committed, a leader may lack what the one before it acknowledged.
-            let settled = state
-                .cluster_committed()
-                .filter(|id| *id.committed_leader_id() == vote.leader_id);
+            let settled = state.cluster_committed().filter(|id| *id.committed_leader_id() == vote.leader_id);
             let leads = state.server_state == ServerState::Leader;
             settled.filter(|_| leads && is_confirmed).map(|id| id.index)
         });
@@ -74,10 +72,7 @@ mod tests {
         assert!(!confirms(4, vote, &[&[1, 2, 3]]), "a learner");
         assert!(!confirms(1, vote, &[&[1, 2, 3]]), "the leader counts once");
         assert!(!confirms(2, vote, &[&[2, 3, 4]]), "a leader that was let go");
-        assert!(
-            !confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]),
-            "of the old group only"
-        );
+        assert!(!confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]), "of the old group only");
         assert!(!confirms(2, vote, &[]));
     }
 

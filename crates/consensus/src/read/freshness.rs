@@ -133,20 +133,10 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(freshness.staleness_at(10, at(0)), None);
         freshness.record_contact_at(1, 10, 50, at(0));
-        assert_eq!(
-            freshness.staleness_at(10, at(100)),
-            Some(Duration::from_millis(150))
-        );
-        assert_eq!(
-            freshness.staleness_at(9, at(100)),
-            None,
-            "it has not applied what the leader spoke of"
-        );
+        assert_eq!(freshness.staleness_at(10, at(100)), Some(Duration::from_millis(150)));
+        assert_eq!(freshness.staleness_at(9, at(100)), None, "it has not applied what the leader spoke of");
         freshness.record_contact_at(1, 20, 0, at(100));
-        assert_eq!(
-            freshness.staleness_at(10, at(100)),
-            Some(Duration::from_millis(150))
-        );
+        assert_eq!(freshness.staleness_at(10, at(100)), Some(Duration::from_millis(150)));
         assert_eq!(freshness.staleness_at(20, at(100)), Some(Duration::ZERO));
         freshness.record_contact_at(0, 99, 0, at(200));
         assert_eq!(
@@ -167,16 +157,8 @@ mod tests {
         assert_eq!(kept(), 1);
         freshness.record_contact_at(1, 12, 0, at(200));
         freshness.record_contact_at(1, 12, 400, at(300));
-        assert_eq!(
-            kept(),
-            3,
-            "one that is behind may need the first, and the last says less"
-        );
-        let age = |applied| {
-            freshness
-                .staleness_at(applied, at(1_000))
-                .map(|age| age.as_millis())
-        };
+        assert_eq!(kept(), 3, "one that is behind may need the first, and the last says less");
+        let age = |applied| freshness.staleness_at(applied, at(1_000)).map(|age| age.as_millis());
         assert_eq!([9, 10, 12].map(age), [None, Some(950), Some(800)]);
     }
 
@@ -189,10 +171,7 @@ mod tests {
         for (index, sent_ms) in [(10, 500), (11, 100), (12, 200)] {
             freshness.record_contact_at(1, index, 0, at(sent_ms));
         }
-        assert_eq!(
-            freshness.staleness_at(12, at(600)),
-            Some(Duration::from_millis(100))
-        );
+        assert_eq!(freshness.staleness_at(12, at(600)), Some(Duration::from_millis(100)));
     }
 
     #[test]

@@ -132,15 +132,9 @@ impl Consensus {
                 ReadConsistency::Linearizable if Mutant::ReadWithoutIndex.is_planted() => Ok(self.view(None)),
                 ReadConsistency::Linearizable => {
                     let linearize = self.linearize();
-                    time::timeout_at(deadline, linearize)
-                        .await
-                        .map_err(|_| Unavailable::NoLeader)?;
+                    time::timeout_at(deadline, linearize).await.map_err(|_| Unavailable::NoLeader)?;
                     let published = self.published();
-                    Ok(ReadView {
-                        published,
-                        staleness: Some(Duration::ZERO),
-                        stale: false,
-                    })
+                    Ok(ReadView { published, staleness: Some(Duration::ZERO), stale: false })
                 }
             }
         })
@@ -164,14 +158,9 @@ impl Consensus {
         // The leader hears itself, too: what it said a moment ago holds while newer entries are being applied.
         let lead = self.leadership().borrow().clone();
         let applied = view.applied_index;
-        let own = lead
-            .commit_status()
-            .filter(|status| status.committed_index <= applied);
+        let own = lead.commit_status().filter(|status| status.committed_index <= applied);
         let from_leader = self.freshness().staleness(applied);
-        own.map(|status| status.quorum_age)
-            .into_iter()
-            .chain(from_leader)
-            .min()
+        own.map(|status| status.quorum_age).into_iter().chain(from_leader).min()
     }
 
     fn view(&self, max: Option<Duration>) -> ReadView {
@@ -179,11 +168,7 @@ impl Consensus {
         let published = self.published();
         let staleness = self.age_of(&published);
         let stale = staleness.is_none_or(|age| max.is_some_and(|max| age > max));
-        ReadView {
-            published,
-            staleness,
-            stale,
-        }
+        ReadView { published, staleness, stale }
     }
 
     async fn linearize(&self) {
@@ -201,11 +186,7 @@ impl Consensus {
     /// One question to the leader for all who wait.
     async fn round(&self) -> Option<u64> {
         if self.is_leader() {
-            let linearizer = self
-                .raft()
-                .get_read_linearizer(ReadPolicy::ReadIndex)
-                .await
-                .ok()?;
+            let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
             return Some(linearizer.read_log_id().log_id().index);
         }
         let mut leadership = self.leadership();

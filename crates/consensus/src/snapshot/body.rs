@@ -51,10 +51,7 @@ pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
     if version < version::PIECES {
         return codec::write(state, to);
     }
-    let head = Head {
-        pieces: LAYOUT,
-        cluster: PartialCluster { version },
-    };
+    let head = Head { pieces: LAYOUT, cluster: PartialCluster { version } };
     rmp_serde::encode::write_named(to, &head).map_err(io::Error::other)?;
     let mut bytes = Vec::new();
     for piece in pieces::of(state) {

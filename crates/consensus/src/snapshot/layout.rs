@@ -30,16 +30,10 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const SUM_BYTES: u64 = 32;
 
 pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("snapshot {} is damaged: {what}", path.display()),
-    )
+    io::Error::new(io::ErrorKind::InvalidData, format!("snapshot {} is damaged: {what}", path.display()))
 }
 
 pub(super) fn is_damage(error: &io::Error) -> bool {
-    let is_odd = matches!(
-        error.kind(),
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
-    );
+    let is_odd = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
     is_odd || error.raw_os_error() == Some(EIO)
 }

@@ -217,10 +217,7 @@ impl SnapshotStore {
     /// place of nothing at all a leader could send nothing.
     fn keep_evidence(&self, path: &Path, why: &io::Error) -> io::Result<()> {
         let aside = evidence_of(path);
-        self.damages.found(
-            DataDirPart::Snapshots,
-            format!("{why}; it is kept as {}", aside.display()),
-        );
+        self.damages.found(DataDirPart::Snapshots, format!("{why}; it is kept as {}", aside.display()));
         if let Err(error) = files::restrict(path) {
             warn!(%error, "cannot restrict access to the file that was set aside");
         }

@@ -45,10 +45,7 @@ impl Readers {
     /// Comes before the file is opened: whoever takes it away has taken its name first, and looks here then.
     pub(super) fn begin(&self, path: &Path) -> ReaderGuard {
         self.0.lock().entry(path.to_owned()).or_default().readers += 1;
-        ReaderGuard {
-            readers: self.clone(),
-            path: path.to_owned(),
-        }
+        ReaderGuard { readers: self.clone(), path: path.to_owned() }
     }
 
     #[cfg(test)]

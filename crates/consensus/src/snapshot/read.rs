@@ -87,16 +87,11 @@ impl Reader {
         let mut sealed = vec![0; len];
         self.from.read_exact(&mut sealed)?;
         if crc32c::crc32c(&sealed) != sum {
-            return Err(damaged(
-                &self.path,
-                &format!("block {} fails its checksum", self.blocks),
-            ));
+            return Err(damaged(&self.path, &format!("block {} fails its checksum", self.blocks)));
         }
         let aad = format!("snapshot/{}", self.blocks);
-        let plain = self
-            .sealer
-            .open(aad.as_bytes(), &sealed)
-            .map_err(|e| damaged(&self.path, &e.to_string()))?;
+        let plain =
+            self.sealer.open(aad.as_bytes(), &sealed).map_err(|e| damaged(&self.path, &e.to_string()))?;
         self.blocks += 1;
         Ok(Some(plain))
     }
@@ -142,10 +137,7 @@ fn read_header(store: &SnapshotStore, path: &Path, from: &mut impl Read) -> io::
     }
     let mut header = vec![0; len];
     from.read_exact(&mut header)?;
-    let header = store
-        .sealer
-        .open(b"snapshot/header", &header)
-        .map_err(|e| damaged(path, &e.to_string()))?;
+    let header = store.sealer.open(b"snapshot/header", &header).map_err(|e| damaged(path, &e.to_string()))?;
     let header: Header = rmp_serde::from_slice(&header).map_err(|e| damaged(path, &e.to_string()))?;
     if header.format != FORMAT || header.cluster != store.cluster {
         return Err(damaged(path, "it has another cluster's name or another format"));
@@ -166,9 +158,8 @@ pub(super) fn check_sum(
     mut rest: impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<[u8; SUM_BYTES as usize]> {
     let len = fs::metadata(path)?.len();
-    let mut left = len
-        .checked_sub(SUM_BYTES)
-        .ok_or_else(|| damaged(path, &format!("it is too short, {len} bytes")))?;
+    let mut left =
+        len.checked_sub(SUM_BYTES).ok_or_else(|| damaged(path, &format!("it is too short, {len} bytes")))?;
     let mut from = File::open(path)?;
     let (mut sum, mut piece) = (Context::new(&SHA256), vec![0; BLOCK_BYTES_MAX]);
     while left > 0 {
@@ -202,10 +193,7 @@ fn damage_location(store: &SnapshotStore, path: &Path) -> io::Result<String> {
     let mut at = begins + number(MAGIC.len()).unwrap_or(body.len());
     let opens = |header: &[u8]| store.sealer.open(b"snapshot/header", header).is_ok();
     if !body.get(begins..at).is_some_and(opens) {
-        return Ok(format!(
-            "from byte {} on: its header cannot be decrypted",
-            MAGIC.len()
-        ));
+        return Ok(format!("from byte {} on: its header cannot be decrypted", MAGIC.len()));
     }
     for block in 0.. {
         let Some(len) = number(at) else {

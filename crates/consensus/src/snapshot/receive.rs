@@ -147,10 +147,7 @@ impl SnapshotReceiver {
     async fn acquire_slot(&self) -> SlotGuard {
         let is_over = CancellationToken::new();
         std::mem::replace(&mut *self.current_transfer.lock(), is_over.clone()).cancel();
-        SlotGuard {
-            slot: self.slot.clone().lock_owned().await,
-            is_over,
-        }
+        SlotGuard { slot: self.slot.clone().lock_owned().await, is_over }
     }
 
     /// Keeps what has come, for a while.

@@ -30,31 +30,15 @@ impl SnapshotStore {
         // One may come from the leader while this node writes its own: each draft has its own name.
         let number = self.drafts.fetch_add(1, Ordering::Relaxed);
         let draft = Draft(self.path_of(meta).with_extension(format!("{number}.tmp")));
-        let mut out = HashingWriter {
-            to: BufWriter::new(self.file_for(&draft.0)?),
-            sum: Context::new(&SHA256),
-        };
-        let header = Header {
-            format: FORMAT,
-            cluster: self.cluster.clone(),
-            meta: meta.clone(),
-        };
+        let mut out =
+            HashingWriter { to: BufWriter::new(self.file_for(&draft.0)?), sum: Context::new(&SHA256) };
+        let header = Header { format: FORMAT, cluster: self.cluster.clone(), meta: meta.clone() };
         let header = rmp_serde::to_vec_named(&header).map_err(io::Error::other)?;
-        let header = self
-            .sealer
-            .seal(b"snapshot/header", &header)
-            .map_err(io::Error::other)?;
+        let header = self.sealer.seal(b"snapshot/header", &header).map_err(io::Error::other)?;
         out.write_all(MAGIC)?;
         out.write_all(&(header.len() as u32).to_be_bytes())?;
         out.write_all(&header)?;
-        Ok(Writer {
-            sealer: self.sealer.clone(),
-            out,
-            draft,
-            block: Vec::new(),
-            blocks: 0,
-            unsynced: 0,
-        })
+        Ok(Writer { sealer: self.sealer.clone(), out, draft, block: Vec::new(), blocks: 0, unsynced: 0 })
     }
 }
 
@@ -115,10 +99,7 @@ impl Writer {
             return Ok(());
         }
         let aad = format!("snapshot/{}", self.blocks);
-        let sealed = self
-            .sealer
-            .seal(aad.as_bytes(), &self.block)
-            .map_err(io::Error::other)?;
+        let sealed = self.sealer.seal(aad.as_bytes(), &self.block).map_err(io::Error::other)?;
         self.out.write_all(&(sealed.len() as u32).to_be_bytes())?;
         self.out.write_all(&crc32c::crc32c(&sealed).to_be_bytes())?;
         self.out.write_all(&sealed)?;
@@ -150,10 +131,7 @@ impl Writer {
         self.out.to.flush()?;
         end_here(self.out.to.get_ref())?;
         self.out.to.get_ref().sync_all()?;
-        Ok(SnapshotFile {
-            path: self.draft.0.clone(),
-            _draft: Some(Arc::new(self.draft)),
-        })
+        Ok(SnapshotFile { path: self.draft.0.clone(), _draft: Some(Arc::new(self.draft)) })
     }
 }
 

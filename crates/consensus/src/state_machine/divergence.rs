@@ -133,9 +133,7 @@ impl DivergenceCheck {
                 *inner.own.lock() = Some(StateHash { index, hash });
             }
         };
-        std::thread::Builder::new()
-            .name("compare".to_owned())
-            .spawn(work)?;
+        std::thread::Builder::new().name("compare".to_owned()).spawn(work)?;
         Ok(compare)
     }
 
@@ -215,10 +213,7 @@ pub(crate) fn check(folder: &Path) -> io::Result<()> {
     match std::fs::read(&file) {
         Ok(text) => {
             let text = String::from_utf8_lossy(&text);
-            let why = format!(
-                "{} prevents this node from starting: {text}; {REJOIN}",
-                file.display()
-            );
+            let why = format!("{} prevents this node from starting: {text}; {REJOIN}", file.display());
             Err(io::Error::new(io::ErrorKind::InvalidData, why))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -307,11 +302,9 @@ impl Consensus {
             DivergenceOutcome::Same => {
                 tracing::debug!(index, nodes = answers.len(), "the nodes' states match")
             }
-            DivergenceOutcome::Torn => tracing::error!(
-                index,
-                ?answers,
-                "the nodes' states differ, and no majority agrees on one"
-            ),
+            DivergenceOutcome::Torn => {
+                tracing::error!(index, ?answers, "the nodes' states differ, and no majority agrees on one")
+            }
             DivergenceOutcome::Odd(nodes) => {
                 tracing::error!(
                     index,
@@ -332,10 +325,7 @@ impl Consensus {
     }
 
     fn own_hash(&self, index: u64) -> Option<Hash> {
-        self.compare()
-            .own()
-            .filter(|mark| mark.index == index)
-            .map(|mark| mark.hash)
+        self.compare().own().filter(|mark| mark.index == index).map(|mark| mark.hash)
     }
 
     /// What is known of the voters at an index.
@@ -387,24 +377,11 @@ mod tests {
 
     #[test]
     fn the_odd_one_is_who_differs_from_a_majority() {
-        assert_eq!(
-            compare_hashes(&answers(&[(1, 7), (2, 7), (3, 7)]), 3),
-            DivergenceOutcome::Same
-        );
+        assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 7), (3, 7)]), 3), DivergenceOutcome::Same);
         assert_eq!(compare_hashes(&answers(&[(1, 7)]), 3), DivergenceOutcome::Same);
-        assert_eq!(
-            compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 3),
-            DivergenceOutcome::Odd(vec![2])
-        );
-        assert_eq!(
-            compare_hashes(&answers(&[(1, 7), (2, 8)]), 3),
-            DivergenceOutcome::Torn,
-            "one is silent"
-        );
-        assert_eq!(
-            compare_hashes(&answers(&[(1, 7), (2, 8), (3, 9)]), 3),
-            DivergenceOutcome::Torn
-        );
+        assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 3), DivergenceOutcome::Odd(vec![2]));
+        assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8)]), 3), DivergenceOutcome::Torn, "one is silent");
+        assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8), (3, 9)]), 3), DivergenceOutcome::Torn);
         let five = answers(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)]);
         assert_eq!(compare_hashes(&five, 5), DivergenceOutcome::Odd(vec![2, 5]));
         assert_eq!(

@@ -56,17 +56,11 @@ pub(crate) struct AppliedProgress {
 
 impl SharedState {
     pub(crate) fn new() -> SharedState {
-        SharedState {
-            published: Arc::default(),
-            reached: Arc::default(),
-        }
+        SharedState { published: Arc::default(), reached: Arc::default() }
     }
 
     fn publish(&self, state: &State, applied_index: u64) {
-        let before = self.published.swap(Arc::new(PublishedState {
-            state: state.clone(),
-            applied_index,
-        }));
+        let before = self.published.swap(Arc::new(PublishedState { state: state.clone(), applied_index }));
         self.reached.index.reach(applied_index);
         self.reached.revision.reach(state.revision.0);
         if !is_same_work(&before.state, state) {
@@ -147,8 +141,7 @@ impl StateMachine {
         self.membership = meta.last_membership;
         self.state = state;
         self.sink.installed(&self.state);
-        self.board
-            .publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
+        self.board.publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
     }
 
     /// Applies one command. What cannot be read must stop the node: to skip it would be to diverge.
@@ -164,9 +157,7 @@ impl StateMachine {
         }
         self.settled.extend(self.under_way.hash_if_any(&entry));
         let applied = applied.map_err(|_| {
-            self.stop(format!(
-                "log entry {index} could not be applied: the program panicked"
-            ))
+            self.stop(format!("log entry {index} could not be applied: the program panicked"))
         })?;
         // A raise ends here who cannot follow, before anybody sees a State that this program might not understand.
         release::check(self.state.cluster.version)
@@ -225,10 +216,7 @@ impl RaftStateMachine<C> for StateMachine {
                 }
                 EntryPayload::Normal(payload) => {
                     let done = self.run(index, &payload.0)?;
-                    let committed = Committed {
-                        revision: done.revision,
-                        outcome: done.outcome.clone(),
-                    };
+                    let committed = Committed { revision: done.revision, outcome: done.outcome.clone() };
                     applied.push(Arc::new(done));
                     committed
                 }
@@ -243,8 +231,7 @@ impl RaftStateMachine<C> for StateMachine {
         if !applied.is_empty() {
             self.tell(&applied)?;
         }
-        self.board
-            .publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
+        self.board.publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
         self.under_way.settled(self.settled.drain(..));
         for (responder, committed) in responders {
             responder.send(committed);
@@ -268,10 +255,7 @@ impl RaftStateMachine<C> for StateMachine {
             end.and_then(|name| state.regions.remove(&name));
         }
         SnapshotBuilder {
-            meta: SnapshotMeta {
-                last_log_id: self.last,
-                last_membership: self.membership.clone(),
-            },
+            meta: SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() },
             state: Some(state),
             store: self.store.clone(),
             sink: self.sink.clone(),
@@ -324,10 +308,7 @@ impl RaftStateMachine<C> for StateMachine {
 
 impl StateMachine {
     fn nothing(&self) -> Committed {
-        Committed {
-            revision: self.state.revision,
-            outcome: Ok(reeve_domain::Answer::Done),
-        }
+        Committed { revision: self.state.revision, outcome: Ok(reeve_domain::Answer::Done) }
     }
 }
 

@@ -102,10 +102,7 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         v1::MemberRole::Cloning => Role::Cloning,
         v1::MemberRole::Rewinding => Role::Rewinding,
     };
-    for (field, count) in [
-        ("report.standbys", wire.standbys.len()),
-        ("report.peers", wire.peers.len()),
-    ] {
+    for (field, count) in [("report.standbys", wire.standbys.len()), ("report.peers", wire.peers.len())] {
         if count > STANDBYS_MAX {
             let why = format!("has {count}; at most {STANDBYS_MAX} are allowed");
             return Err(BadField::new(field, why));
@@ -157,17 +154,12 @@ pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report,
         replay_lsn: wire.replay_lsn,
         replay_lags_ms,
         error: text(&wire.error),
-        diverged: wire.diverged.as_ref().map(|wal| v1::DivergedWal {
-            path: text(&wal.path),
-            ..*wal
-        }),
+        diverged: wire.diverged.as_ref().map(|wal| v1::DivergedWal { path: text(&wal.path), ..*wal }),
         lost_slots,
         reinit_revision: Revision(wire.reinit_revision),
         admitted_revision: Revision(wire.admitted_revision),
         needed_wal_mb: wire.needed_wal_mb,
-        synced_slots: (wire.synced_slots.iter().take(SLOTS_MAX))
-            .map(|slot| text(slot))
-            .collect(),
+        synced_slots: (wire.synced_slots.iter().take(SLOTS_MAX)).map(|slot| text(slot)).collect(),
     };
     Ok((report, details))
 }
@@ -179,10 +171,9 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
     // While it has peers, a member does not start as a primary by itself.
-    let forgotten = replication.forgotten_members().map(|name| v1::topology::Peer {
-        name: name.to_string(),
-        endpoints: Vec::new(),
-    });
+    let forgotten = replication
+        .forgotten_members()
+        .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });
     let primary = group.primary_member();
     v1::Topology {
         group: group.name.to_string(),
@@ -191,16 +182,10 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         leader: replication.leader(group).map(Name::to_string).unwrap_or_default(),
         members: members.chain(forgotten).collect(),
         quorum: Some(quorum(replication)),
-        abandoned_epochs: replication
-            .abandoned_epochs_of(caller)
-            .iter()
-            .map(|epoch| epoch.0)
-            .collect(),
+        abandoned_epochs: replication.abandoned_epochs_of(caller).iter().map(|epoch| epoch.0).collect(),
         forced_epoch: replication.forced_epoch().map_or(0, |epoch| epoch.0),
         reinit_revision: replication.reinit.get(caller).map_or(0, |revision| revision.0),
-        system_identifier: primary
-            .map(|m| m.facts.system_identifier.clone())
-            .unwrap_or_default(),
+        system_identifier: primary.map(|m| m.facts.system_identifier.clone()).unwrap_or_default(),
         lease_ms: replication.lease.wanted_ms,
         has_streams: false,
         has_new_streams: false,
@@ -252,9 +237,7 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             accept_data_loss: wire.accept_data_loss,
         },
         WireAction::Pause(wire) => match time::length(wire).map(|length| length.as_millis()) {
-            Some(ms @ 1..=PAUSE_MS_MAX) => Action::Pause {
-                duration_ms: ms as u64,
-            },
+            Some(ms @ 1..=PAUSE_MS_MAX) => Action::Pause { duration_ms: ms as u64 },
             _ => return Err(BadField::new("pause", "must be between 1 ms and 7 days")),
         },
         WireAction::SetMember(wire) => return policy::member_edits(wire).map(RequestedAction::Policy),
@@ -278,10 +261,7 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             Ok(v1::Durability::Available) => Some(Durability::Available),
             Ok(v1::Durability::Async) => Some(Durability::Async),
             Err(_) => {
-                return Err(BadField::new(
-                    "set_durability",
-                    "must be strict, available or async",
-                ));
+                return Err(BadField::new("set_durability", "must be strict, available or async"));
             }
         }),
         WireAction::RemoveMember(member) => Action::RemoveMember(name("remove_member", member)?),
@@ -300,10 +280,7 @@ fn name(field: &str, text: &str) -> Result<Name, BadField> {
 fn epoch(field: &str, number: u64) -> Result<Epoch, BadField> {
     match number <= NUMBER_MAX {
         true => Ok(Epoch(number)),
-        false => Err(BadField::new(
-            field,
-            format!("is {number}; at most {NUMBER_MAX} is allowed"),
-        )),
+        false => Err(BadField::new(field, format!("is {number}; at most {NUMBER_MAX} is allowed"))),
     }
 }
 

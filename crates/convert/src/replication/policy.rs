@@ -11,17 +11,13 @@ pub(super) fn member_edits(wire: &SetMember) -> Result<Vec<Edit>, BadField> {
     let member = name("set_member.member", &wire.member)?;
     let mut edits = Vec::new();
     if let Some(text) = &wire.zone {
-        let zone = (!text.is_empty())
-            .then(|| name("set_member.zone", text))
-            .transpose()?;
+        let zone = (!text.is_empty()).then(|| name("set_member.zone", text)).transpose()?;
         let member = member.clone();
         edits.push(Edit::Zone { member, zone });
     }
     if let Some(number) = wire.priority {
         let why = format!("is {number}; at most {PRIORITY_MAX} is allowed");
-        let priority = u8::try_from(number)
-            .ok()
-            .filter(|priority| *priority <= PRIORITY_MAX);
+        let priority = u8::try_from(number).ok().filter(|priority| *priority <= PRIORITY_MAX);
         let priority = priority.ok_or_else(|| BadField::new("set_member.priority", why))?;
         edits.push(Edit::Priority { member, priority });
     }
@@ -32,9 +28,7 @@ pub(super) fn maintenance_edits(wire: &SetMaintenance) -> Result<Vec<Edit>, BadF
     let mut edits = Vec::from_iter(wire.automatic_restarts.map(Edit::AutomaticRestarts));
     if let Some(text) = &wire.window {
         let window = (!text.is_empty()).then(|| Window::parse(text)).transpose();
-        edits.push(Edit::Window(
-            window.map_err(|error| BadField::new("set_maintenance.window", error))?,
-        ));
+        edits.push(Edit::Window(window.map_err(|error| BadField::new("set_maintenance.window", error))?));
     }
     Ok(edits)
 }

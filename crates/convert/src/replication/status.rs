@@ -49,10 +49,7 @@ pub fn status(
         _ => String::new(),
     };
     let is_up = |name: &Name| {
-        view.seen
-            .reports
-            .get(name)
-            .is_some_and(|r| r.role == Role::Standby && r.left_history_at.is_none())
+        view.seen.reports.get(name).is_some_and(|r| r.role == Role::Standby && r.left_history_at.is_none())
     };
     let pause = replication.pause.as_ref().filter(|_| replication.is_paused(now));
     let members = group.members.iter();
@@ -64,9 +61,7 @@ pub fn status(
         blocker,
         paused_until: pause.map(|pause| time::timestamp(pause.until)),
         pause_reason: pause.map(|pause| pause.reason.clone()).unwrap_or_default(),
-        members: members
-            .map(|m| member(group, replication, view, &m.name))
-            .collect(),
+        members: members.map(|m| member(group, replication, view, &m.name)).collect(),
         history: replication.history.iter().rev().map(promotion).collect(),
         next_primary: next_primary.map(Name::to_string).unwrap_or_default(),
         epoch: replication.epoch.0,
@@ -80,11 +75,7 @@ pub fn status(
 /// The status of an external group's agents.
 pub fn external_status(state: &State, group: &Group, view: &LeaderView) -> v1::ReplicationStatus {
     let role_of = |name: &Name| view.roles.get(name).map(|reported| reported.role);
-    let error_of = |name: &Name| {
-        view.details
-            .get(name)
-            .map_or("", |details| details.error.as_str())
-    };
+    let error_of = |name: &Name| view.details.get(name).map_or("", |details| details.error.as_str());
     let agent = |member: &Member| {
         let is_spare = member.name != group.primary;
         let obstacle = handover::obstacle(state, group, member, &view.roles).filter(|_| is_spare);
@@ -100,18 +91,9 @@ pub fn external_status(state: &State, group: &Group, view: &LeaderView) -> v1::R
     let acting = &group.primary;
     let (phase, blocker) = match role_of(acting) {
         Some(Role::Primary) => (v1::ReplicationPhase::Steady, String::new()),
-        Some(Role::Standby) => (
-            v1::ReplicationPhase::Switchover,
-            format!("{acting} has not taken over yet"),
-        ),
-        Some(_) => (
-            v1::ReplicationPhase::Steady,
-            format!("the acting agent {acting} cannot use the server"),
-        ),
-        None => (
-            v1::ReplicationPhase::Steady,
-            format!("the acting agent {acting} does not report"),
-        ),
+        Some(Role::Standby) => (v1::ReplicationPhase::Switchover, format!("{acting} has not taken over yet")),
+        Some(_) => (v1::ReplicationPhase::Steady, format!("the acting agent {acting} cannot use the server")),
+        None => (v1::ReplicationPhase::Steady, format!("the acting agent {acting} does not report")),
     };
     let external = state.external_groups.get(&group.name);
     let history = external.into_iter().flat_map(|external| &external.history);
@@ -139,13 +121,8 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
     let lag_bytes = match upstream {
         Some(status) if status.streaming => Some(status.flush_lag_bytes),
         _ => {
-            let received = standby
-                .and(details)
-                .map(|details| details.lsn)
-                .filter(|lsn| *lsn > 0);
-            view.primary_lsn
-                .zip(received)
-                .map(|(end, own)| end.saturating_sub(own))
+            let received = standby.and(details).map(|details| details.lsn).filter(|lsn| *lsn > 0);
+            view.primary_lsn.zip(received).map(|(end, own)| end.saturating_sub(own))
         }
     };
     let lost_slots = leader.and_then(|leader| view.details.get(leader));
@@ -170,19 +147,12 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         replay_lag_bytes,
         replay_lag: replay_lag_ms.map(|ms| time::duration(Duration::from_millis(ms.min(1 << 40)))),
         name: name.to_string(),
-        region: replication
-            .regions
-            .get(name)
-            .map(Name::to_string)
-            .unwrap_or_default(),
+        region: replication.regions.get(name).map(Name::to_string).unwrap_or_default(),
         role: report.map_or(v1::MemberRole::Unspecified, |report| role(report.role)) as i32,
         timeline: report.map_or(0, |report| report.timeline),
         streaming: upstream.is_some_and(|status| status.streaming),
         // Only once the primary has confirmed it.
-        in_quorum: replication
-            .quorums
-            .iter()
-            .all(|quorum| quorum.standbys.contains(name)),
+        in_quorum: replication.quorums.iter().all(|quorum| quorum.standbys.contains(name)),
         readable: replication.readable.contains(name),
         lag_bytes,
         // A protobuf Duration holds 10,000 years, and an agent may report more.

@@ -173,10 +173,7 @@ impl RecordVerifier {
         let statement = read(signed)?;
         let node = self.signer(roots, signed, &statement)?;
         if statement.cluster != self.cluster {
-            return Err(Error::Cluster {
-                found: statement.cluster,
-                expected: self.cluster.clone(),
-            });
+            return Err(Error::Cluster { found: statement.cluster, expected: self.cluster.clone() });
         }
         Ok((statement, node))
     }
@@ -187,30 +184,21 @@ impl RecordVerifier {
         signed: &SignedRecord,
         statement: &Statement,
     ) -> Result<u64, Error> {
-        let chain: Vec<_> = signed
-            .chain
-            .iter()
-            .map(|der| CertificateDer::from(der.as_slice()))
-            .collect();
+        let chain: Vec<_> = signed.chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
         let Some((leaf, above)) = chain.split_first() else {
             return Err(Error::TooLarge("no certificate"));
         };
         let signed_at = UnixTime::since_unix_epoch(Duration::from_millis(statement.at.0));
-        roots
-            .verify_client_cert(leaf, above, signed_at)
-            .map_err(Error::Chain)?;
+        roots.verify_client_cert(leaf, above, signed_at).map_err(Error::Chain)?;
         let caller = Certificate::read(leaf)?.caller(&self.cluster)?;
         let Kind::Node(node) = *caller.kind() else {
             return Err(Error::NotANode(caller.to_string()));
         };
         let (_, parsed) =
             X509Certificate::from_der(leaf).map_err(|error| Error::Unreadable(error.to_string()))?;
-        let key = UnparsedPublicKey::new(
-            &ECDSA_P256_SHA256_ASN1,
-            &parsed.public_key().subject_public_key.data,
-        );
-        key.verify(&[PREFIX, &signed.statement].concat(), &signed.signature)
-            .map_err(|_| Error::Signature)?;
+        let key =
+            UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key().subject_public_key.data);
+        key.verify(&[PREFIX, &signed.statement].concat(), &signed.signature).map_err(|_| Error::Signature)?;
         Ok(node)
     }
 }

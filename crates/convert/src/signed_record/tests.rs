@@ -71,23 +71,15 @@ fn signed(leaf: &Credentials, at: SystemTime) -> SignedRecord {
 fn what_a_node_signed_is_believed_also_after_its_certificate_ended() {
     let cluster = Cluster::new("hospital");
     let year = Duration::from_secs(86_400 * 365);
-    let usage = Usage::Node {
-        hosts: vec!["localhost".into()],
-    };
+    let usage = Usage::Node { hosts: vec!["localhost".into()] };
     let then = now() - Duration::from_secs(60);
-    let made = signed(
-        &cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then),
-        then,
-    );
+    let made = signed(&cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then), then);
     let (opened, node) = verifier(&cluster).open(&made).unwrap();
     assert_eq!((opened, node), (statement(then), 3));
     // The stamp is inside: with that leaf nothing can be said later than the leaf lived.
     for at in [now(), now() + year, then - year] {
         let leaf = cluster.leaf_at("node/3", &usage, Duration::from_secs(30), then);
-        assert!(matches!(
-            verifier(&cluster).open(&signed(&leaf, at)),
-            Err(Error::Chain(_))
-        ));
+        assert!(matches!(verifier(&cluster).open(&signed(&leaf, at)), Err(Error::Chain(_))));
     }
 }
 
@@ -127,10 +119,7 @@ fn no_byte_of_a_record_can_be_changed() {
         };
         // The name on the file proves nothing; everything else is the record.
         for record in read.records.iter().filter(|record| **record != made) {
-            assert!(
-                verifier.open(record).is_err(),
-                "byte {at} was flipped and nobody saw it"
-            );
+            assert!(verifier.open(record).is_err(), "byte {at} was flipped and nobody saw it");
         }
     }
 }
@@ -162,22 +151,14 @@ fn who_is_no_node_of_this_cluster_says_nothing() {
     // Another's chain beside one's own signature, and a signature beside another statement.
     let node = signed(&cluster.node(1), now());
     let agent = signed(&cluster.client("agent/vn-1"), now());
-    let borrowed = SignedRecord {
-        chain: node.chain.clone(),
-        ..agent.clone()
-    };
+    let borrowed = SignedRecord { chain: node.chain.clone(), ..agent.clone() };
     assert!(matches!(open(borrowed), Error::Signature));
     let mut altered = statement(now());
     altered.revision = Revision(8);
-    let altered = SignedRecord {
-        statement: sign(&altered, &cluster.node(1)).unwrap().statement,
-        ..node.clone()
-    };
+    let altered =
+        SignedRecord { statement: sign(&altered, &cluster.node(1)).unwrap().statement, ..node.clone() };
     assert!(matches!(open(altered), Error::Signature));
-    let bare = SignedRecord {
-        chain: Vec::new(),
-        ..node
-    };
+    let bare = SignedRecord { chain: Vec::new(), ..node };
     assert!(matches!(open(bare), Error::TooLarge(_)));
 }
 
@@ -195,9 +176,6 @@ fn what_a_node_signed_is_not_believed_when_its_numbers_cannot_be() {
         let refused = open_at(absurd).unwrap_err();
         assert!(matches!(refused, Error::Absurd(_)), "{refused}");
         let message = refused.to_string();
-        assert!(
-            message.contains("revision") && message.contains(&absurd.to_string()),
-            "{message}"
-        );
+        assert!(message.contains("revision") && message.contains(&absurd.to_string()), "{message}");
     }
 }

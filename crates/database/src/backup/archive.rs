@@ -108,12 +108,7 @@ impl<'a> Archive<'a> {
             return Ok(());
         };
         for entry in &mut self.entries {
-            for text in [
-                &mut entry.schema,
-                &mut entry.name,
-                &mut entry.create,
-                &mut entry.copy,
-            ] {
+            for text in [&mut entry.schema, &mut entry.name, &mut entry.create, &mut entry.copy] {
                 if text.is_ascii() {
                     continue;
                 }
@@ -296,11 +291,7 @@ pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -
         return start.to_vec();
     };
     let kept = || entries.iter().filter(|entry| !is_left_out(entry));
-    let mut out = [
-        &start[..first.bytes.start - 5],
-        &int_bytes(kept().count() as i64)[..],
-    ]
-    .concat();
+    let mut out = [&start[..first.bytes.start - 5], &int_bytes(kept().count() as i64)[..]].concat();
     for entry in kept() {
         out.extend_from_slice(&start[entry.bytes.clone()]);
     }
@@ -320,10 +311,7 @@ pub fn piece(bytes: &[u8]) -> Vec<u8> {
 
 /// Takes the marker off the end of a table's rows.
 pub fn strip_end_of_rows(rows: &mut Vec<u8>) {
-    let length = rows
-        .iter()
-        .rposition(|byte| *byte != b'\n')
-        .map_or(0, |at| at + 1);
+    let length = rows.iter().rposition(|byte| *byte != b'\n').map_or(0, |at| at + 1);
     if let Some(before @ ([] | [.., b'\n'])) = rows[..length].strip_suffix(b"\\.") {
         rows.truncate(before.len());
     }
@@ -371,39 +359,13 @@ mod tests {
         let (text, null) = (|text: &str| piece(text.as_bytes()), vec![1, 1, 0, 0, 0]);
         let int = |value| int_bytes(value).to_vec();
         let mut parts = vec![b"PGDMP".to_vec(), vec![1, minor, 0, 4, 8, 1]];
-        parts.push(if minor >= 15 {
-            vec![method]
-        } else {
-            int(method.into())
-        });
-        parts.extend([
-            vec![0; 35],
-            text("app"),
-            text("15"),
-            text("15"),
-            int(1),
-            int(7),
-            int(1),
-        ]);
+        parts.push(if minor >= 15 { vec![method] } else { int(method.into()) });
+        parts.extend([vec![0; 35], text("app"), text("15"), text("15"), int(1), int(7), int(1)]);
         parts.extend(["0", "16400", "t", "TABLE DATA"].map(text));
-        parts.extend([
-            int(3),
-            null.clone(),
-            null.clone(),
-            text("COPY t"),
-            text("public"),
-            null.clone(),
-        ]);
+        parts.extend([int(3), null.clone(), null.clone(), text("COPY t"), text("public"), null.clone()]);
         parts.extend((minor >= 14).then(|| null.clone()));
         parts.extend((minor >= 16).then(|| int(0)));
-        parts.extend([
-            text("owner"),
-            text("false"),
-            text("6"),
-            null,
-            vec![1; 9],
-            block_start(7),
-        ]);
+        parts.extend([text("owner"), text("false"), text("6"), null, vec![1; 9], block_start(7)]);
         let data = match method {
             0 => ROWS.to_vec(),
             3 => zstd::encode_all(ROWS, 1).unwrap(),
@@ -418,10 +380,8 @@ mod tests {
     }
 
     async fn rows(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, Error> {
-        let chunks: Vec<_> = bytes
-            .chunks(chunk_bytes)
-            .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
-            .collect();
+        let chunks: Vec<_> =
+            bytes.chunks(chunk_bytes).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
         let mut archive = Archive::open(futures::stream::iter(chunks).boxed()).await?;
         let entry = &archive.entries[0];
         assert_eq!((entry.id, entry.oid, &*entry.owner), (7, 16400, "owner"));
@@ -468,11 +428,7 @@ mod tests {
 
     #[test]
     fn the_end_marker_is_never_taken_for_a_row() {
-        for (data, rows) in [
-            ("\\.\n\n\n", ""),
-            ("\n\n\\.\n\n\n", "\n\n"),
-            ("a\\\\.\n", "a\\\\.\n"),
-        ] {
+        for (data, rows) in [("\\.\n\n\n", ""), ("\n\n\\.\n\n\n", "\n\n"), ("a\\\\.\n", "a\\\\.\n")] {
             let mut stripped = data.as_bytes().to_vec();
             strip_end_of_rows(&mut stripped);
             assert_eq!(stripped, rows.as_bytes());
@@ -486,9 +442,6 @@ mod tests {
         let (table, columns) = copy_target(statement).unwrap();
         assert_eq!(table, "\"a b\".\"(t)\"");
         assert_eq!(columns, ["id", "FROM", "x, \"y\""]);
-        assert_eq!(
-            copy_target("COPY public.t  FROM stdin;"),
-            Some(("public.t", Vec::new()))
-        );
+        assert_eq!(copy_target("COPY public.t  FROM stdin;"), Some(("public.t", Vec::new())));
     }
 }

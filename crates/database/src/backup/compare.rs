@@ -60,21 +60,13 @@ impl Source<'_> {
                     .to_owned(),
                 );
                 let computed = relations.iter().filter(|relation| relation.is_computed);
-                differences
-                    .unchecked
-                    .extend(computed.map(|relation| recomputed(&relation.label())));
+                differences.unchecked.extend(computed.map(|relation| recomputed(&relation.label())));
                 found.iter().map(|table| table.rows).sum()
             }
         };
         let (schema_version, schema_checksum) = snapshot.schema().await?;
-        if let Some(manifest) = self
-            .manifest
-            .filter(|manifest| manifest.schema_version != schema_version)
-        {
-            let what = format!(
-                "is {schema_version}, and the backup's is {}",
-                manifest.schema_version
-            );
+        if let Some(manifest) = self.manifest.filter(|manifest| manifest.schema_version != schema_version) {
+            let what = format!("is {schema_version}, and the backup's is {}", manifest.schema_version);
             differences.add("the schema version", what);
         }
         Ok(DatabaseLoaded {
@@ -105,13 +97,9 @@ impl Source<'_> {
             (None, _) => return Ok("every statement of the dump succeeded".to_owned()),
         };
         let mut session = connect(&server.bulk_options(DUMP_ROLE, database)).await?;
-        let is_before_17 = major(&manifest.postgres_version)
-            .parse::<u32>()
-            .is_ok_and(|number| number < 17);
+        let is_before_17 = major(&manifest.postgres_version).parse::<u32>().is_ok_and(|number| number < 17);
         let found = definitions::read(&mut session, is_before_17).await?;
-        let version: String = sqlx::query_scalar("SHOW server_version")
-            .fetch_one(&mut session)
-            .await?;
+        let version: String = sqlx::query_scalar("SHOW server_version").fetch_one(&mut session).await?;
         let compares_text = major(&version) == major(&manifest.postgres_version);
         if !compares_text {
             let why = format!(
@@ -133,10 +121,7 @@ impl Source<'_> {
 }
 
 fn major(version: &str) -> &str {
-    version
-        .split(|c: char| !c.is_ascii_digit())
-        .next()
-        .unwrap_or_default()
+    version.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default()
 }
 
 fn recomputed(relation: &str) -> String {
@@ -151,9 +136,7 @@ async fn compare_hashes(
     progress: &Progress,
     differences: &mut Differences,
 ) -> Result<u64, Error> {
-    differences
-        .unchecked
-        .extend(recorded.recomputed.iter().map(|relation| recomputed(relation)));
+    differences.unchecked.extend(recorded.recomputed.iter().map(|relation| recomputed(relation)));
     let by_name: BTreeMap<String, &Relation> = relations.iter().map(|one| (key(&one.label()), one)).collect();
     let (mut current, mut rows) = (None, 0);
     for set in &recorded.rows {
@@ -163,11 +146,7 @@ async fn compare_hashes(
             continue;
         };
         let uses_query = set.block.is_some();
-        let columns = if uses_query {
-            &relation.stored_columns
-        } else {
-            &relation.columns
-        };
+        let columns = if uses_query { &relation.stored_columns } else { &relation.columns };
         if !set.columns.iter().all(|column| columns.contains(column)) {
             differences.add(&object, "has other columns");
             continue;
@@ -203,13 +182,7 @@ async fn compare_hashes(
     }
     if recorded.large_objects.count > 0 {
         let found = hash_large_objects(snapshot, progress).await?;
-        compare_digests(
-            "the database",
-            &recorded.large_objects,
-            &found,
-            "large objects",
-            differences,
-        );
+        compare_digests("the database", &recorded.large_objects, &found, "large objects", differences);
     }
     Ok(rows)
 }
@@ -222,10 +195,7 @@ fn compare_digests(
     differences: &mut Differences,
 ) {
     if found.count != expected.count {
-        differences.add(
-            object,
-            format!("has {} {what}, and the backup {}", found.count, expected.count),
-        );
+        differences.add(object, format!("has {} {what}, and the backup {}", found.count, expected.count));
     } else if found.hash != expected.hash {
         differences.add(object, format!("has {what} that differ from the backup's"));
     }
@@ -254,10 +224,8 @@ async fn hash_rows(
 async fn hash_large_objects(snapshot: &mut Snapshot, progress: &Progress) -> Result<Digest, Error> {
     let (session, mut sum, mut last) = (&mut snapshot.session, Sum::default(), 0);
     loop {
-        let oids: Vec<i64> = sqlx::query_scalar(NEXT_LARGE_OBJECTS)
-            .bind(last)
-            .fetch_all(&mut *session)
-            .await?;
+        let oids: Vec<i64> =
+            sqlx::query_scalar(NEXT_LARGE_OBJECTS).bind(last).fetch_all(&mut *session).await?;
         if oids.is_empty() {
             return Ok(sum.digest());
         }
@@ -288,35 +256,19 @@ fn compare_counts(
 ) {
     let mut roots = BTreeMap::new();
     for relation in relations {
-        roots.extend(
-            relation
-                .leaf_names
-                .iter()
-                .map(|leaf| (key(leaf), relation.label())),
-        );
+        roots.extend(relation.leaf_names.iter().map(|leaf| (key(leaf), relation.label())));
     }
     let by_root = |tables: &[Table]| {
         let mut totals: BTreeMap<String, (u64, u128)> = BTreeMap::new();
         for table in tables {
             let root = roots.get(&key(&table.name)).cloned();
-            let total = totals
-                .entry(root.unwrap_or_else(|| label(&table.name, false)))
-                .or_default();
-            let hash = table
-                .hash
-                .as_deref()
-                .and_then(|hash| u128::from_str_radix(hash, 16).ok());
-            *total = (
-                total.0 + table.rows,
-                total.1.wrapping_add(hash.unwrap_or_default()),
-            );
+            let total = totals.entry(root.unwrap_or_else(|| label(&table.name, false))).or_default();
+            let hash = table.hash.as_deref().and_then(|hash| u128::from_str_radix(hash, 16).ok());
+            *total = (total.0 + table.rows, total.1.wrapping_add(hash.unwrap_or_default()));
         }
         totals
     };
-    let digest = |(count, hash): (u64, u128)| Digest {
-        count,
-        hash: hash.to_string(),
-    };
+    let digest = |(count, hash): (u64, u128)| Digest { count, hash: hash.to_string() };
     let found = by_root(found);
     for (object, expected) in by_root(expected) {
         match found.get(&object) {
@@ -352,14 +304,8 @@ mod tests {
         let expected = tables(&[("p0", 1, "1"), ("p1", 2, "a")]);
         for (found, lines) in [
             (tables(&[("p0", 3, "b"), ("p1", 0, "0")]), &[][..]),
-            (
-                tables(&[("p0", 3, "c")]),
-                &["table p has rows that differ from the backup's"],
-            ),
-            (
-                tables(&[("p0", 1, "1")]),
-                &["table p has 1 rows, and the backup 3"],
-            ),
+            (tables(&[("p0", 3, "c")]), &["table p has rows that differ from the backup's"]),
+            (tables(&[("p0", 1, "1")]), &["table p has 1 rows, and the backup 3"]),
             (tables(&[("other", 3, "b")]), &["table p is missing"]),
         ] {
             let mut differences = Differences::default();

@@ -29,13 +29,7 @@ impl Differences {
     /// `object` is a kind and a name, such as `table public.visit`. Only its first difference is kept: the cause.
     pub fn add(&mut self, object: &str, what: impl std::fmt::Display) {
         let line = format!("{object} {what}");
-        self.push(
-            key(object),
-            line.chars()
-                .filter(|c| !c.is_control())
-                .take(LINE_CHARS_MAX)
-                .collect(),
-        );
+        self.push(key(object), line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
     }
 
     pub fn append(&mut self, other: Differences) {
@@ -109,24 +103,15 @@ mod tests {
         assert_eq!(differences.check(false), Ok(Vec::new()));
         differences.add("table public.json", "could not be created");
         differences.add("table public.\"json\"", "is missing");
-        assert_eq!(
-            differences.check(true).unwrap(),
-            ["table public.json could not be created"]
-        );
+        assert_eq!(differences.check(true).unwrap(), ["table public.json could not be created"]);
         (0..500).for_each(|number| differences.add(&format!("view v{number}"), "is missing"));
         assert_eq!(differences.check(true).unwrap().len(), KEPT_MAX);
         let error = differences.check(false).unwrap_err();
         let message = error.to_string();
         assert_eq!(error.code(), RESTORE_DIFFERS);
-        assert!(
-            message.len() < 2_000 && message.contains(" more. To get"),
-            "{message}"
-        );
+        assert!(message.len() < 2_000 && message.contains(" more. To get"), "{message}");
         differences.is_masked = true;
         let message = differences.check(false).unwrap_err().to_string();
-        assert!(
-            message.len() < 2_000 && message.contains("change the masking rules"),
-            "{message}"
-        );
+        assert!(message.len() < 2_000 && message.contains("change the masking rules"), "{message}");
     }
 }

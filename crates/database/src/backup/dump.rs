@@ -58,9 +58,8 @@ pub(super) async fn check_row_security(server: &Server, session: &mut PgConnecti
     }
     let table: Option<String> = sqlx::query_scalar(HAS_HIDDEN_ROWS).fetch_one(session).await?;
     match table {
-        Some(table) => Err(Capability::BypassRls.missing(format!(
-            "reading table {table}, whose row-level security applies to its owner too,"
-        ))),
+        Some(table) => Err(Capability::BypassRls
+            .missing(format!("reading table {table}, whose row-level security applies to its owner too,"))),
         None => Ok(()),
     }
 }
@@ -100,10 +99,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
             BULK_LOCK_TIMEOUT,
         ])
         .args(args);
-    command.env(
-        "PGOPTIONS",
-        SessionSettings::unprivileged(server.connector().major).text(),
-    );
+    command.env("PGOPTIONS", SessionSettings::unprivileged(server.connector().major).text());
     let (program, _, stdout) = Program::spawn(&mut command, server.names().clone())?;
     Ok((program, stdout))
 }
@@ -178,13 +174,8 @@ impl Snapshot {
         check_readable(server, &mut session).await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
         // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
-        let locks = names
-            .iter()
-            .map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
-        let begin = format!(
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}",
-            locks.collect::<String>()
-        );
+        let locks = names.iter().map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
+        let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}", locks.collect::<String>());
         let locked = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await;
         locked.map_err(|error| {
             let why = format!(
@@ -231,14 +222,8 @@ impl Snapshot {
         let mut tables = Vec::new();
         for (name, narrowest, all) in &self.tables {
             let columns = if hash_rows { all } else { narrowest };
-            let columns = columns
-                .as_ref()
-                .map(|list| format!("({list})"))
-                .unwrap_or_default();
-            let mut copy = self
-                .session
-                .copy_out_raw(&format!("COPY {name} {columns} TO STDOUT"))
-                .await?;
+            let columns = columns.as_ref().map(|list| format!("({list})")).unwrap_or_default();
+            let mut copy = self.session.copy_out_raw(&format!("COPY {name} {columns} TO STDOUT")).await?;
             let (mut rows, mut sum) = (0u64, 0u128);
             // PostgreSQL sends one message for each row.
             while let Some(row) = copy.try_next().await? {
@@ -251,11 +236,7 @@ impl Snapshot {
                 }
                 rows += 1;
             }
-            tables.push(Table {
-                name: name.clone(),
-                rows,
-                hash: hash_rows.then(|| format!("{sum:032x}")),
-            });
+            tables.push(Table { name: name.clone(), rows, hash: hash_rows.then(|| format!("{sum:032x}")) });
         }
         Ok(tables)
     }
@@ -268,27 +249,16 @@ impl Snapshot {
             let mut rows = self.session.copy_out_raw(&copy).await?;
             while let Some(row) = rows.try_next().await? {
                 let row = String::from_utf8_lossy(&row);
-                let fields = row
-                    .trim_end()
-                    .strip_prefix("version\t")
-                    .and_then(|rest| rest.split_once('\t'));
+                let fields = row.trim_end().strip_prefix("version\t").and_then(|rest| rest.split_once('\t'));
                 versions
                     .extend(fields.and_then(|(number, sum)| Some((number.parse().ok()?, sum.to_owned()))));
             }
         }
         versions.sort();
         // Versions beyond a missing one do not count.
-        let unbroken = (1..)
-            .zip(&versions)
-            .take_while(|(place, (number, _))| place == number)
-            .count();
+        let unbroken = (1..).zip(&versions).take_while(|(place, (number, _))| place == number).count();
         versions.truncate(unbroken);
-        let sum = versions
-            .iter()
-            .fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));
-        Ok((
-            versions.last().map_or(0, |(number, _)| *number),
-            hex::encode(sum.finalize()),
-        ))
+        let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));
+        Ok((versions.last().map_or(0, |(number, _)| *number), hex::encode(sum.finalize())))
     }
 }

@@ -78,18 +78,13 @@ impl Plan {
                 let table = masker.for_rows(&schema, &name, &columns).map_err(refusal)?;
                 tables.extend((!table.is_left_empty()).then(|| (entry.id, Arc::new(table))));
             } else if entry.kind == "SEQUENCE SET"
-                && let Some(raised) = sequences
-                    .get(name.as_str())
-                    .and_then(|highest| raise_sequence(&entry.create, *highest))
+                && let Some(raised) =
+                    sequences.get(name.as_str()).and_then(|highest| raise_sequence(&entry.create, *highest))
             {
                 entry.create = raised;
             }
         }
-        Ok(Plan {
-            tables,
-            unchecked: checked.unchecked,
-            rows: AtomicU64::new(0),
-        })
+        Ok(Plan { tables, unchecked: checked.unchecked, rows: AtomicU64::new(0) })
     }
 
     pub(super) fn passes(&self, block: i64) -> bool {

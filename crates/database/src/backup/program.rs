@@ -35,10 +35,7 @@ pub fn command(server: &Server, program: &str) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
         command.env_remove(name);
     }
-    command
-        .env_remove("LANGUAGE")
-        .env("PGAPPNAME", marks::marked("reeve-backup"))
-        .kill_on_drop(true);
+    command.env_remove("LANGUAGE").env("PGAPPNAME", marks::marked("reeve-backup")).kill_on_drop(true);
     command
 }
 
@@ -47,10 +44,7 @@ impl Program {
         command: &mut Command,
         names: Names,
     ) -> Result<(Program, ChildStdin, ChildStdout), Error> {
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let path = command.as_std().get_program().display().to_string();
         let unusable = |why: String| {
             let message = format!("cannot run {path}: {why}. Install PostgreSQL's client programs");
@@ -66,11 +60,7 @@ impl Program {
         reader.spawn(async move {
             let (mut lines, mut line) = (BufReader::new(stderr), Vec::new());
             let mut failure = Failure::default();
-            while let Ok(1..) = (&mut lines)
-                .take(LINE_BYTES_MAX)
-                .read_until(b'\n', &mut line)
-                .await
-            {
+            while let Ok(1..) = (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
                 failure.observe(&String::from_utf8_lossy(&line), &names);
                 line.clear();
             }
@@ -101,12 +91,7 @@ impl Failure {
         let Some((_, text)) = own.filter(|(program, _)| program.starts_with("pg_")) else {
             return;
         };
-        let shown = |text: &str| {
-            text.chars()
-                .filter(|c| !c.is_control())
-                .take(SHOWN_CHARS_MAX)
-                .collect()
-        };
+        let shown = |text: &str| text.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS_MAX).collect();
         let from_server = text.split_once("ERROR:  ").map(|(_, message)| message);
         if let Some(message) = from_server.filter(|_| !self.is_rejection) {
             self.is_rejection = true;
@@ -144,10 +129,7 @@ mod tests {
              pg_dump: detail: Error message from server: ERROR:  invalid input syntax: \"Lan does not exist\"\n\
              CONTEXT:  COPY patient, line 1: \"ERROR:  Lan does not exist\"",
         );
-        assert!(
-            value.is_rejection && !value.to_string().contains("Lan"),
-            "{value}"
-        );
+        assert!(value.is_rejection && !value.to_string().contains("Lan"), "{value}");
 
         let object = failure("pg_dump: error: query failed: ERROR:  role \"app\" does not exist");
         assert_eq!(object.to_string(), "role \"app\" does not exist");

@@ -57,15 +57,12 @@ async fn confirm(
         let is_shortened = match points_beyond_end(session, current, oid, &name, &order).await {
             Err(error) if DROPPED.contains(&error.code()) => false,
             // A damaged index costs a dump no rows.
-            Err(error) if error.code().starts_with("XX") || error.code() == "58P01" => error
-                .to_string()
-                .split(['"', '.'])
-                .any(|part| Some(part) == file.as_deref()),
+            Err(error) if error.code().starts_with("XX") || error.code() == "58P01" => {
+                error.to_string().split(['"', '.']).any(|part| Some(part) == file.as_deref())
+            }
             result => result?,
         };
-        sqlx::raw_sql("ROLLBACK TO scan; RELEASE scan")
-            .execute(&mut *session)
-            .await?;
+        sqlx::raw_sql("ROLLBACK TO scan; RELEASE scan").execute(&mut *session).await?;
         if is_shortened {
             shortened.push(name);
         }
@@ -81,11 +78,7 @@ async fn points_beyond_end(
     name: &str,
     order: &str,
 ) -> Result<bool, Error> {
-    let table = Relation {
-        leaf_oids: vec![oid],
-        leaf_names: vec![name.to_owned()],
-        ..Relation::default()
-    };
+    let table = Relation { leaf_oids: vec![oid], leaf_names: vec![name.to_owned()], ..Relation::default() };
     if !table.can_be_queried(session, current).await? {
         return Ok(false);
     }
@@ -93,8 +86,5 @@ async fn points_beyond_end(
         "SELECT coalesce(max(ctid) >= ('(' || pg_relation_size(max(tableoid)) / 8192 || ',0)')::tid, false) \
          FROM (SELECT ctid, tableoid FROM ONLY {name} ORDER BY {order}) AS indexed"
     );
-    Ok(sqlx::query_scalar(AssertSqlSafe(query))
-        .persistent(false)
-        .fetch_one(session)
-        .await?)
+    Ok(sqlx::query_scalar(AssertSqlSafe(query)).persistent(false).fetch_one(session).await?)
 }

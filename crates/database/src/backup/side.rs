@@ -65,9 +65,7 @@ impl<'a> SideDatabase<'a> {
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
         provision::drop_by_name(self.server, self.name).await?;
-        self.server
-            .execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")])
-            .await
+        self.server.execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")]).await
     }
 
     /// Creates it empty, with the privileges of a new tenant's database, in place of what an earlier attempt left.
@@ -75,9 +73,7 @@ impl<'a> SideDatabase<'a> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());
         let create = provision::create_statement(self.server, spec, self.name).await?;
-        self.server
-            .execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false"))
-            .await?;
+        self.server.execute_outside_transaction(format!("{create} ALLOW_CONNECTIONS false")).await?;
         let mut statements = provision::grants_on(self.server, self.name, self.tenant);
         statements.push(format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
         statements.extend(self.create_login(&verifier(&password)));
@@ -94,20 +90,13 @@ impl<'a> SideDatabase<'a> {
         let login = format!(
             "LOGIN PASSWORD {} IN ROLE {}{}, {}",
             literal(verifier),
-            if is_shared {
-                String::new()
-            } else {
-                format!("{LOAD_ROLE}, ")
-            },
+            if is_shared { String::new() } else { format!("{LOAD_ROLE}, ") },
             Ident::of(self.tenant).quoted(),
             self.owner().quoted()
         );
         let mut statements =
             Vec::from_iter((!is_shared).then(|| roles::create_if_missing(LOAD_ROLE, "NOLOGIN")));
-        statements.push(format!(
-            "CREATE ROLE {name} {}",
-            roles::joined(self.server, &login)
-        ));
+        statements.push(format!("CREATE ROLE {name} {}", roles::joined(self.server, &login)));
         statements.extend(is_shared.then(|| format!("GRANT CONNECT ON DATABASE {name} TO {name}")));
         if self.server.capabilities().has(Capability::TempFileLimit) {
             // An index that the database had must be built again, however large it is.
@@ -148,10 +137,7 @@ impl Loader<'_> {
     /// A new session that acts as the owner of the tenant's objects.
     pub async fn session(&self) -> Result<PgConnection, Error> {
         let side = self.side;
-        let options = side
-            .server
-            .bulk_options(side.name, side.name)
-            .password(&self.password);
+        let options = side.server.bulk_options(side.name, side.name).password(&self.password);
         // The commit that marks the database as ready flushes all of it.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
         let mut session = connect(&options).await?;

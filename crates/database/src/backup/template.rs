@@ -14,12 +14,7 @@ use crate::server::Server;
 pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error> {
     let database = template.as_str();
     roles::admit_dump(server, database).await?;
-    let args = [
-        "--format=plain",
-        "--no-owner",
-        "--no-privileges",
-        "--exclude-schema=_reeve",
-    ];
+    let args = ["--format=plain", "--no-owner", "--no-privileges", "--exclude-schema=_reeve"];
     let (pg_dump, output) = dump::start(server, database, &args)?;
     let mut sql = Vec::new();
     output.take(FILE_BYTES_MAX + 1).read_to_end(&mut sql).await?;
@@ -33,9 +28,7 @@ pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error
     pg_dump.wait().await.map_err(dump_failed)?;
     if let Some(at) = memchr::memmem::find(&sql, database.as_bytes()) {
         let before = String::from_utf8_lossy(&sql[..at]);
-        let header = before
-            .lines()
-            .rfind(|line| line.starts_with("-- ") && line.contains("Name: "));
+        let header = before.lines().rfind(|line| line.starts_with("-- ") && line.contains("Name: "));
         let object = header.and_then(|line| line.split_once("Name: ")?.1.split(';').next());
         let why = format!(
             "the migrations stored the name of the database or of one of its roles in {}, and that name would be \

@@ -20,10 +20,9 @@ const UNLOGGED: &str = "SELECT c.relkind = 'r', format('%I.%I', n.nspname, c.rel
 pub async fn warnings(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     let found: Vec<(bool, String)> = sqlx::query_as(UNLOGGED).fetch_all(session).await?;
     let mut warnings = Vec::new();
-    for (of_tables, what) in [
-        (true, "unlogged tables come back empty"),
-        (false, "unlogged sequences start over"),
-    ] {
+    for (of_tables, what) in
+        [(true, "unlogged tables come back empty"), (false, "unlogged sequences start over")]
+    {
         let names = found.iter().filter(|(is_table, _)| *is_table == of_tables);
         let names: Vec<String> = names.map(|(_, name)| name.clone()).collect();
         if !names.is_empty() {

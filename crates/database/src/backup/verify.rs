@@ -33,13 +33,8 @@ pub async fn indexes(
         differences.unchecked.push(why);
         return Ok(0);
     }
-    let installed: Option<String> = sqlx::query_scalar(AMCHECK_SCHEMA)
-        .fetch_optional(&mut *session)
-        .await?;
-    let (schema, owner) = (
-        installed.as_deref().unwrap_or(TEMPORARY_SCHEMA),
-        side.owner().quoted(),
-    );
+    let installed: Option<String> = sqlx::query_scalar(AMCHECK_SCHEMA).fetch_optional(&mut *session).await?;
+    let (schema, owner) = (installed.as_deref().unwrap_or(TEMPORARY_SCHEMA), side.owner().quoted());
     let function = format!("FUNCTION {schema}.bt_index_check(regclass)");
     let mut setup = Vec::new();
     let mut cleanup = vec![format!("REVOKE ALL ON {function} FROM {owner}")];
@@ -59,12 +54,7 @@ pub async fn indexes(
     let indexes: Vec<(i64, String)> = sqlx::query_as(INDEXES).fetch_all(&mut *session).await?;
     let mut passed = 0;
     for (oid, name) in &indexes {
-        match attempt(
-            session,
-            format!("SELECT {schema}.bt_index_check({oid}::regclass)"),
-        )
-        .await?
-        {
+        match attempt(session, format!("SELECT {schema}.bt_index_check({oid}::regclass)")).await? {
             Some(rejection) => {
                 differences.add(&format!("index {name}"), format!("failed amcheck: {rejection}"))
             }

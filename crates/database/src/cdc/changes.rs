@@ -115,19 +115,14 @@ impl<'a> Changes<'a> {
 
     /// For the changes of the catalog's tables since their new snapshot.
     pub fn of_resend(origin: &'a Origin, selection: &'a Selection, catalog: Catalog) -> Changes<'a> {
-        Changes {
-            is_resend: true,
-            ..Changes::new(origin, selection, catalog, EventId::default(), None)
-        }
+        Changes { is_resend: true, ..Changes::new(origin, selection, catalog, EventId::default(), None) }
     }
 
     /// Decodes the messages that the connection has buffered, for as long as [`Changes::wants_more`].
     pub fn read(&mut self, connection: &mut Connection) -> Result<(), Stop> {
         loop {
             if self.transaction.is_none()
-                && self
-                    .outdated
-                    .advance(&mut self.batch, self.position, &self.catalog.tables)
+                && self.outdated.advance(&mut self.batch, self.position, &self.catalog.tables)
             {
                 self.targets.clear();
                 self.has_table_news = true;
@@ -216,10 +211,7 @@ impl<'a> Changes<'a> {
             return None;
         }
         let tables = &self.catalog.tables;
-        Some((
-            self.selection.not_streamed(tables.values()),
-            self.outdated.describe(tables),
-        ))
+        Some((self.selection.not_streamed(tables.values()), self.outdated.describe(tables)))
     }
 
     /// Moves the position on while only other databases write.
@@ -232,11 +224,7 @@ impl<'a> Changes<'a> {
 
     fn apply(&mut self, message: Message<'_>) -> Result<(), Stop> {
         match message {
-            Message::Begin {
-                commit_lsn,
-                commit_time,
-                xid,
-            } => {
+            Message::Begin { commit_lsn, commit_time, xid } => {
                 self.transaction = Some(self.origin.commit(commit_lsn, commit_time, Some(xid)));
                 (self.xid, self.number) = (xid, 0);
             }
@@ -286,8 +274,7 @@ impl<'a> Changes<'a> {
             self.batch.extend_last(r#","last_in_transaction":true"#);
             if !held_back.is_empty() {
                 let names: Vec<&str> = held_back.iter().map(AsRef::as_ref).collect();
-                self.batch
-                    .extend_last(&format!(r#","held_back":{}"#, json!(names)));
+                self.batch.extend_last(&format!(r#","held_back":{}"#, json!(names)));
             }
         }
         (self.transaction, self.batch.unfinished) = (None, None);
@@ -314,10 +301,7 @@ impl<'a> Changes<'a> {
             return self.add(0, writer, event("u", Some(old), Some(&new)));
         }
         let delete = event("d", Some(old), None);
-        let insert = Change {
-            old_key: Some(old),
-            ..event("c", None, Some(&new))
-        };
+        let insert = Change { old_key: Some(old), ..event("c", None, Some(&new)) };
         // The consumer has unchanged values only in the old row, which must then outlive the insert.
         let (first, second) = match new.unchanged.is_empty() {
             true => (delete, insert),
@@ -371,8 +355,7 @@ impl<'a> Changes<'a> {
             self.batch.announce(commit, number, "schema_change", &details);
         }
         self.has_open_event |= self.batch.events.len() > events;
-        self.outdated
-            .note_change(id, has_rows.is_some(), why, self.position);
+        self.outdated.note_change(id, has_rows.is_some(), why, self.position);
 
         self.has_table_news = true;
         self.targets.remove(&id);
@@ -430,8 +413,7 @@ impl<'a> Changes<'a> {
         let new = self.catalog.tables.get(&old.id).ok_or(Malformed)?;
         if commit.id(self.number - 1) > self.stored {
             let details = json!({"old_table": old.to_json(), "table": new.to_json(), "reason": null});
-            self.batch
-                .announce(commit, self.number - 1, "schema_change", &details);
+            self.batch.announce(commit, self.number - 1, "schema_change", &details);
             self.has_open_event = !self.is_resend;
         }
         self.announced.insert(old.id, new.clone());
@@ -469,20 +451,11 @@ impl<'a> Changes<'a> {
         let described = std::mem::take(&mut table.columns);
         for column in &relation.columns {
             let is_same = |other: &&Column| other.name == column.name && other.type_id == column.type_id;
-            table
-                .columns
-                .push(described.iter().find(is_same).cloned().unwrap_or_else(|| {
-                    Column {
-                        name: column.name.clone(),
-                        type_name: self
-                            .catalog
-                            .types
-                            .get(&column.type_id)
-                            .cloned()
-                            .unwrap_or_default(),
-                        ..Column::default()
-                    }
-                }));
+            table.columns.push(described.iter().find(is_same).cloned().unwrap_or_else(|| Column {
+                name: column.name.clone(),
+                type_name: self.catalog.types.get(&column.type_id).cloned().unwrap_or_default(),
+                ..Column::default()
+            }));
         }
         let has_column = |name: &String| relation.columns.iter().any(|column| column.name == *name);
         if !relation.is_full {
@@ -492,21 +465,13 @@ impl<'a> Changes<'a> {
             table.key.clear();
         }
         table.id = relation.id;
-        table.name = Name {
-            schema: relation.schema.clone(),
-            table: relation.name.clone(),
-        };
+        table.name = Name { schema: relation.schema.clone(), table: relation.name.clone() };
         table
     }
 }
 
 fn event<'a>(op: &'static str, before: Option<&'a Tuple<'a>>, after: Option<&'a Tuple<'a>>) -> Change<'a> {
-    Change {
-        op,
-        before,
-        after,
-        old_key: None,
-    }
+    Change { op, before, after, old_key: None }
 }
 
 #[cfg(test)]
@@ -517,10 +482,7 @@ mod tests {
     use super::*;
 
     fn row(id: &'static str, note: Option<&'static str>) -> Tuple<'static> {
-        Tuple {
-            values: vec![Some(id), note],
-            unchanged: Vec::new(),
-        }
+        Tuple { values: vec![Some(id), note], unchanged: Vec::new() }
     }
 
     /// The events of one transaction on `public.visits (id, note)`, which the catalog no longer has.
@@ -537,11 +499,7 @@ mod tests {
             type_id,
             is_identity: name == "id",
         };
-        let begin = Message::Begin {
-            commit_lsn: 255,
-            commit_time: 5_000,
-            xid: 9,
-        };
+        let begin = Message::Begin { commit_lsn: 255, commit_time: 5_000, xid: 9 };
         let relation = Message::Relation(Relation {
             id: 1,
             schema: "public".into(),
@@ -549,10 +507,7 @@ mod tests {
             is_full: false,
             columns: vec![column("id", 23), column("note", 25)],
         });
-        let catalog = Catalog {
-            types: [(23, "integer".to_owned())].into(),
-            ..Catalog::default()
-        };
+        let catalog = Catalog { types: [(23, "integer".to_owned())].into(), ..Catalog::default() };
         let selection = Selection::default();
         let mut changes = Changes::new(&origin, &selection, catalog, stored, None);
         // A batch that leaves after each message keeps back the event that may be the last.
@@ -569,9 +524,7 @@ mod tests {
         batches.retain(|batch| !batch.events.is_empty());
         let parse = |batch: Batch| serde_json::from_slice::<Vec<Value>>(&batch.into_payload().body).unwrap();
         let events: Vec<Value> = batches.into_iter().flat_map(parse).collect();
-        let last = events
-            .iter()
-            .position(|event| event["last_in_transaction"] == true);
+        let last = events.iter().position(|event| event["last_in_transaction"] == true);
         assert_eq!(last, Some(events.len() - 1));
         events
     }
@@ -597,29 +550,17 @@ mod tests {
     #[test]
     fn a_changed_key_is_two_events_which_keep_their_ids_when_decoded_again() {
         let messages = || {
-            let toasted = Tuple {
-                unchanged: vec![1],
-                ..row("3", None)
-            };
+            let toasted = Tuple { unchanged: vec![1], ..row("3", None) };
             let update = |old: &'static str, new: Tuple<'static>| Message::Update {
                 relation: 1,
                 old: Some(row(old, None)),
                 new,
             };
-            vec![
-                update("1", row("2", None)),
-                update("2", toasted),
-                Message::Truncate(vec![1]),
-            ]
+            vec![update("1", row("2", None)), update("2", toasted), Message::Truncate(vec![1])]
         };
         let all = events(EventId::default(), messages());
         let brief = |event: &Value| {
-            json!([
-                event["op"],
-                event["key"]["id"],
-                event["old_key"]["id"],
-                event["unchanged"]
-            ])
+            json!([event["op"], event["key"]["id"], event["old_key"]["id"], event["unchanged"]])
         };
         let expected = json!([
             ["d", 1, null, null],

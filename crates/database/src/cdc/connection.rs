@@ -83,9 +83,7 @@ impl Connection {
     /// It has no publication yet.
     pub(crate) async fn as_account(server: &Server, database: &str) -> Result<Connection, Error> {
         let connector = server.connector();
-        server
-            .capabilities()
-            .require(Capability::Replication, "logical decoding")?;
+        server.capabilities().require(Capability::Replication, "logical decoding")?;
         let socket = stream::open(connector).await.map_err(lost)?;
         let options = server
             .admin_settings()
@@ -351,10 +349,7 @@ impl Connection {
     }
 
     fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Error> {
-        let Some(length) = self
-            .next_length()
-            .filter(|length| self.buffer.len() >= 5 + length)
-        else {
+        let Some(length) = self.next_length().filter(|length| self.buffer.len() >= 5 + length) else {
             return Ok(None);
         };
         let tag = self.buffer[0];
@@ -390,10 +385,7 @@ fn refusal(fields: &[u8]) -> Error {
 }
 
 fn lost(error: io::Error) -> Error {
-    Error::retry(
-        "CONNECTION",
-        format!("the replication connection to PostgreSQL failed: {error}"),
-    )
+    Error::retry("CONNECTION", format!("the replication connection to PostgreSQL failed: {error}"))
 }
 
 fn parse_lsn(text: &str) -> Option<u64> {

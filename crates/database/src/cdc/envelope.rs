@@ -144,10 +144,7 @@ pub fn now() -> i64 {
 
 impl Commit {
     pub fn id(&self, number: u64) -> EventId {
-        EventId {
-            lsn: self.lsn,
-            number,
-        }
+        EventId { lsn: self.lsn, number }
     }
 }
 
@@ -163,17 +160,13 @@ impl Batch {
     /// It must have an event.
     pub fn into_payload(mut self) -> Payload {
         self.body.push(b']');
-        Payload {
-            body: Bytes::from(self.body),
-            events: self.events,
-        }
+        Payload { body: Bytes::from(self.body), events: self.events }
     }
 
     /// Adds an event of another batch, under a new ID.
     pub fn copy(&mut self, from: &Batch, index: usize, id: EventId, origin: &Origin) {
         let (start, text) = (self.separate(), origin.id(id));
-        self.body
-            .extend_from_slice(&from.body[from.events[index].1.clone()]);
+        self.body.extend_from_slice(&from.body[from.events[index].1.clone()]);
         self.body[start + ID_MEMBER.len()..][..text.len()].copy_from_slice(text.as_bytes());
         self.events.push((id, start..self.body.len()));
         self.oldest.get_or_insert_with(now);
@@ -184,8 +177,7 @@ impl Batch {
         let mut rest = Batch::default();
         if let Some((id, range)) = self.events.pop() {
             let start = rest.separate();
-            rest.body
-                .extend_from_slice(&self.body[range.start..range.end - 1]);
+            rest.body.extend_from_slice(&self.body[range.start..range.end - 1]);
             rest.close(commit, id.number, start);
             self.body.truncate(range.start - 1);
         }
@@ -263,11 +255,7 @@ impl Batch {
 
 /// The last members of an event's `source`.
 fn source_of(table: &Table) -> String {
-    let mut source = format!(
-        r#""schema":{},"table":{}"#,
-        json!(table.name.schema),
-        json!(table.name.table)
-    );
+    let mut source = format!(r#""schema":{},"table":{}"#, json!(table.name.schema), json!(table.name.table));
     if let Some(root) = &table.partition_of {
         source += &format!(r#","partition_of":{}"#, json!(root.to_string()));
     }
@@ -280,12 +268,7 @@ impl RowWriter {
         let columns = table.columns.iter();
         Ok(RowWriter {
             columns: columns
-                .map(|column| {
-                    (
-                        format!("{}:", json!(column.name)),
-                        Encoding::of(&column.type_name),
-                    )
-                })
+                .map(|column| (format!("{}:", json!(column.name)), Encoding::of(&column.type_name)))
                 .collect(),
             key: (0..table.columns.len())
                 .filter(|position| table.key.contains(&table.columns[*position].name))
@@ -298,9 +281,7 @@ impl RowWriter {
 
     /// Whether a row has a value for each column.
     pub fn check(&self, row: &Tuple<'_>) -> Result<(), Malformed> {
-        (row.values.len() == self.columns.len())
-            .then_some(())
-            .ok_or(Malformed)
+        (row.values.len() == self.columns.len()).then_some(()).ok_or(Malformed)
     }
 
     fn write(&self, change: Change<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
@@ -344,10 +325,7 @@ impl RowWriter {
             }
             let (name, encoding) = &self.columns[position];
             out.extend_from_slice(name.as_bytes());
-            let masked = self
-                .masker
-                .as_ref()
-                .map(|masker| masker.mask(position, &row.values));
+            let masked = self.masker.as_ref().map(|masker| masker.mask(position, &row.values));
             let masked = masked.transpose()?;
             match masked.as_ref().map_or(row.values[position], Option::as_deref) {
                 Some(text) => encoding.write(text, out),

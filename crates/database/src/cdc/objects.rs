@@ -70,9 +70,7 @@ pub async fn install(
     };
     // Creating a slot, or the next commit, flushes the WAL.
     let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
-    sqlx::raw_sql(AssertSqlSafe(script))
-        .execute(&mut *session)
-        .await?;
+    sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut *session).await?;
 
     // One table in each transaction, so that no migration can deadlock with this.
     for table in unfollowed(server, session, selection).await? {
@@ -136,13 +134,8 @@ pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> 
 
 /// The tenants whose databases have the objects.
 pub async fn installed(server: &Server) -> Result<Vec<TenantId>, Error> {
-    let names: Vec<String> = sqlx::query_scalar(server.fill(DATABASES))
-        .fetch_all(server)
-        .await?;
-    Ok(names
-        .iter()
-        .filter_map(|name| TenantId::parse(name).ok())
-        .collect())
+    let names: Vec<String> = sqlx::query_scalar(server.fill(DATABASES)).fetch_all(server).await?;
+    Ok(names.iter().filter_map(|name| TenantId::parse(name).ok()).collect())
 }
 
 /// Begins a transaction, and returns the result of [`IS_INSTALLED`].

@@ -212,16 +212,14 @@ impl<'a> Outdated<'a> {
                     false => (Some(table.to_json()), None),
                 };
                 let reason = "the stream was edited";
-                self.announcements
-                    .push_back(json!({"old_table": old, "table": new, "reason": reason}));
+                self.announcements.push_back(json!({"old_table": old, "table": new, "reason": reason}));
             }
             if !is_included || table.problem.is_some() {
                 self.tables.remove(&table.id);
             } else if !is_same {
                 self.tables.insert(table.id, "it was added".to_owned());
             } else if !earlier.clone().all(|it| self.selection.continues(it, table)) {
-                self.tables
-                    .insert(table.id, "it has other masking rules".to_owned());
+                self.tables.insert(table.id, "it has other masking rules".to_owned());
             }
         }
     }
@@ -235,10 +233,7 @@ impl<'a> Outdated<'a> {
             let next = |merged: usize| piece.events.get(merged).map(|(id, _)| id.lsn);
             while next(*merged).is_some_and(|lsn| lsn < position) && !batch.is_half_full() {
                 self.number += 1;
-                let id = EventId {
-                    lsn: position - 1,
-                    number: self.number,
-                };
+                let id = EventId { lsn: position - 1, number: self.number };
                 batch.copy(piece, *merged, id, self.origin);
                 *merged += 1;
             }

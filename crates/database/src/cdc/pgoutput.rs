@@ -82,15 +82,10 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
         b'C' => {
             // The flags, and where the record begins.
             input.take(9)?;
-            Message::Commit {
-                end_lsn: input.u64()?,
-            }
+            Message::Commit { end_lsn: input.u64()? }
         }
         b'R' => Message::Relation(input.relation()?),
-        b'I' => Message::Insert {
-            relation: input.u32()?,
-            new: input.tuple(b"N")?,
-        },
+        b'I' => Message::Insert { relation: input.u32()?, new: input.tuple(b"N")? },
         b'U' => Message::Update {
             relation: input.u32()?,
             old: match input.0.first() {
@@ -99,10 +94,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
             },
             new: input.tuple(b"N")?,
         },
-        b'D' => Message::Delete {
-            relation: input.u32()?,
-            old: input.tuple(b"KO")?,
-        },
+        b'D' => Message::Delete { relation: input.u32()?, old: input.tuple(b"KO")? },
         b'T' => {
             let (count, _options) = (input.u32()?, input.u8()?);
             Message::Truncate((0..count).map(|_| input.u32()).collect::<Result<_, _>>()?)
@@ -221,10 +213,7 @@ mod tests {
     use super::*;
 
     fn tuple<'a>(values: &[Option<&'a str>], unchanged: &[usize]) -> Tuple<'a> {
-        Tuple {
-            values: values.to_vec(),
-            unchanged: unchanged.to_vec(),
-        }
+        Tuple { values: values.to_vec(), unchanged: unchanged.to_vec() }
     }
 
     #[test]
@@ -234,43 +223,25 @@ mod tests {
             schema: "s".into(),
             name: "é".into(),
             is_full: false,
-            columns: vec![Column {
-                name: "id".into(),
-                type_id: 23,
-                is_identity: true,
-            }],
+            columns: vec![Column { name: "id".into(), type_id: 23, is_identity: true }],
         };
         let cases: [(&[u8], Message<'_>); 8] = [
             (
                 b"B\0\0\0\x01\0\0\0\x02\0\0\0\0\0\0\0\x05\0\0\0\x09",
-                Message::Begin {
-                    commit_lsn: 0x1_0000_0002,
-                    commit_time: EPOCH_MICROS + 5,
-                    xid: 9,
-                },
+                Message::Begin { commit_lsn: 0x1_0000_0002, commit_time: EPOCH_MICROS + 5, xid: 9 },
             ),
-            (
-                b"C\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02",
-                Message::Commit { end_lsn: 2 },
-            ),
+            (b"C\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02", Message::Commit { end_lsn: 2 }),
             (
                 b"R\0\0\0\x07s\0\xc3\xa9\0d\0\x01\x01id\0\0\0\0\x17\xff\xff\xff\xff",
                 Message::Relation(relation),
             ),
             (
                 b"I\0\0\0\x07N\0\x02t\0\0\0\0n",
-                Message::Insert {
-                    relation: 7,
-                    new: tuple(&[Some(""), None], &[]),
-                },
+                Message::Insert { relation: 7, new: tuple(&[Some(""), None], &[]) },
             ),
             (
                 b"U\0\0\0\x07N\0\x02t\0\0\0\x01xu",
-                Message::Update {
-                    relation: 7,
-                    old: None,
-                    new: tuple(&[Some("x"), None], &[1]),
-                },
+                Message::Update { relation: 7, old: None, new: tuple(&[Some("x"), None], &[1]) },
             ),
             (
                 b"U\0\0\0\x07K\0\x01t\0\0\0\x01xN\0\x01t\0\0\0\x01y",
@@ -280,34 +251,17 @@ mod tests {
                     new: tuple(&[Some("y")], &[]),
                 },
             ),
-            (
-                b"D\0\0\0\x07O\0\x01n",
-                Message::Delete {
-                    relation: 7,
-                    old: tuple(&[None], &[]),
-                },
-            ),
-            (
-                b"T\0\0\0\x02\0\0\0\0\x07\0\0\0\x08",
-                Message::Truncate(vec![7, 8]),
-            ),
+            (b"D\0\0\0\x07O\0\x01n", Message::Delete { relation: 7, old: tuple(&[None], &[]) }),
+            (b"T\0\0\0\x02\0\0\0\0\x07\0\0\0\x08", Message::Truncate(vec![7, 8])),
         ];
         for (bytes, message) in cases {
             assert_eq!(decode(bytes), Ok(message));
             for length in 0..bytes.len() {
-                assert_eq!(
-                    decode(&bytes[..length]),
-                    Err(Malformed),
-                    "{bytes:?} cut at {length}"
-                );
+                assert_eq!(decode(&bytes[..length]), Err(Malformed), "{bytes:?} cut at {length}");
             }
         }
-        let unknown: [&[u8]; 4] = [
-            b"S",
-            b"I\0\0\0\x07K\0\0",
-            b"I\0\0\0\x07N\0\x01b",
-            b"I\0\0\0\x07N\0\x01t\0\0\0\x01\xff",
-        ];
+        let unknown: [&[u8]; 4] =
+            [b"S", b"I\0\0\0\x07K\0\0", b"I\0\0\0\x07N\0\x01b", b"I\0\0\0\x07N\0\x01t\0\0\0\x01\xff"];
         for bytes in unknown {
             assert_eq!(decode(bytes), Err(Malformed), "{bytes:?}");
         }

@@ -22,10 +22,7 @@ pub struct Selection {
 impl Selection {
     pub fn new(rules: &StreamRules, mask_key: &[u8]) -> Result<Selection, Error> {
         let masker = rules.mask.as_ref().map(|mask| Masker::new(mask, mask_key));
-        Ok(Selection {
-            names: rules.tables.iter().cloned().collect(),
-            masker: masker.transpose()?,
-        })
+        Ok(Selection { names: rules.tables.iter().cloned().collect(), masker: masker.transpose()? })
     }
 
     pub(super) fn is_masked(&self) -> bool {
@@ -54,10 +51,8 @@ impl Selection {
         let Some(masker) = &self.masker else {
             return Ok(None);
         };
-        let column = |column: &Column| mask::Column {
-            name: column.name.clone(),
-            type_name: column.type_name.clone(),
-        };
+        let column =
+            |column: &Column| mask::Column { name: column.name.clone(), type_name: column.type_name.clone() };
         let (root, columns): (_, Vec<_>) = (table.root(), table.columns.iter().map(column).collect());
         let unfit = |why: String| {
             let why =
@@ -77,10 +72,7 @@ impl Selection {
         // A delete has only the key's values.
         let is_key = |position: usize| table.key.contains(&columns[position].name);
         let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
-        match (0..columns.len())
-            .filter(|position| is_key(*position))
-            .find(needs_more)
-        {
+        match (0..columns.len()).filter(|position| is_key(*position)).find(needs_more) {
             Some(position) => Err(unfit(format!(
                 "{root}.{} is in the key, and is shifted by a column that is not",
                 columns[position].name
@@ -105,13 +97,8 @@ impl Selection {
             if was_sent && last == Some(name) {
                 continue;
             }
-            let former = change
-                .former_names
-                .iter()
-                .filter(|(number, ..)| *number == new.number);
-            let mut names = former
-                .map(|(_, table, column)| (table.as_str(), column.as_str()))
-                .chain(last);
+            let former = change.former_names.iter().filter(|(number, ..)| *number == new.number);
+            let mut names = former.map(|(_, table, column)| (table.as_str(), column.as_str())).chain(last);
             if let Some((table, column)) = names.find(|former| masker.shows_more(*former, name)) {
                 let why = format!(
                     "a migration turned {table}.{column} into {new_table}.{}, whose masking rule would show its values; \
@@ -145,9 +132,7 @@ impl Selection {
         let mut problems = self.problems(tables.iter());
         problems.retain(|problem| known.as_ref().is_none_or(|known| !known.contains(problem)));
         let Some(problems) = first_few(problems.into_iter()) else {
-            let mut sent = tables
-                .iter()
-                .filter(|table| table.problem.is_none() && self.includes(table));
+            let mut sent = tables.iter().filter(|table| table.problem.is_none() && self.includes(table));
             return sent.try_for_each(|table| self.masker(table).map(drop));
         };
         let why = format!(
@@ -159,9 +144,8 @@ impl Selection {
 
     fn problems<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> BTreeSet<String> {
         let missing = self.missing(tables.clone()).into_iter();
-        let mut problems: BTreeSet<String> = missing
-            .map(|name| format!("{name} (there is no such table)"))
-            .collect();
+        let mut problems: BTreeSet<String> =
+            missing.map(|name| format!("{name} (there is no such table)")).collect();
         for table in tables.filter(|table| table.problem.is_some() && self.includes(table)) {
             problems.extend(table.problem.iter().map(|why| format!("{} ({why})", table.name)));
         }
@@ -183,24 +167,15 @@ mod tests {
     use super::*;
 
     fn named(numbers: std::ops::RangeInclusive<u32>) -> Selection {
-        Selection {
-            names: numbers.map(|number| format!("public.t{number}")).collect(),
-            masker: None,
-        }
+        Selection { names: numbers.map(|number| format!("public.t{number}")).collect(), masker: None }
     }
 
     #[test]
     fn a_refusal_names_the_first_few_tables_and_an_edit_answers_only_for_new_ones() {
         let error = named(1..=7).check(&[], None).unwrap_err().to_string();
-        assert!(
-            error.contains("public.t5 (there is no such table), and 2 more;"),
-            "{error}"
-        );
+        assert!(error.contains("public.t5 (there is no such table), and 2 more;"), "{error}");
         let error = named(1..=7).check(&[], Some(&named(1..=6))).unwrap_err();
-        assert!(
-            error.to_string().starts_with("cannot stream public.t7 "),
-            "{error}"
-        );
+        assert!(error.to_string().starts_with("cannot stream public.t7 "), "{error}");
         assert_eq!(named(1..=2).check(&[], Some(&named(1..=6))), Ok(()));
     }
 }

@@ -67,10 +67,7 @@ pub async fn check_server(server: &Server) -> Result<(), Error> {
     let query = "SELECT current_setting('wal_level') = 'logical', \
         current_setting('max_replication_slots')::integer - (SELECT count(*) FROM pg_replication_slots), \
         current_setting('max_wal_senders')::integer - (SELECT count(*) FROM pg_stat_replication)";
-    let why = match sqlx::query_as::<_, (bool, i64, i64)>(query)
-        .fetch_one(server)
-        .await?
-    {
+    let why = match sqlx::query_as::<_, (bool, i64, i64)>(query).fetch_one(server).await? {
         (false, ..) => {
             "the server does not allow logical decoding; set wal_level = logical and restart it (on RDS and Aurora: \
              rds.logical_replication = 1; on Cloud SQL: cloudsql.logical_decoding = on)"
@@ -84,9 +81,7 @@ pub async fn check_server(server: &Server) -> Result<(), Error> {
              max_wal_senders"
         }
         _ => {
-            return server
-                .capabilities()
-                .require(Capability::Replication, "a change stream");
+            return server.capabilities().require(Capability::Replication, "a change stream");
         }
     };
     Err(Error::permanent("SERVER_SETTINGS", why))
@@ -105,9 +100,7 @@ pub async fn drop_all(server: &Server, database: Option<&str>) -> Result<(), Err
 
 /// Drops a slot if it exists, and ends the session that uses it. Returns whether it existed.
 pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
-    server
-        .capabilities()
-        .require(Capability::Replication, "dropping a slot")?;
+    server.capabilities().require(Capability::Replication, "dropping a slot")?;
     let drop = format!("SELECT pg_drop_replication_slot(slot_name) {OURS} slot_name = $1");
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {

@@ -77,9 +77,7 @@ pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) 
     let query = format!(
         "SELECT description::text FROM ({TABLES} OFFSET 0) AS described WHERE has_rows AND {condition} ORDER BY id"
     );
-    let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query))
-        .fetch_all(session)
-        .await?;
+    let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query)).fetch_all(session).await?;
     let parse = |text: &String| serde_json::from_str(text).map_err(|_| Malformed.into());
     rows.iter().map(parse).collect()
 }
@@ -136,9 +134,7 @@ impl SchemaChange {
             (None, Some(_)) => Some("it joined the stream with rows"),
             (Some(before), Some(after)) => difference(before, after)
                 .or(self.is_rewritten.then_some("it was rewritten"))
-                .or(self
-                    .is_incomplete
-                    .then_some("it could not be followed through a schema change")),
+                .or(self.is_incomplete.then_some("it could not be followed through a schema change")),
         }
     }
 
@@ -158,18 +154,16 @@ fn difference(before: &Table, after: &Table) -> Option<&'static str> {
     if before.key != after.key {
         return Some("it has another key");
     }
-    after.columns.iter().find_map(
-        |new| match before.columns.iter().find(|old| old.number == new.number) {
-            Some(old) if old.name != new.name => Some("it has a renamed column"),
-            Some(old) if old.type_id != new.type_id => Some("it has a column of another type"),
-            Some(_) => None,
-            None if new.is_filled || before.generated.contains(&new.name) => {
-                Some("it has a new column with values")
-            }
-            None if before.columns.iter().any(|old| old.name == new.name) => Some("it has a replaced column"),
-            None => None,
-        },
-    )
+    after.columns.iter().find_map(|new| match before.columns.iter().find(|old| old.number == new.number) {
+        Some(old) if old.name != new.name => Some("it has a renamed column"),
+        Some(old) if old.type_id != new.type_id => Some("it has a column of another type"),
+        Some(_) => None,
+        None if new.is_filled || before.generated.contains(&new.name) => {
+            Some("it has a new column with values")
+        }
+        None if before.columns.iter().any(|old| old.name == new.name) => Some("it has a replaced column"),
+        None => None,
+    })
 }
 
 #[cfg(test)]
@@ -177,19 +171,12 @@ mod tests {
     use super::*;
 
     fn column(number: u16, name: &str) -> Column {
-        Column {
-            number,
-            name: name.into(),
-            ..Column::default()
-        }
+        Column { number, name: name.into(), ..Column::default() }
     }
 
     fn visits() -> Table {
         Table {
-            name: Name {
-                schema: "public".into(),
-                table: "visits".into(),
-            },
+            name: Name { schema: "public".into(), table: "visits".into() },
             key: vec!["id".into()],
             columns: vec![column(1, "id"), column(2, "note")],
             generated: vec!["total".into()],
@@ -206,10 +193,7 @@ mod tests {
             (|_, table| table.columns.truncate(1), "None"),
             (|_, table| table.columns[1].type_name = "longer".into(), "None"),
             (|change, _| change.before = None, "joined the stream"),
-            (
-                |change, _| (change.before, change.is_empty) = (None, true),
-                "None",
-            ),
+            (|change, _| (change.before, change.is_empty) = (None, true), "None"),
             (|change, _| change.is_rewritten = true, "was rewritten"),
             (|_, table| table.problem = Some("no key".into()), "no longer"),
             (|_, table| table.name.table = "stays".into(), "was renamed"),

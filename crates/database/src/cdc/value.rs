@@ -95,10 +95,7 @@ fn scalar(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
         Kind::Number if is_number(text) => out.extend_from_slice(text.as_bytes()),
         Kind::Number => return None,
         Kind::Money => string(&text.replace(['$', ','], ""), out),
-        Kind::Bytes => string(
-            &STANDARD.encode(hex::decode(text.strip_prefix("\\x")?).ok()?),
-            out,
-        ),
+        Kind::Bytes => string(&STANDARD.encode(hex::decode(text.strip_prefix("\\x")?).ok()?), out),
         Kind::Date => {
             let (date, is_bc) = era(text);
             write!(out, "{}", days(date, is_bc)?).ok()?;
@@ -124,14 +121,11 @@ fn is_number(text: &str) -> bool {
 }
 
 fn era(text: &str) -> (&str, bool) {
-    text.strip_suffix(" BC")
-        .map_or((text, false), |text| (text, true))
+    text.strip_suffix(" BC").map_or((text, false), |text| (text, true))
 }
 
 fn three_numbers(text: &str, separator: char) -> Option<[i128; 3]> {
-    let mut parts = text
-        .splitn(3, separator)
-        .map(|part| part.parse::<u32>().ok().map(i128::from));
+    let mut parts = text.splitn(3, separator).map(|part| part.parse::<u32>().ok().map(i128::from));
     Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
@@ -140,11 +134,7 @@ fn days(date: &str, is_bc: bool) -> Option<i128> {
     let [year, month, day] = three_numbers(date, '-')?;
     let year = if is_bc { 1 - year } else { year };
     // Years that begin in March have their leap day last.
-    let (year, month) = if month > 2 {
-        (year, month - 3)
-    } else {
-        (year - 1, month + 9)
-    };
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
     Some(year * 365 + leap_days + (153 * month + 2) / 5 + day - 719_469)
 }
@@ -159,13 +149,7 @@ fn micros(time: &str) -> Option<i128> {
 fn array(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
     // Bounds come first if they do not begin at 1.
     let mut rest = &text[text.find('{')?..];
-    let (element, start) = (
-        Encoding {
-            kind,
-            is_array: false,
-        },
-        out.len(),
-    );
+    let (element, start) = (Encoding { kind, is_array: false }, out.len());
     while let Some(first) = rest.bytes().next() {
         let mut length = 1;
         match first {
@@ -194,9 +178,7 @@ fn array(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
         }
         rest = &rest[length..];
     }
-    serde_json::from_slice::<serde::de::IgnoredAny>(&out[start..])
-        .ok()
-        .map(|_| ())
+    serde_json::from_slice::<serde::de::IgnoredAny>(&out[start..]).ok().map(|_| ())
 }
 
 #[cfg(test)]
@@ -214,11 +196,7 @@ mod tests {
             ("integer", "007", r#""007""#),
             ("double precision", "1.5e+300", "1.5e+300"),
             ("real", "-Infinity", r#""-Infinity""#),
-            (
-                "numeric(40,20)",
-                "12345678901234567890.10",
-                r#""12345678901234567890.10""#,
-            ),
+            ("numeric(40,20)", "12345678901234567890.10", r#""12345678901234567890.10""#),
             ("money", "-$1,234.50", r#""-1234.50""#),
             ("bytea", "\\x00ff", r#""AP8=""#),
             ("date", "1970-01-01", "0"),
@@ -228,18 +206,10 @@ mod tests {
             ("time without time zone", "24:00:00", "86400000000"),
             (timestamp, "2018-06-20 15:13:16.945104", "1529507596945104"),
             (timestamp, "1969-12-31 23:59:59.5", "-500000"),
-            (
-                "timestamp with time zone",
-                "2018-06-20 15:13:16.9+00",
-                r#""2018-06-20T15:13:16.9Z""#,
-            ),
+            ("timestamp with time zone", "2018-06-20 15:13:16.9+00", r#""2018-06-20T15:13:16.9Z""#),
             ("jsonb", r#"{"a": "\n"}"#, r#""{\"a\": \"\\n\"}""#),
             ("integer[]", "[0:1][1:1]={{1},{NULL}}", "[[1],[null]]"),
-            (
-                "text[]",
-                r#"{ệ,"NULL","a\"\\,}",""}"#,
-                r#"["ệ","NULL","a\"\\,}",""]"#,
-            ),
+            ("text[]", r#"{ệ,"NULL","a\"\\,}",""}"#, r#"["ệ","NULL","a\"\\,}",""]"#),
             ("text[]", "{}", "[]"),
             ("text[]", "{a,{b}", r#""{a,{b}""#),
             ("box[]", "{(1,1),(0,0)}", r#""{(1,1),(0,0)}""#),

@@ -56,10 +56,7 @@ pub fn refuse_writes() -> Statement {
 /// Removes a freeze of this or an earlier release, if there is one. Release 0.2 also changed `nextval` and `setval` in
 /// `pg_proc`, which the caller must put back in the same transaction.
 pub fn remove() -> Statement {
-    format!(
-        "{}; {ALLOW_SEQUENCES}; {REMOVE_0_2}",
-        agent_schema::remove(PREFIX)
-    )
+    format!("{}; {ALLOW_SEQUENCES}; {REMOVE_0_2}", agent_schema::remove(PREFIX))
 }
 
 /// Whether release 0.2 froze the session's database.
@@ -70,9 +67,7 @@ pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
 /// Replaces a freeze of release 0.2, and keeps what it recorded. The caller has the same duty as for [`remove`].
 pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
     let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
-    Ok(format!(
-        "{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"
-    ))
+    Ok(format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"))
 }
 
 /// The first few changes since the freeze, in words.

@@ -83,13 +83,9 @@ pub async fn run(
     bytes_per_s: u64,
     failed: &mut BTreeSet<String>,
 ) -> Result<(), Error> {
-    server
-        .capabilities()
-        .require(Capability::UntrustedExtensions, "amcheck")?;
+    server.capabilities().require(Capability::UntrustedExtensions, "amcheck")?;
     let mut session = server.control(database).await?;
-    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(&mut session)
-        .await?;
+    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
     let mut parts = parts(&mut session, relations).await?;
     let mut attempts = 0;
     while !parts.is_empty() {
@@ -105,10 +101,7 @@ pub async fn run(
             // It has waited for a lock, or given way.
             Err(error) if ["55P03", "57014", "40P01"].contains(&error.code()) => {
                 if attempts >= LOCK_ATTEMPTS {
-                    return Err(Error::retry(
-                        "INTEGRITY_CHECK",
-                        "other sessions keep locking a table",
-                    ));
+                    return Err(Error::retry("INTEGRITY_CHECK", "other sessions keep locking a table"));
                 }
                 sleep(LOCK_PAUSE).await;
             }
@@ -133,11 +126,7 @@ async fn parts<'a>(
         };
         let mut add = |kind, bytes: i64| {
             let bytes = bytes.unsigned_abs();
-            parts.push_back(Part {
-                relation,
-                kind,
-                bytes,
-            });
+            parts.push_back(Part { relation, kind, bytes });
         };
         if is_index {
             add(Kind::Index { against_table }, bytes);
@@ -147,10 +136,7 @@ async fn parts<'a>(
         for start in (0..pages.max(1)).step_by(RANGE_PAGES as usize) {
             let end = start + RANGE_PAGES;
             let (first, last) = ((start > 0).then_some(start), (end < pages).then_some(end - 1));
-            add(
-                Kind::Table { first, last },
-                (end.min(pages) - start) * PAGE_BYTES as i64,
-            );
+            add(Kind::Table { first, last }, (end.min(pages) - start) * PAGE_BYTES as i64);
         }
     }
     Ok(parts)
@@ -163,11 +149,7 @@ async fn batch(
     bytes: &mut u64,
     failed: &mut BTreeSet<String>,
 ) -> Result<(), Error> {
-    match sqlx::raw_sql(BEGIN)
-        .execute(&mut *session)
-        .await
-        .map_err(Error::from)
-    {
+    match sqlx::raw_sql(BEGIN).execute(&mut *session).await.map_err(Error::from) {
         Err(error) if error.code() == "58P01" => {
             let why = "amcheck is not installed; it is one of PostgreSQL's contrib modules";
             return Err(Error::permanent("INTEGRITY_CHECK", why));
@@ -181,13 +163,12 @@ async fn batch(
         && let Some(part) = parts.front()
     {
         let query = match part.kind {
-            Kind::Index { against_table } => sqlx::query_scalar(CHECK_INDEX)
-                .bind(part.relation.oid)
-                .bind(against_table),
-            Kind::Table { first, last } => sqlx::query_scalar(CHECK_TABLE)
-                .bind(part.relation.oid)
-                .bind(first)
-                .bind(last),
+            Kind::Index { against_table } => {
+                sqlx::query_scalar(CHECK_INDEX).bind(part.relation.oid).bind(against_table)
+            }
+            Kind::Table { first, last } => {
+                sqlx::query_scalar(CHECK_TABLE).bind(part.relation.oid).bind(first).bind(last)
+            }
         };
         *bytes += part.bytes;
         let result: Result<bool, _> = query.persistent(false).fetch_one(&mut *session).await;

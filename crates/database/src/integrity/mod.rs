@@ -40,12 +40,8 @@ pub async fn folder_of(server: &Server, database: &str) -> Result<Option<String>
 pub async fn list(server: &Server, database: &str) -> Result<Vec<Relation>, Error> {
     let mut session = server.control(database).await?;
     let rows = sqlx::query_as(RELATIONS).fetch_all(&mut session).await?;
-    let relations = rows.into_iter().map(|(oid, path, is_logged, name)| Relation {
-        oid,
-        name,
-        path,
-        is_logged,
-    });
+    let relations =
+        rows.into_iter().map(|(oid, path, is_logged, name)| Relation { oid, name, path, is_logged });
     Ok(relations.collect())
 }
 

@@ -105,12 +105,8 @@ macro_rules! added_rights {
 
 const SYSTEM: &str = added_rights!("%s: %s to %s", "s.what", "g.privilege_type");
 /// The statements that revoke each of them. PostgreSQL quotes the names.
-const REVOKE: &str = added_rights!(
-    "REVOKE %s%s ON %s FROM %s CASCADE",
-    "g.privilege_type",
-    "s.part",
-    "s.thing"
-);
+const REVOKE: &str =
+    added_rights!("REVOKE %s%s ON %s FROM %s CASCADE", "g.privilege_type", "s.part", "s.thing");
 
 /// Checks inside one of a tenant's databases. The search path holds nothing of the tenant's.
 pub async fn check(
@@ -122,9 +118,7 @@ pub async fn check(
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = server.control(database).await?;
     // A tenant with huge catalogs must not hold up the round. A database that times out is reported as not checked.
-    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'")
-        .execute(&mut session)
-        .await?;
+    sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
     let mut objects: Vec<String> = sqlx::query_scalar(server.fill(CHECK_QUERY))
         .bind(&allowed.extensions)
@@ -134,22 +128,15 @@ pub async fn check(
         .await?;
     let registered = registered.or_since(streams());
     objects.retain(|what| !registered.has_object(what, database, &server.connector().account));
-    let system: Vec<String> = sqlx::query_scalar(server.fill(SYSTEM))
-        .bind(server.is_shared())
-        .fetch_all(&mut session)
-        .await?;
+    let system: Vec<String> =
+        sqlx::query_scalar(server.fill(SYSTEM)).bind(server.is_shared()).fetch_all(&mut session).await?;
     let named = |rule, what: &String| found(rule, Some(tenant.clone()), inside(tenant, what), "");
     let objects = objects.iter().map(|what| named(Rule::Object, what));
-    Ok(objects
-        .chain(system.iter().map(|what| named(Rule::Grant, what)))
-        .collect())
+    Ok(objects.chain(system.iter().map(|what| named(Rule::Grant, what))).collect())
 }
 
 /// The statements that revoke added privileges on PostgreSQL's own catalogs. Run them in the tenant's database.
 pub async fn rights_to_revoke(server: &Server, tenant: &TenantId) -> Result<Vec<Statement>, Error> {
     let mut session = server.control(Ident::of(tenant).as_str()).await?;
-    Ok(sqlx::query_scalar(server.fill(REVOKE))
-        .bind(server.is_shared())
-        .fetch_all(&mut session)
-        .await?)
+    Ok(sqlx::query_scalar(server.fill(REVOKE)).bind(server.is_shared()).fetch_all(&mut session).await?)
 }

@@ -48,10 +48,8 @@ pub async fn check(
 ) -> Result<Checked, Error> {
     let is_password_known = server.capabilities().has(Capability::ReadVerifiers);
     type Row = (String, String, bool, bool, bool, bool, String);
-    let rows: Vec<Row> = sqlx::query_as(server.fill(ROLES))
-        .bind(target.only())
-        .fetch_all(&mut *session)
-        .await?;
+    let rows: Vec<Row> =
+        sqlx::query_as(server.fill(ROLES)).bind(target.only()).fetch_all(&mut *session).await?;
     let roles = rows.into_iter().filter_map(|row| {
         Some(Role {
             tenant: tenant(Some(row.0))?,
@@ -66,41 +64,23 @@ pub async fn check(
     });
     let findings = roles.flat_map(|role| check_role(&role, wanted.get(&role.name).map(String::as_str)));
     let not_checked = || Capability::ReadVerifiers.needed_for("passwords (F10, F11): reading them");
-    Ok(Checked {
-        findings: findings.collect(),
-        not_checked: (!is_password_known).then(not_checked),
-    })
+    Ok(Checked { findings: findings.collect(), not_checked: (!is_password_known).then(not_checked) })
 }
 
 /// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in. Empty: it
 /// should, and the checksum is not known.
 fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
-    let odd = |rule, why: &str| {
-        found(
-            rule,
-            Some(role.tenant.clone()),
-            format!("role {}: {why}", role.name),
-            "",
-        )
-    };
+    let odd =
+        |rule, why: &str| found(rule, Some(role.tenant.clone()), format!("role {}: {why}", role.name), "");
     let login = [
         (role.can_log_in && wanted.is_none(), "can log in, but should not"),
         (!role.can_log_in && wanted.is_some(), "cannot log in, but should"),
-        (
-            role.is_password_known && role.has_password && wanted.is_none(),
-            "has a password, but should not",
-        ),
-        (
-            role.is_password_known && !role.is_scram,
-            "has a password that is not a SCRAM verifier",
-        ),
+        (role.is_password_known && role.has_password && wanted.is_none(), "has a password, but should not"),
+        (role.is_password_known && !role.is_scram, "has a password that is not a SCRAM verifier"),
         (role.can_log_in && role.is_over, "has an expired password"),
     ];
-    let mut all: Vec<ObservedFinding> = login
-        .into_iter()
-        .filter(|(is, _)| *is)
-        .map(|(_, why)| odd(Rule::Login, why))
-        .collect();
+    let mut all: Vec<ObservedFinding> =
+        login.into_iter().filter(|(is, _)| *is).map(|(_, why)| odd(Rule::Login, why)).collect();
     if role.is_password_known && wanted.is_some_and(|sum| !sum.is_empty() && sum != role.sum) {
         all.push(odd(Rule::Password, "its password is not the registry's"));
     }
@@ -133,21 +113,14 @@ mod tests {
         assert!(codes(role(), Some("5e")).is_empty());
         assert_eq!(codes(role(), Some("other")), ["F11"]);
         assert_eq!(codes(role(), None), ["F10", "F10"]);
-        let changes: [fn(&mut Role); 3] = [
-            |role| role.is_scram = false,
-            |role| role.is_over = true,
-            |role| role.can_log_in = false,
-        ];
+        let changes: [fn(&mut Role); 3] =
+            [|role| role.is_scram = false, |role| role.is_over = true, |role| role.can_log_in = false];
         for (index, change) in changes.into_iter().enumerate() {
             let mut changed = role();
             change(&mut changed);
             assert_eq!(codes(changed, Some("5e")), ["F10"], "change {index}");
         }
-        let disabled = Role {
-            can_log_in: false,
-            has_password: false,
-            ..role()
-        };
+        let disabled = Role { can_log_in: false, has_password: false, ..role() };
         assert!(codes(disabled, None).is_empty());
     }
 }

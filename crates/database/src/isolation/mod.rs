@@ -136,9 +136,6 @@ mod tests {
         assert_eq!(plain("a\nb\u{7}c", 100), "a?b?c");
         assert_eq!(plain("ệệệ", 7), "ệệ");
         let long = found(Rule::Object, None, "x".repeat(1_000), "y".repeat(1_000));
-        assert_eq!(
-            (long.subject.len(), long.detail.len()),
-            (SUBJECT_BYTES_MAX, DETAIL_BYTES_MAX)
-        );
+        assert_eq!((long.subject.len(), long.detail.len()), (SUBJECT_BYTES_MAX, DETAIL_BYTES_MAX));
     }
 }

@@ -21,11 +21,7 @@ macro_rules! tenant_of {
 /// A database's tenant, also for a side database.
 macro_rules! tenant_in {
     ($database:literal) => {
-        concat!(
-            "substring(",
-            $database,
-            "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')"
-        )
+        concat!("substring(", $database, "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')")
     };
 }
 pub(super) use {tenant_in, tenant_of};

@@ -138,10 +138,8 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
 ];
 
 /// The names of the server's administrators.
-const ADMINISTRATORS: &str = concat!(
-    "SELECT rolname::text FROM pg_roles WHERE oid NOT IN {our_roles} AND ",
-    is_administrator!()
-);
+const ADMINISTRATORS: &str =
+    concat!("SELECT rolname::text FROM pg_roles WHERE oid NOT IN {our_roles} AND ", is_administrator!());
 
 /// `$1`: the databases to leave out.
 const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg_database \
@@ -152,9 +150,8 @@ const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg
 pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<Vec<String>, Error> {
     let mut roles = allowed.all_roles(server);
     if server.is_shared() {
-        let administrators: Vec<String> = sqlx::query_scalar(server.fill(ADMINISTRATORS))
-            .fetch_all(server)
-            .await?;
+        let administrators: Vec<String> =
+            sqlx::query_scalar(server.fill(ADMINISTRATORS)).fetch_all(server).await?;
         roles.extend(administrators);
     }
     Ok(roles)
@@ -168,10 +165,8 @@ pub(super) async fn open_databases(
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut left_out = allowed.databases.clone();
     left_out.extend(reserved_database(server.provider()).map(str::to_owned));
-    let open: Vec<(String, String)> = sqlx::query_as(server.fill(OPEN_DATABASES))
-        .bind(left_out)
-        .fetch_all(session)
-        .await?;
+    let open: Vec<(String, String)> =
+        sqlx::query_as(server.fill(OPEN_DATABASES)).bind(left_out).fetch_all(session).await?;
     let finding = |(name, quoted): (String, String)| {
         let subject = format!("database {name}: tenants' logins may connect to it");
         let remedy = format!(

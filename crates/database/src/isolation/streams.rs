@@ -57,9 +57,7 @@ impl Registered {
             return true;
         }
         let has_stream = |streams: &BTreeMap<String, String>| streams.values().any(|own| own == database);
-        let is_function = subject
-            .strip_suffix(account)
-            .is_some_and(|start| FUNCTIONS.contains(&start));
+        let is_function = subject.strip_suffix(account).is_some_and(|start| FUNCTIONS.contains(&start));
         (is_function || OBJECTS.contains(&subject)) && self.0.as_ref().is_none_or(has_stream)
     }
 }
@@ -79,44 +77,20 @@ mod tests {
         // Whether it is accepted with the registry's list, and before that has arrived.
         for (subject, database, expected) in [
             ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
-            (
-                "replication slot reeve_cdc_a_resend: in database t_1",
-                "",
-                [true, true],
-            ),
+            ("replication slot reeve_cdc_a_resend: in database t_1", "", [true, true]),
             ("replication slot reeve_cdc_a: in database t_2", "", [false, true]),
             ("replication slot reeve_cdc_b: in database t_1", "", [false, true]),
             ("replication slot reeve_cdc_a: physical", "", [false, false]),
             ("replication slot debezium: in database t_1", "", [false, false]),
             ("publication reeve_cdc_inserts", "t_1", [true, true]),
             ("publication reeve_cdc_inserts", "t_2", [false, true]),
-            (
-                "publication reeve_cdc_inserts is owned by t_1_ddl",
-                "t_1",
-                [false, false],
-            ),
+            ("publication reeve_cdc_inserts is owned by t_1_ddl", "t_1", [false, false]),
             ("publication reeve_cdc_other", "t_1", [false, false]),
-            (
-                "replication slot reeve_move_0123456789abcdef: in database t_000000000001",
-                "",
-                [true, true],
-            ),
-            (
-                "replication slot reeve_move_0123456789abcdef: in database postgres",
-                "",
-                [false, false],
-            ),
-            (
-                "replication slot reeve_move_mine: in database t_000000000001",
-                "",
-                [false, false],
-            ),
+            ("replication slot reeve_move_0123456789abcdef: in database t_000000000001", "", [true, true]),
+            ("replication slot reeve_move_0123456789abcdef: in database postgres", "", [false, false]),
+            ("replication slot reeve_move_mine: in database t_000000000001", "", [false, false]),
             ("publication reeve_move_0123456789abcdef", "t_2", [true, true]),
-            (
-                "publication reeve_move_0123456789abcdef is owned by t_2_ddl",
-                "t_2",
-                [false, false],
-            ),
+            ("publication reeve_move_0123456789abcdef is owned by t_2_ddl", "t_2", [false, false]),
         ] {
             let accepts =
                 |it: &Registered| it.has_slot(subject) || it.has_object(subject, database, "ctl_agent");

@@ -48,10 +48,8 @@ pub async fn setup(
     is_busy: bool,
 ) -> Result<Option<Vec<Statement>>, Error> {
     let reader = Ident::reader(tenant);
-    let has_role: bool = sqlx::query_scalar(FOLLOWS_ADMISSION)
-        .bind(reader.as_str())
-        .fetch_one(&mut *session)
-        .await?;
+    let has_role: bool =
+        sqlx::query_scalar(FOLLOWS_ADMISSION).bind(reader.as_str()).fetch_one(&mut *session).await?;
     let has_guard: bool = sqlx::query_scalar(HAS_GUARD).fetch_one(&mut *session).await?;
     let needs_guard = !has_guard && server.capabilities().has(Capability::EventTriggers);
     let is_set_up = has_role && !needs_guard;
@@ -87,10 +85,8 @@ pub async fn readiness(session: &mut PgConnection, tenant: &TenantId) -> Result<
     if let Some(privilege) = write_privilege(session, &reader).await? {
         return Ok(Readiness::CanWrite(privilege));
     }
-    let functions: Option<String> = sqlx::query_scalar(RUN_AS_OWNER)
-        .bind(reader.as_str())
-        .fetch_one(&mut *session)
-        .await?;
+    let functions: Option<String> =
+        sqlx::query_scalar(RUN_AS_OWNER).bind(reader.as_str()).fetch_one(&mut *session).await?;
     let warning = |functions| {
         format!(
             "PostgreSQL cannot keep these SECURITY DEFINER functions from writing, and the login can call them: {functions}"
@@ -109,8 +105,5 @@ pub async fn write_privilege(session: &mut PgConnection, reader: &Ident) -> Resu
 }
 
 async fn lacks_grants(session: &mut PgConnection) -> Result<bool, Error> {
-    Ok(!sqlx::query(sqlx::AssertSqlSafe(grants()))
-        .fetch_all(session)
-        .await?
-        .is_empty())
+    Ok(!sqlx::query(sqlx::AssertSqlSafe(grants())).fetch_all(session).await?.is_empty())
 }

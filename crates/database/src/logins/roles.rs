@@ -33,10 +33,7 @@ impl Role {
     /// A session can change its own role's password, so that is compared too, unless [`warning`] says otherwise.
     pub fn matches(&self, wanted: &Wanted) -> bool {
         self.can_log_in
-            && self
-                .verifier
-                .as_ref()
-                .is_none_or(|verifier| *verifier == wanted.verifier)
+            && self.verifier.as_ref().is_none_or(|verifier| *verifier == wanted.verifier)
             && u64::try_from(self.expires_ms) == Ok(wanted.expires.0)
             && u32::try_from(self.connection_limit) == Ok(wanted.connection_limit)
     }
@@ -65,10 +62,7 @@ pub async fn all(server: &Server) -> Result<Vec<Role>, Error> {
 
 /// The roles of a tenant's personal logins.
 pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>, Error> {
-    let own = all(server)
-        .await?
-        .into_iter()
-        .filter(|role| role.tenant == *tenant);
+    let own = all(server).await?.into_iter().filter(|role| role.tenant == *tenant);
     Ok(own.map(|role| role.name).collect())
 }
 
@@ -94,11 +88,7 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
         Access::ReadWrite => Ident::of(&wanted.tenant),
     };
     let name = role.quoted();
-    let options = format!(
-        "NOLOGIN INHERIT IN ROLE {}, {}",
-        admitted.quoted(),
-        privileges.quoted()
-    );
+    let options = format!("NOLOGIN INHERIT IN ROLE {}, {}", admitted.quoted(), privileges.quoted());
     let mut statements = vec![
         create_if_missing(admitted.as_str(), &joined(server, "NOLOGIN")),
         create_if_missing(role.as_str(), &joined(server, &options)),
@@ -119,10 +109,7 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
 pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
     let name = role.name.quoted();
     let dropped = format!("DROP ROLE IF EXISTS {name}");
-    match server
-        .in_one_transaction("postgres", std::slice::from_ref(&dropped))
-        .await
-    {
+    match server.in_one_transaction("postgres", std::slice::from_ref(&dropped)).await {
         Err(error) if error.code() == HAS_DEPENDENTS => {}
         done => return done,
     }

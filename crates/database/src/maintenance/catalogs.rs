@@ -25,17 +25,10 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
 /// Call after the tenant's own tables were frozen. Adds the database's new age to the summary.
 pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Result<(), Error> {
-    let Maintenance {
-        server,
-        tenant,
-        job,
-        progress,
-    } = maintenance;
+    let Maintenance { server, tenant, job, progress } = maintenance;
     let mut session = server.control(tenant.as_str()).await?;
-    let settings = format!(
-        "SET vacuum_cost_delay = {}; SET lock_timeout = '{LOCK_TIMEOUT}'",
-        job.cost_delay_ms
-    );
+    let settings =
+        format!("SET vacuum_cost_delay = {}; SET lock_timeout = '{LOCK_TIMEOUT}'", job.cost_delay_ms);
     sqlx::raw_sql(ours(settings)).execute(&mut session).await?;
     let tables: Vec<(String, bool)> = sqlx::query_as(TABLES).fetch_all(&mut session).await?;
     let (allowed, refused): (Vec<_>, Vec<_>) = tables.into_iter().partition(|(_, is_allowed)| *is_allowed);
@@ -58,10 +51,7 @@ pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Res
         progress.advance(1);
     }
     let age: i32 = sqlx::query_scalar(AGE).fetch_one(&mut session).await?;
-    summary.lines.push(format!(
-        "froze {} system tables; the transaction id age is {age}",
-        allowed.len()
-    ));
+    summary.lines.push(format!("froze {} system tables; the transaction id age is {age}", allowed.len()));
     if !refused.is_empty() {
         summary.warnings.push(format!(
             "the account may not freeze {} system tables, which are left to autovacuum",

@@ -30,9 +30,7 @@ pub(super) async fn warning(
             AND other.xact_start < now() - $2 * interval '1 second' \
          ORDER BY greatest(age(other.backend_xmin), age(other.backend_xid)) DESC LIMIT 1"
     );
-    let oldest = sqlx::query_scalar(ours(oldest))
-        .bind(statements.pid)
-        .bind((took + OLDER_BY).as_secs_f64());
+    let oldest = sqlx::query_scalar(ours(oldest)).bind(statements.pid).bind((took + OLDER_BY).as_secs_f64());
     let oldest: Option<String> = oldest.fetch_optional(statements.server).await?;
     Ok(oldest.map(|process| {
         format!(

@@ -47,10 +47,7 @@ pub async fn invalid_indexes(session: &mut PgConnection) -> Result<Vec<u32>, Err
 impl Maintenance<'_> {
     /// Drops the copies that it can drop within seconds, and returns the others.
     pub(super) async fn clean_up(&self, statements: &mut Statements<'_>) -> Result<Vec<Left>, Error> {
-        let limits = LockLimits {
-            retry_for: Duration::ZERO,
-            ..self.limits()
-        };
+        let limits = LockLimits { retry_for: Duration::ZERO, ..self.limits() };
         let deadline = Instant::now() + CLEANUP_WAIT;
         let mut left = Vec::new();
         for (name, _) in self.leftovers(statements.session).await? {
@@ -88,9 +85,7 @@ impl Maintenance<'_> {
     ) -> Result<(), Error> {
         let leftovers = self.leftovers(statements.session).await?;
         for (name, _) in leftovers.iter().filter(|(_, on)| *on == table) {
-            statements
-                .run(&drop_statement(name), name, wait, self.limits())
-                .await?;
+            statements.run(&drop_statement(name), name, wait, self.limits()).await?;
         }
         Ok(())
     }

@@ -108,9 +108,7 @@ impl Maintenance<'_> {
         }
         summary.lines.push(line);
         if !dropped.is_empty() {
-            summary
-                .lines
-                .push(format!("dropped meanwhile: {}", some_of(&dropped)));
+            summary.lines.push(format!("dropped meanwhile: {}", some_of(&dropped)));
         }
         Ok(summary)
     }
@@ -135,10 +133,7 @@ impl Maintenance<'_> {
         let exclusions = remove(&|one| one.is_exclusion && !self.job.full);
         let needs_full = "indexes of exclusion constraints need `reindex --full`, and were not rebuilt";
         if relations.is_empty() && !exclusions.is_empty() {
-            return Err(Error::permanent(
-                INCOMPLETE,
-                format!("{needs_full}: {}", some_of(&exclusions)),
-            ));
+            return Err(Error::permanent(INCOMPLETE, format!("{needs_full}: {}", some_of(&exclusions))));
         }
         // A freeze of the whole tenant covers them as the admin account.
         let of_others = match self.job.tables.is_empty() && !self.job.freeze {
@@ -151,9 +146,7 @@ impl Maintenance<'_> {
             ("tables that the tenant does not own were left out", of_others),
         ];
         let groups = groups.iter().filter(|(_, names)| !names.is_empty());
-        Ok(groups
-            .map(|(what, names)| format!("{what}: {}", some_of(names)))
-            .collect())
+        Ok(groups.map(|(what, names)| format!("{what}: {}", some_of(names))).collect())
     }
 
     fn limits(&self) -> LockLimits {
@@ -168,9 +161,7 @@ impl Maintenance<'_> {
             "SET vacuum_cost_delay = {}; SET max_parallel_maintenance_workers = 0",
             self.job.cost_delay_ms
         );
-        sqlx::raw_sql(tenants_own(throttle))
-            .execute(&mut *session)
-            .await?;
+        sqlx::raw_sql(tenants_own(throttle)).execute(&mut *session).await?;
         let pid = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
         Ok(Statements {
             server: self.server,

@@ -63,23 +63,19 @@ pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Resu
         .bind(job.kind() == Kind::Reindex);
     let rows: Vec<(String, i64, i64, String, bool, bool, bool)> = query.fetch_all(session).await?;
     let relations =
-        rows.into_iter().map(
-            |(name, oid, table, action, is_valid, is_exclusion, needs_only)| Relation {
-                name,
-                oid,
-                table,
-                action: match action.as_str() {
-                    "reindex" => Action::Reindex,
-                    "analyze" => Action::Analyze,
-                    other => Action::Vacuum {
-                        analyze: other == "vacuum_analyze",
-                    },
-                },
-                is_valid,
-                is_exclusion,
-                needs_only,
+        rows.into_iter().map(|(name, oid, table, action, is_valid, is_exclusion, needs_only)| Relation {
+            name,
+            oid,
+            table,
+            action: match action.as_str() {
+                "reindex" => Action::Reindex,
+                "analyze" => Action::Analyze,
+                other => Action::Vacuum { analyze: other == "vacuum_analyze" },
             },
-        );
+            is_valid,
+            is_exclusion,
+            needs_only,
+        });
     Ok(relations.collect())
 }
 
@@ -94,10 +90,9 @@ impl Relation {
             Action::Reindex if job.full => "REINDEX INDEX".to_owned(),
             Action::Reindex => "REINDEX INDEX CONCURRENTLY".to_owned(),
             Action::Analyze => "ANALYZE".to_owned(),
-            Action::Vacuum { analyze } => format!(
-                "VACUUM (FULL {}, FREEZE {}, ANALYZE {analyze})",
-                job.full, job.freeze
-            ),
+            Action::Vacuum { analyze } => {
+                format!("VACUUM (FULL {}, FREEZE {}, ANALYZE {analyze})", job.full, job.freeze)
+            }
         };
         let only = if self.needs_only { "ONLY " } else { "" };
         format!("{command} {only}{}", self.name)

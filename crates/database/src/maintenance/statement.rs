@@ -70,9 +70,7 @@ impl<'a> Statements<'a> {
         self.progress.note(relation);
         self.blocker = None;
         let timeout = format!("SET lock_timeout = {}", wait.as_millis());
-        sqlx::raw_sql(tenants_own(timeout))
-            .execute(&mut *self.session)
-            .await?;
+        sqlx::raw_sql(tenants_own(timeout)).execute(&mut *self.session).await?;
         let (began, mut gave_way) = (Instant::now(), false);
         let (server, progress, pid) = (self.server, self.progress, self.pid);
         let blocked_max = self.gives_way.then_some(retry.limits.timeout);
@@ -90,9 +88,7 @@ impl<'a> Statements<'a> {
                 }
                 // Awaited here, so that a late cancellation cannot hit the next statement.
                 if let Some(blocked_max) = blocked_max {
-                    let query = sqlx::query(GIVE_WAY)
-                        .bind(pid)
-                        .bind(blocked_max.as_millis() as f64);
+                    let query = sqlx::query(GIVE_WAY).bind(pid).bind(blocked_max.as_millis() as f64);
                     gave_way |= query.fetch_optional(server).await?.is_some();
                 }
             }
@@ -117,10 +113,7 @@ impl<'a> Statements<'a> {
 }
 
 fn waiting(relation: &str, blocker: Option<&String>) -> String {
-    format!(
-        "{relation}: waiting for {}",
-        blocker.map_or("a lock", String::as_str)
-    )
+    format!("{relation}: waiting for {}", blocker.map_or("a lock", String::as_str))
 }
 
 /// The oldest transaction for which process `pid` is waiting.
@@ -130,8 +123,5 @@ async fn blocker_of(server: &Server, pid: i32) -> Result<Option<String>, Error> 
             ON other.pid = ANY (CASE own.wait_event_type WHEN 'Lock' THEN pg_blocking_pids(own.pid) END) \
          WHERE own.pid = $1 ORDER BY other.xact_start LIMIT 1"
     );
-    Ok(sqlx::query_scalar(ours(query))
-        .bind(pid)
-        .fetch_optional(server)
-        .await?)
+    Ok(sqlx::query_scalar(ours(query)).bind(pid).fetch_optional(server).await?)
 }

@@ -24,26 +24,15 @@ impl Masker {
     pub fn check(&mut self, schema: &Schema) -> Checked {
         let mut checked = Checked::default();
         for (name, table) in schema.tables.iter().filter(|(_, table)| table.is_ledger()) {
-            let kept = table
-                .stored()
-                .map(|stored| (stored.column.name.clone(), Rule::Keep));
-            if self
-                .rules
-                .tables
-                .insert(name.clone(), TableRule::Columns(kept.collect()))
-                .is_some()
-            {
-                checked.problems.unfit.push(format!(
-                    "{name} is Reeve's own, is always kept and takes no rules"
-                ));
+            let kept = table.stored().map(|stored| (stored.column.name.clone(), Rule::Keep));
+            if self.rules.tables.insert(name.clone(), TableRule::Columns(kept.collect())).is_some() {
+                checked
+                    .problems
+                    .unfit
+                    .push(format!("{name} is Reeve's own, is always kept and takes no rules"));
             }
         }
-        for name in self
-            .rules
-            .tables
-            .keys()
-            .filter(|name| !schema.tables.contains_key(*name))
-        {
+        for name in self.rules.tables.keys().filter(|name| !schema.tables.contains_key(*name)) {
             checked.problems.unfit.push(match schema.roots.get(name) {
                 Some(root) => format!("{name} is a partition, and follows the rules of {root}"),
                 None => format!("{name} has rules, but there is no such table"),
@@ -70,10 +59,7 @@ impl Masker {
     ) -> Result<(), Error> {
         for (name, table) in &schema.tables {
             for attribute in &table.columns {
-                let Column {
-                    name: column,
-                    type_name,
-                } = &attribute.column;
+                let Column { name: column, type_name } = &attribute.column;
                 let Some(Rule::Constant(value)) = self.rule(name, column) else {
                     continue;
                 };
@@ -108,9 +94,7 @@ impl Masker {
         let Some(known) = schema.tables.get(root) else {
             return Err(Problems {
                 without_rule: Vec::new(),
-                unfit: vec![format!(
-                    "{table} is in the dump, but its definition could not be read"
-                )],
+                unfit: vec![format!("{table} is in the dump, but its definition could not be read")],
             });
         };
         let column = |name: &String| Column {
@@ -120,11 +104,7 @@ impl Masker {
                 .map(|known| known.column.type_name.clone())
                 .unwrap_or_default(),
         };
-        self.table(
-            &known.schema,
-            &known.name,
-            &names.iter().map(column).collect::<Vec<_>>(),
-        )
+        self.table(&known.schema, &known.name, &names.iter().map(column).collect::<Vec<_>>())
     }
 
     /// The sequences that fill hashed columns, each with the highest value that it can have.
@@ -211,13 +191,8 @@ impl Masker {
                 _ => {}
             }
         }
-        let masked = key
-            .condition
-            .iter()
-            .filter(|column| rule_of(column) != Some(&Rule::Keep));
-        checked
-            .unchecked
-            .extend(masked.map(|column| format!("{table}.{column}")));
+        let masked = key.condition.iter().filter(|column| rule_of(column) != Some(&Rule::Keep));
+        checked.unchecked.extend(masked.map(|column| format!("{table}.{column}")));
     }
 
     fn check_reference(&self, schema: &Schema, key: &ForeignKey, checked: &mut Checked) {
@@ -252,10 +227,7 @@ impl Masker {
                 }
                 _ => continue,
             };
-            checked
-                .problems
-                .unfit
-                .push(format!("{label}: it references {parent}.{referenced}, {why}"));
+            checked.problems.unfit.push(format!("{label}: it references {parent}.{referenced}, {why}"));
         }
     }
 }
@@ -264,16 +236,8 @@ impl Masker {
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (
-            Rule::Shift {
-                days,
-                by: Some(by),
-                bounded,
-            },
-            Rule::Shift {
-                days: other_days,
-                by: Some(other_by),
-                bounded: other_bounded,
-            },
+            Rule::Shift { days, by: Some(by), bounded },
+            Rule::Shift { days: other_days, by: Some(other_by), bounded: other_bounded },
         ) => {
             (days, bounded) == (other_days, other_bounded)
                 && key.columns.contains(&(by.clone(), other_by.clone()))

@@ -28,9 +28,7 @@ pub(super) fn shift(value: &str, days: i64, out: &mut String) -> Option<()> {
         out.push_str(value);
         return Some(());
     }
-    let (value, is_bc) = value
-        .strip_suffix(" BC")
-        .map_or((value, false), |rest| (rest, true));
+    let (value, is_bc) = value.strip_suffix(" BC").map_or((value, false), |rest| (rest, true));
     let (date, time) = value.split_at(value.find([' ', 'T']).unwrap_or(value.len()));
     let mut parts = date.split('-');
     let year = i64::from(parts.next()?.parse::<u32>().ok()?);
@@ -38,18 +36,10 @@ pub(super) fn shift(value: &str, days: i64, out: &mut String) -> Option<()> {
     let (month, day) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
     let in_cycle = year.rem_euclid(CYCLE_YEARS);
     let date = jiff::civil::Date::new(in_cycle as i16, month, day).ok()?;
-    let moved = date
-        .checked_add(jiff::SignedDuration::from_hours(24 * days))
-        .ok()?;
+    let moved = date.checked_add(jiff::SignedDuration::from_hours(24 * days)).ok()?;
     let (year, era) = match year - in_cycle + i64::from(moved.year()) {
         year @ 1.. => (year, ""),
         year => (1 - year, " BC"),
     };
-    write!(
-        out,
-        "{year:04}-{:02}-{:02}{time}{era}",
-        moved.month(),
-        moved.day()
-    )
-    .ok()
+    write!(out, "{year:04}-{:02}-{:02}{time}{era}", moved.month(), moved.day()).ok()
 }

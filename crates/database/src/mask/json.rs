@@ -34,9 +34,7 @@ impl Node {
         for (path, rule) in paths {
             // A value below this depth is never reached.
             let keys = path.split('.').take(DEPTH_MAX + 2);
-            let leaf = keys.fold(&mut root, |node, key| {
-                node.members.entry(key.to_owned()).or_default()
-            });
+            let leaf = keys.fold(&mut root, |node, key| node.members.entry(key.to_owned()).or_default());
             leaf.rule = Some(rule.clone());
         }
         root
@@ -44,12 +42,7 @@ impl Node {
 
     /// `None`: the text is not JSON, or is nested too deeply.
     pub(super) fn write(&self, key: &Key, text: &str, subject: &str, out: &mut String) -> Option<()> {
-        let mut document = Document {
-            key,
-            subject,
-            rest: text,
-            out,
-        };
+        let mut document = Document { key, subject, rest: text, out };
         document.value(self, 0)?;
         document.rest.trim().is_empty().then_some(())
     }
@@ -130,12 +123,7 @@ impl<'a> Document<'a> {
             (Rule::Noise { .. }, _) => Kind::Other,
             _ => return None,
         };
-        let of_type = Type {
-            kind,
-            length: None,
-            capacity: Some(Capacity::Unlimited),
-            is_array: false,
-        };
+        let of_type = Type { kind, length: None, capacity: Some(Capacity::Unlimited), is_array: false };
         let mut masked = String::new();
         write_value(self.key, rule, &of_type, &text, self.subject, &mut masked)?;
         if is_string { quoted(&masked) } else { Some(masked) }
@@ -171,9 +159,7 @@ impl<'a> Document<'a> {
                 })?
             }
             first if is_sign(first) => 1,
-            _ => rest
-                .find(|c: char| is_sign(c) || c.is_whitespace())
-                .unwrap_or(rest.len()),
+            _ => rest.find(|c: char| is_sign(c) || c.is_whitespace()).unwrap_or(rest.len()),
         };
         self.rest = &rest[length..];
         Some(&rest[..length])

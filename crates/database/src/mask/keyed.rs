@@ -57,10 +57,7 @@ pub(super) struct Draws {
 
 impl Key {
     pub(super) fn derive(secret: &[u8]) -> Key {
-        let hash = Sha256::new()
-            .chain_update(b"reeve mask 1")
-            .chain_update(secret)
-            .finalize();
+        let hash = Sha256::new().chain_update(b"reeve mask 1").chain_update(secret).finalize();
         Key(hash.first_chunk().copied().unwrap_or_default())
     }
 
@@ -114,10 +111,7 @@ impl Key {
     /// Takes and gives the hex format of `bytea`.
     pub(super) fn bytes(&self, text: &str, out: &mut String) -> Option<()> {
         let bytes = hex::decode(text.strip_prefix("\\x")?).ok()?;
-        let digit = |byte: &u8| Digit {
-            value: u32::from(*byte),
-            base: 256,
-        };
+        let digit = |byte: &u8| Digit { value: u32::from(*byte), base: 256 };
         let mut digits: Vec<Digit> = bytes.iter().map(digit).collect();
         self.permute(bytes.len() as u128, &mut digits);
         let bytes: Vec<u8> = digits.iter().map(|digit| digit.value as u8).collect();
@@ -194,13 +188,7 @@ impl Key {
 
 impl Draws {
     fn new(key: Key, seed: u128) -> Draws {
-        Draws {
-            key,
-            seed,
-            current: seed as u64,
-            bits: u64::BITS,
-            count: 0,
-        }
+        Draws { key, seed, current: seed as u64, bits: u64::BITS, count: 0 }
     }
 
     /// `bound` is at most 2^16.

@@ -80,9 +80,9 @@ impl Masker {
     /// Whether each column of `schema.table` that both have a rule for has the same one.
     pub fn agrees_with(&self, other: &Masker, table: &str) -> bool {
         match (self.rules.tables.get(table), other.rules.tables.get(table)) {
-            (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => own
-                .iter()
-                .all(|(column, rule)| others.get(column).is_none_or(|other| other == rule)),
+            (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => {
+                own.iter().all(|(column, rule)| others.get(column).is_none_or(|other| other == rule))
+            }
             (own, others) => own == others || own.is_none() || others.is_none(),
         }
     }
@@ -105,11 +105,7 @@ impl Masker {
         let table = format!("{schema}.{name}");
         let rules = match self.rules.tables.get(&table) {
             Some(TableRule::Empty) => {
-                return Ok(TableMasker {
-                    table,
-                    key: self.key,
-                    columns: None,
-                });
+                return Ok(TableMasker { table, key: self.key, columns: None });
             }
             Some(TableRule::Columns(rules)) => Some(rules),
             None => None,
@@ -125,11 +121,7 @@ impl Masker {
                 None => problems.without_rule.push(label),
             }
         }
-        problems.into_result().map(|()| TableMasker {
-            table,
-            key: self.key,
-            columns: Some(maskers),
-        })
+        problems.into_result().map(|()| TableMasker { table, key: self.key, columns: Some(maskers) })
     }
 }
 
@@ -189,9 +181,7 @@ impl TableMasker {
 impl ColumnMasker {
     fn new(column: &Column, rule: &Rule, all: &[Column]) -> Result<ColumnMasker, String> {
         let of_type = Type::parse(&column.type_name);
-        of_type
-            .check(rule)
-            .map_err(|why| format!("it is {}, and {why}", column.type_name))?;
+        of_type.check(rule).map_err(|why| format!("it is {}, and {why}", column.type_name))?;
         let position = |by: &str| {
             let position = all.iter().position(|other| other.name == by);
             position
@@ -239,14 +229,9 @@ fn write_value(
 impl Problems {
     /// One sentence for each.
     pub fn lines(&self) -> Vec<String> {
-        let missing = self
-            .without_rule
-            .iter()
-            .map(|column| format!("{column} has no rule"));
+        let missing = self.without_rule.iter().map(|column| format!("{column} has no rule"));
         let mut seen = std::collections::BTreeSet::new();
-        missing
-            .chain(self.unfit.iter().filter(|why| seen.insert(*why)).cloned())
-            .collect()
+        missing.chain(self.unfit.iter().filter(|why| seen.insert(*why)).cloned()).collect()
     }
 
     pub(crate) fn into_result(self) -> Result<(), Problems> {

@@ -20,10 +20,7 @@ impl TableMasker {
             return Ok((rows, count));
         }
         let damaged = || {
-            let why = format!(
-                "a row of {} in the dump does not have the table's columns",
-                self.table
-            );
+            let why = format!("a row of {} in the dump does not have the table's columns", self.table);
             Error::permanent("LOAD_FAILED", why)
         };
         let rows = String::from_utf8(rows).map_err(|_| damaged())?;

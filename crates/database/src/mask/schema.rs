@@ -97,10 +97,7 @@ impl Schema {
     pub async fn read(session: &mut PgConnection) -> Result<Schema, Error> {
         let rows: Vec<Row> = sqlx::query_as(COLUMNS).fetch_all(&mut *session).await?;
         let sequences: Vec<(String, i64)> = sqlx::query_as(SEQUENCES).fetch_all(session).await?;
-        let mut found = Schema {
-            sequences: sequences.into_iter().collect(),
-            ..Schema::default()
-        };
+        let mut found = Schema { sequences: sequences.into_iter().collect(), ..Schema::default() };
         for row in rows {
             let (schema, name, root_schema, root_name, column, type_name, ..) = row;
             let (.., not_null, is_generated, is_enum, is_built_in, has_check, _, _, _, _) = row;
@@ -109,10 +106,8 @@ impl Schema {
             let table = found.tables.entry(root.clone()).or_default();
             if own != root {
                 // A partition may be stricter than its table.
-                if let Some(known) = table
-                    .columns
-                    .iter_mut()
-                    .find(|known| Some(&known.column.name) == column.as_ref())
+                if let Some(known) =
+                    table.columns.iter_mut().find(|known| Some(&known.column.name) == column.as_ref())
                 {
                     known.not_null |= not_null;
                     known.has_check |= has_check;
@@ -140,9 +135,7 @@ impl Schema {
 
     /// Records the key that a statement of `pg_dump` adds, if it adds one.
     pub(crate) fn add_key(&mut self, statement: &str) {
-        let tokens: Vec<_> = Lexer::new(statement)
-            .filter(|token| token.class != Class::Comment)
-            .collect();
+        let tokens: Vec<_> = Lexer::new(statement).filter(|token| token.class != Class::Comment).collect();
         // `pg_dump` writes keywords in upper case.
         let position = |keyword: &str| tokens.iter().position(|token| token.text == keyword);
         let Some((table, columns, rest)) = self.table_with_columns(&tokens) else {
@@ -172,11 +165,8 @@ impl Schema {
     /// The first table that is named, its columns in the next parentheses, and where those end.
     fn table_with_columns(&self, tokens: &[Token<'_>]) -> Option<(String, Vec<String>, usize)> {
         let dot = tokens.iter().position(|token| token.is("."))?;
-        let name = format!(
-            "{}.{}",
-            written_name(*tokens[..dot].last()?)?,
-            written_name(*tokens.get(dot + 1)?)?
-        );
+        let name =
+            format!("{}.{}", written_name(*tokens[..dot].last()?)?, written_name(*tokens.get(dot + 1)?)?);
         let table = self.root_of(&name).to_owned();
         let start = tokens.iter().position(|token| token.is("("))?;
         let mut depth = 0;
@@ -194,20 +184,13 @@ impl Schema {
             !tokens.get(at + 1).is_some_and(|next| next.is("("))
                 && !tokens[..*at].last().is_some_and(|previous| previous.is("::"))
         };
-        let names = (0..tokens.len())
-            .filter(is_operand)
-            .filter_map(|at| written_name(tokens[at]));
-        names
-            .filter(|name| self.attribute(table, name).is_some())
-            .collect()
+        let names = (0..tokens.len()).filter(is_operand).filter_map(|at| written_name(tokens[at]));
+        names.filter(|name| self.attribute(table, name).is_some()).collect()
     }
 
     /// The columns from which those of a unique key are generated.
     pub(super) fn sources_of(&self, key: &UniqueKey) -> Vec<&String> {
-        let columns = key
-            .columns
-            .iter()
-            .filter_map(|column| self.attribute(&key.table, column));
+        let columns = key.columns.iter().filter_map(|column| self.attribute(&key.table, column));
         columns.flat_map(|known| &known.sources).collect()
     }
 
@@ -216,11 +199,7 @@ impl Schema {
     }
 
     pub(super) fn attribute(&self, table: &str, column: &str) -> Option<&Attribute> {
-        self.tables
-            .get(table)?
-            .columns
-            .iter()
-            .find(|known| known.column.name == column)
+        self.tables.get(table)?.columns.iter().find(|known| known.column.name == column)
     }
 }
 

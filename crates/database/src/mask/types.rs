@@ -37,9 +37,7 @@ impl Type {
         let element_name = element.unwrap_or(name);
         let (base, rest) = element_name.split_once('(').unwrap_or((element_name, ""));
         let modifier = rest.split(')').next().unwrap_or_default();
-        let whole_digits = modifier
-            .strip_suffix(",0")
-            .and_then(|digits| digits.parse::<usize>().ok());
+        let whole_digits = modifier.strip_suffix(",0").and_then(|digits| digits.parse::<usize>().ok());
         let kind = match base {
             _ if element_name.ends_with("[]") => Kind::Other,
             "smallint" | "integer" | "bigint" => Kind::Integer,

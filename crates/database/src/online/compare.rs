@@ -42,23 +42,11 @@ const IS_REWRITTEN: &str =
 
 /// Edits of the query for definitions: what a move changes or copies later, and what versions record differently.
 const ALWAYS: [(&str, &str); 6] = [
-    (
-        "'_reeve', '_reeve_agent'",
-        "'_reeve', '_reeve_agent', '_reeve_move'",
-    ),
-    (
-        "concat(r.relpersistence, r.relreplident)",
-        "r.relpersistence::text",
-    ),
+    ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
+    ("concat(r.relpersistence, r.relreplident)", "r.relpersistence::text"),
     ("THEN r.relispopulated", "THEN true"),
-    (
-        "WHERE NOT t.tgisinternal",
-        "WHERE NOT t.tgisinternal AND t.tgparentid = 0",
-    ),
-    (
-        "::regcollation, u.names)",
-        "::regcollation, CASE WHEN a.attgenerated = '' THEN u.names END)",
-    ),
+    ("WHERE NOT t.tgisinternal", "WHERE NOT t.tgisinternal AND t.tgparentid = 0"),
+    ("::regcollation, u.names)", "::regcollation, CASE WHEN a.attgenerated = '' THEN u.names END)"),
     (
         "FROM pg_cast WHERE oid >= 16384",
         "FROM pg_cast WHERE oid >= 16384 AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i')",
@@ -106,12 +94,8 @@ pub(super) async fn run<S: Switch>(
         let hashing = compare_rows(&mut sessions, &mut pairs, &progress, &mut differences);
         rows += monitor.while_applying(stream, NO_LIMIT, hashing).await?;
     }
-    let skipped = |pair: &Pair| {
-        format!(
-            "the rows of {}, which is truncated or locked too often",
-            pair.source.label()
-        )
-    };
+    let skipped =
+        |pair: &Pair| format!("the rows of {}, which is truncated or locked too often", pair.source.label());
     differences.unchecked.extend(pairs.iter().map(skipped));
 
     let mut proof = Vec::new();
@@ -120,10 +104,9 @@ pub(super) async fn run<S: Switch>(
             "at one position, {definitions} definitions and {rows} rows in {} tables are the source's",
             listed - pairs.len()
         )),
-        (all, true) => proof.push(format!(
-            "accepted differences: {}",
-            differences::list(all, LIST_BYTES_MAX)
-        )),
+        (all, true) => {
+            proof.push(format!("accepted differences: {}", differences::list(all, LIST_BYTES_MAX)))
+        }
         (all, false) => {
             let why = format!(
                 "the copy differs from its source: {}. To switch anyway, start again with --accept-differences",
@@ -227,20 +210,13 @@ async fn pair(
     for source in published(source).await? {
         match of_target.remove(&key(&source.name)) {
             None => differences.add(&source.label(), "is missing"),
-            Some(target)
-                if !source
-                    .columns
-                    .iter()
-                    .all(|column| target.columns.contains(column)) =>
-            {
+            Some(target) if !source.columns.iter().all(|column| target.columns.contains(column)) => {
                 differences.add(&source.label(), "has other columns");
             }
             Some(mut target) => {
                 if source.is_computed {
-                    let what = format!(
-                        "the generated columns of {}, which the target computes",
-                        source.label()
-                    );
+                    let what =
+                        format!("the generated columns of {}, which the target computes", source.label());
                     differences.unchecked.push(what);
                 }
                 target.columns.clone_from(&source.columns);
@@ -282,14 +258,8 @@ async fn open_snapshots<S: Switch>(
         .wait_for("a snapshot, which needs the open write transactions on the source's server to end");
     let creating = connection.create_slot(&name, true);
     let (position, snapshot) = monitor.while_applying(stream, before, creating).await?;
-    execute(
-        source,
-        format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}", literal(&snapshot)),
-    )
-    .await?;
-    connection
-        .execute(&format!("DROP_REPLICATION_SLOT \"{name}\""))
-        .await?;
+    execute(source, format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}", literal(&snapshot))).await?;
+    connection.execute(&format!("DROP_REPLICATION_SLOT \"{name}\"")).await?;
     monitor.reporter.wait_for("");
     monitor.catch_up(stream, position).await?;
     execute(target, format!("{BEGIN}; SELECT")).await
@@ -334,10 +304,8 @@ async fn hash_in_snapshot(
 ) -> Result<Option<Sum>, Error> {
     let mut sum = Sum::default();
     for (leaf, copy) in relation.copies(&relation.columns, false).into_iter().enumerate() {
-        let lock = format!(
-            "SAVEPOINT leaf; LOCK TABLE ONLY {} IN ACCESS SHARE MODE",
-            relation.leaf_names[leaf]
-        );
+        let lock =
+            format!("SAVEPOINT leaf; LOCK TABLE ONLY {} IN ACCESS SHARE MODE", relation.leaf_names[leaf]);
         let is_unreadable: bool = match execute(session, lock).await {
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => true,
             Err(error) => return Err(error),

@@ -58,11 +58,7 @@ pub struct Follow {
 pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>, Error> {
     let mut follower = Follower {
         is_slot_temporary: follow.connection.is_some(),
-        reporter: Reporter {
-            switch,
-            progress: follow.progress.clone(),
-            status: MoveProgress::default(),
-        },
+        reporter: Reporter { switch, progress: follow.progress.clone(), status: MoveProgress::default() },
         attempts: Attempts::new(follow.max_pause, follow.transaction_wait),
         follow,
         stream: None,
@@ -156,10 +152,7 @@ impl<S: Switch> Follower<'_, S> {
                 let connection = match self.follow.connection.take() {
                     Some(connection) => connection,
                     None => {
-                        sqlx::query(END_SENDER)
-                            .bind(source.name())
-                            .execute(&mut admin)
-                            .await?;
+                        sqlx::query(END_SENDER).bind(source.name()).execute(&mut admin).await?;
                         source.replication().await?
                     }
                 };
@@ -175,9 +168,7 @@ impl<S: Switch> Follower<'_, S> {
         monitor.catch_up(stream, mark).await?;
         let mut proof = match &mut self.compared {
             Some(proof) => proof.clone(),
-            none => none
-                .insert(compare::run(&mut monitor, stream, target, accepts).await?)
-                .clone(),
+            none => none.insert(compare::run(&mut monitor, stream, target, accepts).await?).clone(),
         };
         progress.begin("following", 0, "");
         let mut remainder = Remainder::open(source, target, progress, accepts).await?;

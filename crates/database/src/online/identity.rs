@@ -76,12 +76,7 @@ pub(super) async fn inspect(
             kind,
             index,
         });
-        Some(Candidate {
-            table,
-            former,
-            is_published,
-            obstacle: obstacle.as_deref().map(explain),
-        })
+        Some(Candidate { table, former, is_published, obstacle: obstacle.as_deref().map(explain) })
     };
     Ok(rows.into_iter().filter_map(candidate).collect())
 }

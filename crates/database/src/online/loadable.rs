@@ -14,11 +14,7 @@ const OTHER_EXTENSIONS: &str = "SELECT extname::text FROM pg_catalog.pg_extensio
 pub async fn check(source: &Source, order: &PlanMove) -> Result<(), Error> {
     let mut session = source.admin().await?;
     let refuse = |why: &str| Err(Error::permanent("LOAD_FAILED", why));
-    if order.refuses_large_objects
-        && sqlx::query_scalar(HAS_LARGE_OBJECTS)
-            .fetch_one(&mut session)
-            .await?
-    {
+    if order.refuses_large_objects && sqlx::query_scalar(HAS_LARGE_OBJECTS).fetch_one(&mut session).await? {
         return refuse(
             "the database has large objects, which the target does not allow for the tenant's channel; remove them with \
              lo_unlink, or leave them behind with `reeve tenant move --accept-differences`",

@@ -92,9 +92,7 @@ pub async fn create(
     statements.push(GRANT_MISSING.to_owned());
     server.execute_ending_blockers(side.name(), &statements).await?;
     position::install(&mut take_over(side).await?, start_lsn).await?;
-    server
-        .execute_ending_blockers("postgres", &[set_password(side, verifier)])
-        .await
+    server.execute_ending_blockers("postgres", &[set_password(side, verifier)]).await
 }
 
 /// A session of the login. It reads values as the source's decoder writes them, and no timeout of the database ends it.
@@ -135,17 +133,11 @@ pub(super) async fn end_sessions(side: &SideDatabase<'_>) -> Result<(), Error> {
 /// Drops the login of a copy that was finished and swapped.
 pub async fn remove(side: &SideDatabase<'_>) -> Result<(), Error> {
     let statement = format!("DROP ROLE IF EXISTS {}", quoted(side.name()));
-    side.server
-        .execute_ending_blockers("postgres", &[statement])
-        .await
+    side.server.execute_ending_blockers("postgres", &[statement]).await
 }
 
 fn set_password(side: &SideDatabase<'_>, verifier: &str) -> Statement {
-    format!(
-        "ALTER ROLE {} LOGIN PASSWORD {}",
-        quoted(side.name()),
-        literal(verifier)
-    )
+    format!("ALTER ROLE {} LOGIN PASSWORD {}", quoted(side.name()), literal(verifier))
 }
 
 /// Runs Reeve's own statements in a session of the login.

@@ -156,8 +156,7 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         }
         if Instant::now() >= self.next_report {
             let flushed = self.flushed().await?;
-            self.lag
-                .measure(Instant::now(), flushed, reached, &mut self.reporter.status);
+            self.lag.measure(Instant::now(), flushed, reached, &mut self.reporter.status);
             self.permission = self.reporter.switch.permission().await?;
             self.reporter.send();
             self.next_report = Instant::now() + REPORT_EVERY;
@@ -198,11 +197,9 @@ impl Lag {
         (status.lag_bytes, status.lag_ms) = (Some(bytes), Some(behind.as_millis() as u64));
         let shrinking = self.recent.front().filter(|(_, earlier)| *earlier > bytes);
         status.remaining_ms =
-            shrinking
-                .filter(|_| status.phase() == MovePhase::CatchingUp)
-                .map(|(at, earlier)| {
-                    ((now - *at).as_millis() * u128::from(bytes) / u128::from(earlier - bytes)) as u64
-                });
+            shrinking.filter(|_| status.phase() == MovePhase::CatchingUp).map(|(at, earlier)| {
+                ((now - *at).as_millis() * u128::from(bytes) / u128::from(earlier - bytes)) as u64
+            });
     }
 }
 
@@ -221,11 +218,7 @@ mod tests {
             (3, 2_001, 2_001, (0, 0, Some(0))),
         ] {
             lag.measure(began + Duration::from_secs(second), flushed, reached, &mut status);
-            let found = (
-                status.lag_bytes.unwrap(),
-                status.lag_ms.unwrap(),
-                status.remaining_ms,
-            );
+            let found = (status.lag_bytes.unwrap(), status.lag_ms.unwrap(), status.remaining_ms);
             assert_eq!(found, expected, "after {second} s");
         }
     }

@@ -51,10 +51,7 @@ pub async fn inspect(source: &Source) -> Result<MovePlan, Error> {
     let major: i32 = sqlx::query_scalar(MAJOR).fetch_one(&mut session).await?;
     if major < OLDEST_MAJOR {
         let why = format!("the source runs PostgreSQL {major}, and {OLDEST_MAJOR} or later is needed");
-        return Ok(MovePlan {
-            obstacles: vec![why],
-            ..MovePlan::default()
-        });
+        return Ok(MovePlan { obstacles: vec![why], ..MovePlan::default() });
     }
     let remedy = match source.server().is_some_and(|server| !server.is_shared()) {
         true => "run `reeve group config set GROUP wal_level=logical`, then `reeve group restart GROUP`",
@@ -110,16 +107,8 @@ fn describe_identities(candidates: &[Candidate], plan: &mut MovePlan) {
 
 async fn estimate(session: &mut PgConnection, tables: &Tables, plan: &mut MovePlan) -> Result<(), Error> {
     // A condition leaves out the rows that came with the extension, which are nearly all.
-    let configuration = tables
-        .extension_tables
-        .iter()
-        .filter(|one| one.condition.is_empty());
-    let copied: Vec<_> = tables
-        .unlogged
-        .iter()
-        .chain(&tables.views)
-        .chain(configuration)
-        .collect();
+    let configuration = tables.extension_tables.iter().filter(|one| one.condition.is_empty());
+    let copied: Vec<_> = tables.unlogged.iter().chain(&tables.views).chain(configuration).collect();
     let oids: Vec<i64> = copied.iter().map(|table| table.oid).collect();
     let sizes = sqlx::query_as(SIZES).bind(oids).bind(tables.has_large_objects);
     let (database_bytes, pause_bytes): (i64, i64) = sizes.fetch_one(session).await?;
@@ -131,13 +120,9 @@ async fn estimate(session: &mut PgConnection, tables: &Tables, plan: &mut MovePl
         + plan.pause_bytes / BYTES_PER_MS;
 
     let large_objects = tables.has_large_objects.then(|| "large objects".to_owned());
-    let copied = large_objects
-        .into_iter()
-        .chain(copied.iter().map(ToString::to_string));
+    let copied = large_objects.into_iter().chain(copied.iter().map(ToString::to_string));
     if let Some(names) = names(copied.collect()) {
-        plan.notes.push(format!(
-            "what logical decoding does not carry is copied during the pause: {names}"
-        ));
+        plan.notes.push(format!("what logical decoding does not carry is copied during the pause: {names}"));
     }
     Ok(())
 }
@@ -146,10 +131,6 @@ fn names(all: Vec<String>) -> Option<String> {
     match all.len() {
         0 => None,
         1..=NAMES_MAX => Some(all.join(", ")),
-        count => Some(format!(
-            "{} and {} more",
-            all[..NAMES_MAX].join(", "),
-            count - NAMES_MAX
-        )),
+        count => Some(format!("{} and {} more", all[..NAMES_MAX].join(", "), count - NAMES_MAX)),
     }
 }

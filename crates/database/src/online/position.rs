@@ -42,10 +42,7 @@ pub async fn read(session: &mut PgConnection) -> Result<State, Error> {
     let query = "SELECT lsn, is_complete FROM _reeve_move.position";
     let row: Option<(i64, bool)> = sqlx::query_as(query).fetch_optional(session).await?;
     let (lsn, is_complete) = row.ok_or_else(missing)?;
-    Ok(State {
-        lsn: lsn.cast_unsigned(),
-        is_complete,
-    })
+    Ok(State { lsn: lsn.cast_unsigned(), is_complete })
 }
 
 /// The right to write the copy, which one applier has at a time.
@@ -84,34 +81,22 @@ impl Token {
         session: &mut PgConnection,
         identities: &[ReplicaIdentity],
     ) -> Result<(), Error> {
-        let fields = identities
-            .iter()
-            .flat_map(|one| [&one.schema, &one.table, &one.former, &one.former_index]);
+        let fields =
+            identities.iter().flat_map(|one| [&one.schema, &one.table, &one.former, &one.former_index]);
         let fields: Vec<String> = fields.map(|field| literal(field)).collect();
-        let set = format!(
-            "is_complete = true, identities = ARRAY[{}]::pg_catalog.text[]",
-            fields.join(", ")
-        );
+        let set = format!("is_complete = true, identities = ARRAY[{}]::pg_catalog.text[]", fields.join(", "));
         Token::require(session, format!("{}; COMMIT", self.update(&set))).await
     }
 
     fn update(&self, set: &str) -> String {
-        format!(
-            "UPDATE {SCHEMA}.position SET {set} WHERE token OPERATOR(pg_catalog.=) '{}'",
-            self.0
-        )
+        format!("UPDATE {SCHEMA}.position SET {set} WHERE token OPERATOR(pg_catalog.=) '{}'", self.0)
     }
 
     async fn require(session: &mut PgConnection, script: String) -> Result<(), Error> {
-        let result = sqlx::raw_sql(sqlx::AssertSqlSafe(script))
-            .execute(session)
-            .await?;
+        let result = sqlx::raw_sql(sqlx::AssertSqlSafe(script)).execute(session).await?;
         match result.rows_affected() {
             1 => Ok(()),
-            _ => Err(Error::retry(
-                "CONNECTION",
-                "another attempt has taken the copy over",
-            )),
+            _ => Err(Error::retry("CONNECTION", "another attempt has taken the copy over")),
         }
     }
 }

@@ -121,12 +121,7 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
 /// The identities that [`create`] has replaced, which the copy must get back.
 pub async fn identities(source: &Source) -> Result<Vec<v1::ReplicaIdentity>, Error> {
     let record = read(source, &mut source.admin().await?).await?;
-    Ok(record
-        .ok_or_else(gone)?
-        .identities
-        .into_iter()
-        .map(to_wire)
-        .collect())
+    Ok(record.ok_or_else(gone)?.identities.into_iter().map(to_wire).collect())
 }
 
 /// Fails if the source has failed over or run DDL since [`create`]. It waits for no table's lock.
@@ -138,9 +133,7 @@ pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Er
         let why = "the source has failed over or was replaced since the copy began; start again";
         return Err(Error::permanent(slot::GAP, why));
     }
-    baseline
-        .fingerprint
-        .check(&Fingerprint::read(session, source.name()).await?)
+    baseline.fingerprint.check(&Fingerprint::read(session, source.name()).await?)
 }
 
 /// Stops publishing if DDL has taken a table's identity, so that its updates work again. [`check`] fails from then on.
@@ -182,12 +175,7 @@ pub async fn leftovers(source: &Source) -> Result<Vec<String>, Error> {
     let mut session = source.admin().await?;
     let slots = "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()";
     let mut names: Vec<String> = sqlx::query_scalar(slots).fetch_all(&mut session).await?;
-    names.extend(
-        list(source, &mut session)
-            .await?
-            .into_iter()
-            .map(|(name, _)| name),
-    );
+    names.extend(list(source, &mut session).await?.into_iter().map(|(name, _)| name));
     names.retain(|name| source::is_name(name) && name != source.name());
     names.sort();
     names.dedup();
@@ -204,23 +192,14 @@ pub async fn publishers(server: &Server) -> Result<Vec<(TenantId, Vec<i64>)>, Er
 async fn create_empty(source: &Source, session: &mut PgConnection) -> Result<Record, Error> {
     let name = source.checked_name()?;
     // PostgreSQL 18 refuses updates if the identity has a generated column that is not published.
-    let options = match sqlx::query_scalar(PUBLISHES_GENERATED)
-        .fetch_one(&mut *session)
-        .await?
-    {
+    let options = match sqlx::query_scalar(PUBLISHES_GENERATED).fetch_one(&mut *session).await? {
         true => " WITH (publish_generated_columns = stored)",
         false => "",
     };
-    let record = Record {
-        version: VERSION,
-        ..Record::default()
-    };
+    let record = Record { version: VERSION, ..Record::default() };
     let mut script = format!("CREATE PUBLICATION {name}{options}; {}", comment(name, &record)?);
     if let Some(server) = source.server() {
-        script += &format!(
-            "; ALTER PUBLICATION {name} OWNER TO {}",
-            quoted(server.owner_role())
-        );
+        script += &format!("; ALTER PUBLICATION {name} OWNER TO {}", quoted(server.owner_role()));
     }
     let created = execute(session, script).await;
     created.map_err(|error| error.of(format!("cannot create the publication {name}")))?;
@@ -321,13 +300,7 @@ async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) 
     let publication = polling::PUBLICATION;
     let is_listed = sqlx::query_scalar(IS_LISTED).bind(oid).bind(publication);
     match is_listed.fetch_one(&mut *session).await? {
-        true => {
-            execute(
-                session,
-                format!("ALTER PUBLICATION {publication} DROP TABLE ONLY {table}"),
-            )
-            .await
-        }
+        true => execute(session, format!("ALTER PUBLICATION {publication} DROP TABLE ONLY {table}")).await,
         false => Ok(()),
     }
 }
@@ -343,10 +316,8 @@ async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> R
     }
     // This lock holds up no read or write. It is released first: a session that upgrades its own lock could otherwise
     // fail with a deadlock.
-    let cancel_vacuum = format!(
-        "{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT",
-        begin(VACUUM_TIMEOUT)
-    );
+    let cancel_vacuum =
+        format!("{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT", begin(VACUUM_TIMEOUT));
     Ok(run_unless_locked(session, cancel_vacuum).await? && run_unless_locked(session, attempt).await?)
 }
 
@@ -362,10 +333,8 @@ async fn run_unless_locked(session: &mut PgConnection, script: String) -> Result
 /// The moves' publications, and their comments.
 async fn list(source: &Source, session: &mut PgConnection) -> Result<Vec<(String, Option<String>)>, Error> {
     let owner = source.server().map(Server::owner_role);
-    let mut all: Vec<(String, Option<String>)> = sqlx::query_as(PUBLICATIONS)
-        .bind(owner)
-        .fetch_all(session)
-        .await?;
+    let mut all: Vec<(String, Option<String>)> =
+        sqlx::query_as(PUBLICATIONS).bind(owner).fetch_all(session).await?;
     all.retain(|(name, _)| source::is_name(name));
     Ok(all)
 }
@@ -383,10 +352,7 @@ async fn read(source: &Source, session: &mut PgConnection) -> Result<Option<Reco
         );
         Error::permanent("PUBLICATION", why)
     };
-    record
-        .filter(|it| it.version == VERSION)
-        .map(Some)
-        .ok_or_else(unreadable)
+    record.filter(|it| it.version == VERSION).map(Some).ok_or_else(unreadable)
 }
 
 /// It locks no table.
@@ -409,10 +375,7 @@ fn to_wire(former: Former) -> v1::ReplicaIdentity {
 }
 
 fn gone() -> Error {
-    Error::permanent(
-        slot::GAP,
-        "the source has lost the move's publication; start again",
-    )
+    Error::permanent(slot::GAP, "the source has lost the move's publication; start again")
 }
 
 fn still_locked(table: &str, limit: Duration) -> Error {

@@ -76,17 +76,10 @@ pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> 
     for _ in 0..BEGIN_ATTEMPTS {
         let (lsn, snapshot_id) = connection.create_slot(name, is_temporary).await?;
         if lock_in_snapshot(&mut locks, &snapshot_id, &published).await? {
-            return Ok(Start {
-                connection,
-                lsn,
-                snapshot_id,
-                locks,
-            });
+            return Ok(Start { connection, lsn, snapshot_id, locks });
         }
         sqlx::raw_sql("ROLLBACK").execute(&mut locks).await?;
-        connection
-            .execute(&format!("DROP_REPLICATION_SLOT \"{name}\""))
-            .await?;
+        connection.execute(&format!("DROP_REPLICATION_SLOT \"{name}\"")).await?;
     }
     let why = format!(
         "a table was truncated, rewritten or locked just as the copy began, {BEGIN_ATTEMPTS} times in a row; pause \

@@ -42,17 +42,13 @@ enum Place {
 /// Whether this is the name of a move's slot and publication.
 pub fn is_name(name: &str) -> bool {
     let is_digit = |c: char| matches!(c, '0'..='9' | 'a'..='f');
-    name.strip_prefix(PREFIX)
-        .is_some_and(|id| id.len() == 16 && id.chars().all(is_digit))
+    name.strip_prefix(PREFIX).is_some_and(|id| id.len() == 16 && id.chars().all(is_digit))
 }
 
 impl Source {
     /// `name` is that of the slot and the publication.
     pub fn of_tenant(server: &Server, tenant: &TenantId, name: &str) -> Source {
-        Source {
-            place: Place::Tenant(server.clone(), tenant.clone()),
-            name: name.to_owned(),
-        }
+        Source { place: Place::Tenant(server.clone(), tenant.clone()), name: name.to_owned() }
     }
 
     /// A database on PostgreSQL 13 or later. All sessions use this one login.
@@ -65,10 +61,7 @@ impl Source {
 
     /// The same database, for the objects of another move.
     pub fn named(&self, name: &str) -> Source {
-        Source {
-            place: self.place.clone(),
-            name: name.to_owned(),
-        }
+        Source { place: self.place.clone(), name: name.to_owned() }
     }
 
     pub fn name(&self) -> &str {
@@ -140,9 +133,7 @@ async fn open_foreign(
         // Such as a certificate that cannot be verified, which the server's log does not explain.
         other => Error::retry("CONNECTION", format!("cannot connect to the source: {other}")),
     })?;
-    sqlx::raw_sql(ours(foreign_settings(extra).statement()))
-        .execute(&mut session)
-        .await?;
+    sqlx::raw_sql(ours(foreign_settings(extra).statement())).execute(&mut session).await?;
     Ok(session)
 }
 

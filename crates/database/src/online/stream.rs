@@ -167,8 +167,7 @@ impl Stream {
             Kind::Relation(id) => drop(self.relations.insert(id, Bytes::copy_from_slice(&message))),
             Kind::Other => {}
         }
-        self.unstored
-            .take_if(|kept| kept.len() + message.len() > KEPT_BYTES_MAX);
+        self.unstored.take_if(|kept| kept.len() + message.len() > KEPT_BYTES_MAX);
         if let Some(kept) = &mut self.unstored {
             kept.put_u32(message.len() as u32);
             kept.put_slice(&message);
@@ -181,10 +180,7 @@ impl Stream {
     }
 
     async fn flush_if_due(&mut self) -> Result<(), Error> {
-        let is_full = self
-            .unstored
-            .as_ref()
-            .is_none_or(|kept| kept.len() > KEPT_BYTES_MAX / 2);
+        let is_full = self.unstored.as_ref().is_none_or(|kept| kept.len() > KEPT_BYTES_MAX / 2);
         match !self.is_in_transaction && (is_full || self.flushed_at.elapsed() >= FLUSH_EVERY) {
             true => self.flush().await,
             false => Ok(()),
@@ -218,13 +214,9 @@ enum Kind {
 impl Kind {
     fn of(message: &[u8]) -> Kind {
         match message.split_first() {
-            Some((b'B', mut rest)) if rest.len() >= 8 => Kind::Begin {
-                commit_lsn: rest.get_u64(),
-            },
+            Some((b'B', mut rest)) if rest.len() >= 8 => Kind::Begin { commit_lsn: rest.get_u64() },
             // After the flags, and where the record begins.
-            Some((b'C', rest)) if rest.len() >= 17 => Kind::Commit {
-                end_lsn: (&rest[9..]).get_u64(),
-            },
+            Some((b'C', rest)) if rest.len() >= 17 => Kind::Commit { end_lsn: (&rest[9..]).get_u64() },
             Some((b'R', mut rest)) if rest.len() >= 4 => Kind::Relation(rest.get_u32()),
             _ => Kind::Other,
         }

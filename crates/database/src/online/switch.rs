@@ -261,9 +261,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
     async fn prepare(&mut self) -> Result<(), Error> {
         let mark = self.monitor.mark().await?;
         self.monitor.catch_up(self.stream, mark).await?;
-        self.monitor
-            .reporter
-            .wait_for("the copy of unlogged tables, materialized views and large objects");
+        self.monitor.reporter.wait_for("the copy of unlogged tables, materialized views and large objects");
         let reached = self.stream.reached();
         let copying = self.remainder.copy(self.stream.applier());
         self.monitor.while_reporting(reached, copying).await?;
@@ -369,9 +367,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         let mut reopened = Ok(());
         while self.closed_at.is_some() {
             let too_slow = |_| Err(Error::retry("TIMEOUT", "it does not answer"));
-            reopened = timeout(REOPEN_MAX, switch.reopen())
-                .await
-                .unwrap_or_else(too_slow);
+            reopened = timeout(REOPEN_MAX, switch.reopen()).await.unwrap_or_else(too_slow);
             match &reopened {
                 Err(error) if !error.is_permanent() && Instant::now() < until => sleep(WAIT_SLICE).await,
                 _ => self.closed_at = None,
@@ -388,12 +384,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
 impl std::fmt::Display for Busy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.age {
-            Some(age) => write!(
-                f,
-                "a transaction of {} that began {} s ago",
-                self.role,
-                age.as_secs()
-            ),
+            Some(age) => write!(f, "a transaction of {} that began {} s ago", self.role, age.as_secs()),
             None => write!(f, "a session of {} that keeps working", self.role),
         }
     }

@@ -80,14 +80,7 @@ pub async fn list(session: &mut PgConnection) -> Result<Tables, Error> {
             "u" => &mut tables.unlogged,
             _ => &mut tables.published,
         };
-        list.push(Table {
-            oid,
-            schema,
-            name,
-            columns,
-            is_populated,
-            condition,
-        });
+        list.push(Table { oid, schema, name, columns, is_populated, condition });
     }
     Ok(tables)
 }

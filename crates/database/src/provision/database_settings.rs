@@ -29,9 +29,8 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
     if settings.is_empty() {
         return Ok(());
     }
-    let applied = server
-        .execute_ending_blockers("postgres", &statements(&tenant.id, database, &settings))
-        .await;
+    let applied =
+        server.execute_ending_blockers("postgres", &statements(&tenant.id, database, &settings)).await;
     applied.map_err(|error| match error.code() {
         INVALID_VALUE => {
             let names: Vec<&str> = tenant.database_settings.keys().map(String::as_str).collect();
@@ -66,16 +65,9 @@ pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error>
         FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
         WHERE d.datname = $1 AND s.setrole = 0";
     if !tenant.database_settings.is_empty() {
-        let found: Vec<(String, String)> = sqlx::query_as(query)
-            .bind(tenant.id.as_str())
-            .fetch_all(server)
-            .await?;
-        if !tenant
-            .database_settings
-            .clone()
-            .into_iter()
-            .all(|wanted| found.contains(&wanted))
-        {
+        let found: Vec<(String, String)> =
+            sqlx::query_as(query).bind(tenant.id.as_str()).fetch_all(server).await?;
+        if !tenant.database_settings.clone().into_iter().all(|wanted| found.contains(&wanted)) {
             return apply(server, tenant, tenant.id.as_str()).await;
         }
     }
@@ -110,10 +102,7 @@ pub async fn reapply(server: &Server, tenant: &TenantId) -> Result<Vec<Statement
     let query = "SELECT split_part(line, '=', 1), substr(line, strpos(line, '=') + 1) \
         FROM pg_roles r, string_to_table(shobj_description(r.oid, 'pg_authid'), chr(10)) AS line \
         WHERE r.rolname = $1 || '_ddl' AND strpos(line, '=') > 0 AND EXISTS (SELECT FROM pg_database WHERE datname = $1)";
-    let rows: Vec<(String, String)> = sqlx::query_as(query)
-        .bind(tenant.as_str())
-        .fetch_all(server)
-        .await?;
+    let rows: Vec<(String, String)> = sqlx::query_as(query).bind(tenant.as_str()).fetch_all(server).await?;
     Ok(match rows.is_empty() {
         true => Vec::new(),
         false => statements(tenant, tenant.as_str(), &rows.into_iter().collect()),

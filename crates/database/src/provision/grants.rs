@@ -39,15 +39,8 @@ pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
 /// The statements that revoke everything from these roles in one database.
 pub fn revocations(server: &Server, roles: &[String]) -> Vec<Statement> {
     let names: Vec<String> = roles.iter().map(|role| literal(role)).collect();
-    let those = format!(
-        "(SELECT oid FROM pg_roles WHERE rolname IN ({}))",
-        names.join(", ")
-    );
-    let [lend, take_back] = if server.is_shared() {
-        LEND_SCHEMAS
-    } else {
-        LEND_ALL_DATA
-    };
+    let those = format!("(SELECT oid FROM pg_roles WHERE rolname IN ({}))", names.join(", "));
+    let [lend, take_back] = if server.is_shared() { LEND_SCHEMAS } else { LEND_ALL_DATA };
     let passed_on = PASSED_ON.replace("$lend", lend).replace("$take_back", take_back);
     let mut statements = vec![server.fill(&passed_on).0.replace("$those", &those)];
     // One role at a time: a default privilege that one of them gave to another would be changed twice.

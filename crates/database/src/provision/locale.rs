@@ -23,16 +23,10 @@ pub(super) async fn options(server: &Server, locale: &str) -> Result<String, Err
     }
     let is_known = |&(position, part): &(usize, &str)| match position {
         0 => known.iter().any(|tag| tag == part),
-        _ => known
-            .iter()
-            .any(|tag| tag.split('-').skip(1).any(|other| other == part)),
+        _ => known.iter().any(|tag| tag.split('-').skip(1).any(|other| other == part)),
     };
     if let Some((position, part)) = locale.split('-').enumerate().find(|part| !is_known(part)) {
-        let what = if position == 0 {
-            "language"
-        } else {
-            "script or country"
-        };
+        let what = if position == 0 { "language" } else { "script or country" };
         let why = format!(
             "unknown locale {locale}: ICU has no {what} \"{part}\"; delete the tenant and create it with a locale such as vi-VN"
         );

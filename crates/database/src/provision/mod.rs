@@ -193,10 +193,7 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
         format!("{default} IN SCHEMA public GRANT EXECUTE ON FUNCTIONS TO {group}"),
         "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC".to_owned(),
         format!("GRANT USAGE ON LANGUAGE plpgsql TO {ddl}"),
-        format!(
-            "REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC",
-            database_settings::CREATE_LARGE_OBJECTS
-        ),
+        format!("REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC", database_settings::CREATE_LARGE_OBJECTS),
         format!("CREATE SCHEMA IF NOT EXISTS _reeve AUTHORIZATION {ddl}"),
         // So that a service can read the schema version.
         format!("GRANT USAGE ON SCHEMA _reeve TO {group}"),
@@ -206,10 +203,8 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
 
 /// Whether the tenant's database exists, and is this cluster's.
 pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
-    let found: i64 = sqlx::query_scalar(server.fill(COUNT))
-        .bind(tenant.to_string())
-        .fetch_one(server)
-        .await?;
+    let found: i64 =
+        sqlx::query_scalar(server.fill(COUNT)).bind(tenant.to_string()).fetch_one(server).await?;
     Ok(found == 1)
 }
 
@@ -228,10 +223,7 @@ pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, 
 /// to repeat. A shared server gets `shared::claim` instead.
 pub async fn create_owner(server: &Server) -> Result<(), Error> {
     if server.is_shared() {
-        return Err(Error::permanent(
-            "SHARED",
-            "the databases of an external server are not all Reeve's",
-        ));
+        return Err(Error::permanent("SHARED", "the databases of an external server are not all Reeve's"));
     }
     let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
         .fetch_one(server)
@@ -241,9 +233,7 @@ pub async fn create_owner(server: &Server) -> Result<(), Error> {
             "CREATE ROLE ctl_owner NOLOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
         sqlx::raw_sql(create).execute(server).await?;
     }
-    sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
-        .execute(server)
-        .await?;
+    sqlx::raw_sql("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC").execute(server).await?;
     Ok(())
 }
 
@@ -251,10 +241,7 @@ pub async fn create_owner(server: &Server) -> Result<(), Error> {
 /// it.
 pub async fn create_canary(server: &Server) -> Result<(), Error> {
     let (canary, owner) = (server.canary(), server.owner_role());
-    let known: i64 = sqlx::query_scalar(server.fill(COUNT))
-        .bind(canary)
-        .fetch_one(server)
-        .await?;
+    let known: i64 = sqlx::query_scalar(server.fill(COUNT)).bind(canary).fetch_one(server).await?;
     if known == 0 {
         let closed = closed_at_first(server);
         server
@@ -266,10 +253,7 @@ pub async fn create_canary(server: &Server) -> Result<(), Error> {
     let mut statements = vec![format!("REVOKE ALL ON DATABASE {canary} FROM PUBLIC")];
     if let Some(allow) = allow_connections(server, canary) {
         // A spare agent may do the same at this moment.
-        statements.insert(
-            0,
-            format!("SELECT pg_advisory_xact_lock(hashtextextended('{canary}', 0))"),
-        );
+        statements.insert(0, format!("SELECT pg_advisory_xact_lock(hashtextextended('{canary}', 0))"));
         statements.push(allow);
     }
     server.in_one_transaction("postgres", &statements).await

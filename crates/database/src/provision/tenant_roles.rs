@@ -19,12 +19,8 @@ const DROPS_MAX: usize = 5;
 pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: &str) -> Result<(), Error> {
     let group = Ident::of(&tenant.id).quoted();
     let role = |ending| Ident::role(&tenant.id, ending).quoted();
-    let (ddl, a, b, mig) = (
-        role(RoleSuffix::Ddl),
-        role(RoleSuffix::A),
-        role(RoleSuffix::B),
-        role(RoleSuffix::Mig),
-    );
+    let (ddl, a, b, mig) =
+        (role(RoleSuffix::Ddl), role(RoleSuffix::A), role(RoleSuffix::B), role(RoleSuffix::Mig));
     let limit = tenant.connection_limit;
 
     let create = |name: &str, options: String| format!("CREATE ROLE {name} {}", joined(server, &options));
@@ -36,25 +32,15 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
         create(&ddl, format!("NOLOGIN INHERIT {PLAIN} IN ROLE {group}")),
         create(&a, login.clone()),
         create(&b, login),
-        create(
-            &mig,
-            format!("NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT 2 IN ROLE {group}, {ddl}"),
-        ),
+        create(&mig, format!("NOLOGIN INHERIT {PLAIN} CONNECTION LIMIT 2 IN ROLE {group}, {ddl}")),
         acts_as_owner(&tenant.id),
-        format!(
-            "ALTER ROLE {} LOGIN PASSWORD {}",
-            role(slot.ending()),
-            literal(verifier)
-        ),
+        format!("ALTER ROLE {} LOGIN PASSWORD {}", role(slot.ending()), literal(verifier)),
         format!("COMMENT ON ROLE {group} IS {}", literal(&mark(tenant))),
     ];
     server.in_one_transaction("postgres", &statements).await?;
     match are_current(server, tenant).await? {
         true => Ok(()),
-        false => Err(Error::retry(
-            "ROLES",
-            "the roles do not exist after they were created",
-        )),
+        false => Err(Error::retry("ROLES", "the roles do not exist after they were created")),
     }
 }
 
@@ -77,9 +63,7 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     own_nothing_elsewhere(server, tenant).await?;
     let ordered = own(tenant).into_iter().map(|role| role.as_str().to_owned());
     let personal = roles.iter().filter(|role| Ident::is_for_logins(role)).cloned();
-    let ordered: Vec<String> = personal
-        .chain(ordered.filter(|role| roles.contains(role)))
-        .collect();
+    let ordered: Vec<String> = personal.chain(ordered.filter(|role| roles.contains(role))).collect();
     // Privileges in the tenant's own database are never revoked.
     let is_alone = !super::exists(server, tenant).await?;
     let mut naming = Vec::new();
@@ -112,13 +96,9 @@ async fn drop_with_grants(
     naming: &[String],
     is_again: bool,
 ) -> Result<(), Error> {
-    let drops = roles
-        .iter()
-        .map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
+    let drops = roles.iter().map(|role| format!("DROP ROLE IF EXISTS {}", quoted(role)));
     let Some((last, others)) = naming.split_last() else {
-        return server
-            .execute_ending_blockers("postgres", &drops.collect::<Vec<_>>())
-            .await;
+        return server.execute_ending_blockers("postgres", &drops.collect::<Vec<_>>()).await;
     };
     let mut statements = Vec::new();
     if is_again {
@@ -179,9 +159,7 @@ pub async fn existing(server: &Server, tenant: &TenantId) -> Result<Vec<String>,
         .bind(format!("{}\\_%", tenant.as_str().replace('_', "\\_")))
         .fetch_all(server)
         .await?;
-    rows.iter()
-        .map(|row| row.try_get(0).map_err(Error::from))
-        .collect()
+    rows.iter().map(|row| row.try_get(0).map_err(Error::from)).collect()
 }
 
 fn mark(tenant: &TenantSpec) -> String {

@@ -20,17 +20,11 @@ const JOIN: &str = "DO $reeve$ DECLARE one name; BEGIN FOR one IN SELECT rolname
 /// Creates it if it is missing, and lets it log in to the database.
 pub(super) async fn admit(server: &Server, database: &str) -> Result<(), Error> {
     let (Some(tenant), Some(password)) = (tenant_of(database), server.dump_password(database)) else {
-        return Err(Error::permanent(
-            "BAD_ORDER",
-            format!("{database} is not a tenant's database"),
-        ));
+        return Err(Error::permanent("BAD_ORDER", format!("{database} is not a tenant's database")));
     };
     let role = Ident::dump(&tenant);
     let name = role.quoted();
-    let mut login = format!(
-        "ALTER ROLE {name} LOGIN PASSWORD {}",
-        literal(&quick_verifier(&password))
-    );
+    let mut login = format!("ALTER ROLE {name} LOGIN PASSWORD {}", literal(&quick_verifier(&password)));
     if server.capabilities().has(Capability::BypassRls) {
         login.push_str(" BYPASSRLS");
     }

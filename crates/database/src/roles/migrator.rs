@@ -50,10 +50,7 @@ pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroi
 /// Makes the password valid for another 15 minutes.
 pub async fn renew(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
-    let renewed = format!(
-        "ALTER ROLE {role} VALID UNTIL {}",
-        literal(&expiry(server).await?)
-    );
+    let renewed = format!("ALTER ROLE {role} VALID UNTIL {}", literal(&expiry(server).await?));
     server.in_one_transaction("postgres", &[renewed]).await
 }
 
@@ -69,11 +66,7 @@ async fn enable(
 ) -> Result<Zeroizing<String>, Error> {
     let password = random_password();
     let until = expiry(server).await?;
-    let mut opened = expiring::enable(
-        &Ident::role(tenant, RoleSuffix::Mig),
-        &verifier(&password),
-        &until,
-    );
+    let mut opened = expiring::enable(&Ident::role(tenant, RoleSuffix::Mig), &verifier(&password), &until);
     if server.capabilities().has(Capability::BypassRls) {
         // It applies only while a session leaves the owner's role; see `schema::row_security`.
         opened.push_str(" BYPASSRLS");

@@ -36,10 +36,7 @@ pub async fn admit_dump_in(server: &Server, session: &mut PgConnection, database
     }
     if !is_dump_admitted(session, database).await? {
         let create = create_if_missing(DUMP_ROLE, "LOGIN BYPASSRLS IN ROLE pg_read_all_data");
-        let script = format!(
-            "{create}; GRANT CONNECT ON DATABASE {} TO {DUMP_ROLE}",
-            quoted(database)
-        );
+        let script = format!("{create}; GRANT CONNECT ON DATABASE {} TO {DUMP_ROLE}", quoted(database));
         sqlx::raw_sql(AssertSqlSafe(script)).execute(session).await?;
     }
     Ok(())
@@ -99,7 +96,5 @@ pub fn log_every_statement(role: &str) -> Vec<Statement> {
     let mut settings = vec![EVERY_STATEMENT];
     settings.extend(Ident::parse_login(role).map(|_| FAILED_STATEMENTS));
     let pairs = settings.iter().filter_map(|setting| setting.split_once('='));
-    pairs
-        .map(|(name, value)| format!("ALTER ROLE {} SET {name} = '{value}'", quoted(role)))
-        .collect()
+    pairs.map(|(name, value)| format!("ALTER ROLE {} SET {name} = '{value}'", quoted(role))).collect()
 }

@@ -21,9 +21,7 @@ const MATCHED: &str = include_str!("audited_tables.sql");
 /// The role is created only where it is needed, because an agent of release 0.2 reports it as unknown.
 /// Backups name it, so all clusters on a shared server use the same one, and none of them changes or drops it.
 pub(crate) async fn create_role(server: &Server) -> Result<(), Error> {
-    server
-        .in_one_transaction("postgres", &[create_if_missing(AUDIT_ROLE, "NOLOGIN")])
-        .await
+    server.in_one_transaction("postgres", &[create_if_missing(AUDIT_ROLE, "NOLOGIN")]).await
 }
 
 /// Call it before [`mark_statement`] runs.
@@ -41,10 +39,7 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
          WHERE oid = id AND grantee = '{AUDIT_ROLE}'::regrole) < 4",
         matched(setup)
     );
-    let grant = for_each(
-        &lacking,
-        &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO {AUDIT_ROLE}"),
-    );
+    let grant = for_each(&lacking, &format!("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO {AUDIT_ROLE}"));
     (!patterns(setup).is_empty()).then_some(grant)
 }
 
@@ -65,11 +60,8 @@ pub async fn settle(
         run(session, &mark).await?;
     }
     if is_newest {
-        let unmatched = format!(
-            "SELECT unnest({}) EXCEPT SELECT pattern FROM ({}) AS m",
-            array(setup),
-            matched(setup)
-        );
+        let unmatched =
+            format!("SELECT unnest({}) EXCEPT SELECT pattern FROM ({}) AS m", array(setup), matched(setup));
         let unmatched = match patterns(setup).is_empty() {
             true => Vec::new(),
             false => run(session, &unmatched).await?,
@@ -103,11 +95,7 @@ fn unmark_statements(setup: &Setup) -> String {
     let note = format!(
         "BEGIN IF coalesce({applied} <> {list}, NOT {is_empty}) THEN COMMENT ON TABLE {LEDGER} IS {list}; END IF; END"
     );
-    format!(
-        "{}; DO {}",
-        for_each(&surplus, &format!("REVOKE ALL ON %s FROM {AUDIT_ROLE}")),
-        literal(&note)
-    )
+    format!("{}; DO {}", for_each(&surplus, &format!("REVOKE ALL ON %s FROM {AUDIT_ROLE}")), literal(&note))
 }
 
 async fn warnings(server: &Server, session: &mut PgConnection) -> Result<Vec<String>, Error> {

@@ -29,17 +29,11 @@ pub(crate) async fn read<'a>(
     order: &LoadDatabase,
 ) -> Result<Found<'a>, Error> {
     let newest = channel.versions.len() as u32;
-    let beyond = |version| {
-        unknown(format!(
-            "it would be at version {version}, and the channel's newest is {newest}"
-        ))
-    };
+    let beyond =
+        |version| unknown(format!("it would be at version {version}, and the channel's newest is {newest}"));
     if let Some(version) = order.schema_version {
         return match version <= newest {
-            true => Ok(Found::Files {
-                versions: (1..=version).collect(),
-                repeatables: Vec::new(),
-            }),
+            true => Ok(Found::Files { versions: (1..=version).collect(), repeatables: Vec::new() }),
             false => Err(beyond(version)),
         };
     }
@@ -61,21 +55,12 @@ pub(crate) async fn read<'a>(
             let place = channel.setup.history_table().map(|table| {
                 format!(" in {table} (`reeve schema push --history-table` names another table)")
             });
-            return Err(unknown(format!(
-                "it has no migration history{}",
-                place.unwrap_or_default()
-            )));
+            return Err(unknown(format!("it has no migration history{}", place.unwrap_or_default())));
         }
         None => (own, Found::Ledger(ledger)),
         Some((versions, repeatables)) => match own.0.difference(&versions).next() {
             // A database that left Reeve has been migrated by its tool since.
-            None => (
-                Versions(versions.clone()),
-                Found::Files {
-                    versions,
-                    repeatables,
-                },
-            ),
+            None => (Versions(versions.clone()), Found::Files { versions, repeatables }),
             Some(version) => {
                 return Err(unknown(format!(
                     "its two histories disagree: _reeve.schema_migrations has {}, and the history of {} does not",
@@ -105,10 +90,7 @@ pub async fn record(
     let mut script = vec![ledger::CREATE.to_owned()];
     match read(session, channel, order).await? {
         Found::Ledger(ledger) => script.extend(ledger.renumber(&channel.versions)?),
-        Found::Files {
-            versions,
-            repeatables,
-        } => {
+        Found::Files { versions, repeatables } => {
             script.push("DELETE FROM _reeve.schema_migrations".to_owned());
             script.push(ledger::record_versions(&channel.versions, &versions));
             script.extend(repeatables.into_iter().map(ledger::record_applied));
@@ -133,19 +115,11 @@ async fn read_histories<'a>(
         };
         let is_own = |one: &Migration| one.history.as_ref() == schema;
         let own = (1u32..).zip(&channel.versions).filter(|(_, one)| is_own(one));
-        let (numbers, files): (Vec<u32>, Vec<Migration>) = own
-            .map(|(number, one)| (number, one.in_its_history().into_owned()))
-            .unzip();
-        let baseline = channel
-            .baseline
-            .as_ref()
-            .filter(|_| channel.setup.histories.is_empty());
+        let (numbers, files): (Vec<u32>, Vec<Migration>) =
+            own.map(|(number, one)| (number, one.in_its_history().into_owned())).unzip();
+        let baseline = channel.baseline.as_ref().filter(|_| channel.setup.histories.is_empty());
         let applied = applied::versions(channel.layout, &rows, &files, baseline).map_err(unknown)?;
-        versions.extend(
-            applied
-                .iter()
-                .filter_map(|place| numbers.get(*place as usize - 1)),
-        );
+        versions.extend(applied.iter().filter_map(|place| numbers.get(*place as usize - 1)));
         repeatables.extend(
             channel
                 .repeatables
@@ -168,12 +142,7 @@ async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec
         return Ok(None);
     }
     let rows = sqlx::raw_sql(tenants_own(query)).fetch_all(session).await;
-    let unreadable = |error| {
-        unknown(format!(
-            "{table} is not a history table of {}: {error}",
-            setup.layout
-        ))
-    };
+    let unreadable = |error| unknown(format!("{table} is not a history table of {}: {error}", setup.layout));
     let mut history = Vec::new();
     for row in rows.map_err(Error::from).map_err(unreadable)? {
         history.push(applied::Row {

@@ -92,10 +92,7 @@ impl Checkpoint {
             done: row.try_get::<i32, _>("done")? as usize,
             done_hash: row.try_get("done_hash")?,
             has_effects: row.try_get("has_effects")?,
-            running: Running::ALL
-                .into_iter()
-                .find(|one| one.name() == running)
-                .unwrap_or(Running::Unknown),
+            running: Running::ALL.into_iter().find(|one| one.name() == running).unwrap_or(Running::Unknown),
             running_hash: row.try_get("running_hash")?,
         })
     }
@@ -155,10 +152,7 @@ impl Checkpoint {
         let indexes = "old_indexes = ARRAY(SELECT indexrelid FROM pg_catalog.pg_index WHERE";
         let (running, before) = match interruption {
             Interruption::CreateIndex { table } => {
-                let table = format!(
-                    "pg_catalog.to_regclass(E{})",
-                    literal(&table.replace('\\', "\\\\"))
-                );
+                let table = format!("pg_catalog.to_regclass(E{})", literal(&table.replace('\\', "\\\\")));
                 let before = format!(", index_table = {table}, {indexes} indrelid = {table})");
                 (Running::CreateIndex, before)
             }
@@ -191,21 +185,13 @@ impl Checkpoint {
             self.has_effects = true;
         }
         self.running = Running::Nothing;
-        sqlx::raw_sql(tenants_own(self.update()))
-            .execute(session)
-            .await
-            .map(drop)
+        sqlx::raw_sql(tenants_own(self.update())).execute(session).await.map(drop)
     }
 }
 
 impl Running {
-    const ALL: [Running; 5] = [
-        Running::Nothing,
-        Running::CreateIndex,
-        Running::DropIndex,
-        Running::Reindex,
-        Running::Unknown,
-    ];
+    const ALL: [Running; 5] =
+        [Running::Nothing, Running::CreateIndex, Running::DropIndex, Running::Reindex, Running::Unknown];
 
     fn name(self) -> &'static str {
         match self {

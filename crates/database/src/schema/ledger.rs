@@ -102,9 +102,8 @@ impl Ledger {
     pub fn renumber(&self, versions: &[Migration]) -> Result<Option<String>, Error> {
         let places = self.places(versions)?.into_iter();
         let moved = places.filter(|(number, entry)| *number as i32 != entry.number);
-        let cases: Vec<String> = moved
-            .map(|(number, entry)| format!("WHEN {} THEN {number}", entry.number))
-            .collect();
+        let cases: Vec<String> =
+            moved.map(|(number, entry)| format!("WHEN {} THEN {number}", entry.number)).collect();
         // The primary key is checked row by row, so the numbers pass through their negatives.
         Ok((!cases.is_empty()).then(|| {
             format!(
@@ -164,10 +163,7 @@ impl Ledger {
     /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change, and a
     /// callback always does.
     pub fn is_pending(&self, migration: &Migration) -> Result<bool, Error> {
-        let runs = || {
-            self.of(kind_name(migration.kind))
-                .filter(|run| run.name == migration.name)
-        };
+        let runs = || self.of(kind_name(migration.kind)).filter(|run| run.name == migration.name);
         let is_same = |run: &Entry| migration.file.matches(&run.checksum);
         match migration.kind {
             Kind::Repeatable if callbacks::phase(&migration.name).is_some() => Ok(true),
@@ -190,10 +186,7 @@ impl Entry {
             version.file.matches(&self.checksum) || version.former_checksums.contains(&self.checksum)
         };
         let lacking = || drift(format!("the database has {}, which the channel lacks", self.name));
-        let number = u32::try_from(self.number)
-            .ok()
-            .filter(|number| *number > 0)
-            .ok_or_else(lacking)?;
+        let number = u32::try_from(self.number).ok().filter(|number| *number > 0).ok_or_else(lacking)?;
         let in_place = versions.get(number as usize - 1);
         let named = match in_place {
             Some(version) if version.name == self.name => Some((number, version)),
@@ -212,10 +205,7 @@ impl Entry {
 
 pub(super) async fn has_table(session: &mut PgConnection, table: &str) -> Result<bool, Error> {
     let exists = format!("SELECT pg_catalog.to_regclass({}) IS NOT NULL", text(table));
-    Ok(sqlx::raw_sql(tenants_own(exists))
-        .fetch_one(session)
-        .await?
-        .try_get(0)?)
+    Ok(sqlx::raw_sql(tenants_own(exists)).fetch_one(session).await?.try_get(0)?)
 }
 
 /// SQL that records these versions as applied.

@@ -131,10 +131,8 @@ impl LiveRunner<'_> {
             return self.apply_units(change, from_start).await;
         }
         let done = units[..checkpoint.done].iter().filter(|unit| !unit.rolls_back);
-        let settings: Vec<&Statement> = done
-            .flat_map(|unit| unit.statements)
-            .filter(|one| one.is_setting())
-            .collect();
+        let settings: Vec<&Statement> =
+            done.flat_map(|unit| unit.statements).filter(|one| one.is_setting()).collect();
         for setting in settings {
             // Outside a transaction, a setting that was local to one has no effect.
             let repeated = self.runner.send(setting).await;
@@ -206,18 +204,14 @@ impl LiveRunner<'_> {
         match (self.run_all(change, unit.statements).await, unit.statements) {
             (Ok(()), _) => {
                 let end = if unit.rolls_back { "ROLLBACK; BEGIN; " } else { "" };
-                let committed = self
-                    .runner
-                    .execute(format!("{end}{}; COMMIT", next.update()))
-                    .await;
+                let committed = self.runner.execute(format!("{end}{}; COMMIT", next.update())).await;
                 if let Err(error) = committed {
                     return Err(self.describe(change, error, unit.statements.last()).await);
                 }
             }
             (Err(error), [statement]) if unit.begin.is_none() && NEEDS_COMMIT.contains(&error.code()) => {
                 self.execute("ROLLBACK").await?;
-                self.run_without_transaction(change, unit, statement, checkpoint)
-                    .await?;
+                self.run_without_transaction(change, unit, statement, checkpoint).await?;
                 self.execute(&next.update()).await?;
             }
             (Err(error), _) => return Err(error),
@@ -307,14 +301,10 @@ impl LiveRunner<'_> {
         );
         self.runner.execute_for(change.file(), reset).await?;
         let (history_row, ledger_row) = match change.down {
-            None => (
-                history::record(&setup, migration, took),
-                ledger::record_applied(migration),
-            ),
-            Some((_, previous)) => (
-                history::remove(&setup, migration, previous),
-                ledger::remove(change.version),
-            ),
+            None => (history::record(&setup, migration, took), ledger::record_applied(migration)),
+            Some((_, previous)) => {
+                (history::remove(&setup, migration, previous), ledger::remove(change.version))
+            }
         };
         let mut sql = Vec::new();
         if history_row.is_some() {

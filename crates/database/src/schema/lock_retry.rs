@@ -76,10 +76,7 @@ impl<'a> LockRetry<'a> {
         let oldest = oldest.map_or(String::new(), |one| format!("; the oldest transaction is {one}"));
         let Some(left) = self.limits.retry_for.checked_sub(since.elapsed()) else {
             let seconds = since.elapsed().as_secs();
-            let why = format!(
-                "{error}: gave up after {} tries in {seconds} s{oldest}",
-                tries + 1
-            );
+            let why = format!("{error}: gave up after {} tries in {seconds} s{oldest}", tries + 1);
             return Err(Error::permanent("LOCK_TIMEOUT", why));
         };
         (self.report)(&format!("waiting for a lock{oldest}"));

@@ -51,9 +51,7 @@ pub struct Channel {
 impl Channel {
     /// The team's name for a version, or its number if the channel has no such version.
     pub fn label(&self, version: u32) -> String {
-        let found = (version as usize)
-            .checked_sub(1)
-            .and_then(|index| self.versions.get(index));
+        let found = (version as usize).checked_sub(1).and_then(|index| self.versions.get(index));
         found.map_or(version.to_string(), |found| found.name.clone())
     }
 
@@ -68,12 +66,7 @@ impl Channel {
     /// Whether its files may leave the application with other privileges than the automatic ones.
     pub fn states_privileges(&self) -> bool {
         let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
-        let files = self
-            .versions
-            .iter()
-            .chain(&self.repeatables)
-            .chain(&self.bootstrap)
-            .chain(dumps);
+        let files = self.versions.iter().chain(&self.repeatables).chain(&self.bootstrap).chain(dumps);
         let mut statements = files.flat_map(|file| &file.up.statements);
         self.setup.grants == Some(reeve_schema::Grants::Stated)
             || !self.setup.roles.is_empty()
@@ -86,11 +79,7 @@ impl Channel {
 
     /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
     pub fn prepared(mut self) -> Channel {
-        self.setup.histories = self
-            .versions
-            .iter()
-            .filter_map(|version| version.history.clone())
-            .collect();
+        self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // The baseline runs as a version does.
         let baseline = self.baseline.take();
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
@@ -104,11 +93,7 @@ impl Channel {
             .iter_mut()
             .chain(&mut self.repeatables)
             .chain(self.earlier.values_mut().flatten().flatten());
-        for file in files
-            .chain(&mut self.start_callbacks)
-            .chain(&mut self.seeds)
-            .chain(&mut self.bootstrap)
-        {
+        for file in files.chain(&mut self.start_callbacks).chain(&mut self.seeds).chain(&mut self.bootstrap) {
             self.setup.enter_history(file.history.as_ref(), &mut file.up);
             self.setup.allow_existing_schemas(file);
         }

@@ -38,10 +38,8 @@ impl Objects {
     pub async fn read(server: &Server, tenant: &TenantId, setup: &Setup) -> Result<Objects, Error> {
         let mut session = server.control(tenant.as_str()).await?;
         let history = setup.history_tables();
-        let rows: Vec<(String, String, String)> = sqlx::query_as(OBJECTS)
-            .bind(history)
-            .fetch_all(&mut session)
-            .await?;
+        let rows: Vec<(String, String, String)> =
+            sqlx::query_as(OBJECTS).bind(history).fetch_all(&mut session).await?;
         let objects = rows.into_iter().map(|(name, parent, definition)| {
             let noise = [tenant.as_str()].into_iter().chain(NOISE);
             let definition = noise.fold(definition, |text, noise| text.replace(noise, ""));
@@ -53,52 +51,32 @@ impl Objects {
     /// The names of the objects that are not the same in both.
     pub fn unequal(&self, other: &Objects) -> BTreeSet<String> {
         let names = self.0.keys().chain(other.0.keys());
-        names
-            .filter(|name| self.0.get(*name) != other.0.get(*name))
-            .cloned()
-            .collect()
+        names.filter(|name| self.0.get(*name) != other.0.get(*name)).cloned().collect()
     }
 
     /// One line for each difference from `expected`. A missing or unexpected table stands for its columns and indexes.
     pub fn differences(&self, expected: &Objects, ignored: &BTreeSet<String>) -> Vec<String> {
         let line = |name: &String| match (self.0.get(name), expected.0.get(name)) {
             (Some(_), Some(_)) => Some(format!("changed {name}")),
-            (Some(found), None) => expected
-                .has_parent_of(found)
-                .then(|| format!("unexpected {name}")),
+            (Some(found), None) => expected.has_parent_of(found).then(|| format!("unexpected {name}")),
             (None, Some(wanted)) => self.has_parent_of(wanted).then(|| format!("missing {name}")),
             (None, None) => None,
         };
-        self.unequal(expected)
-            .difference(ignored)
-            .filter_map(line)
-            .collect()
+        self.unequal(expected).difference(ignored).filter_map(line).collect()
     }
 
     /// The objects that a pattern names, with or without their kind, and all that belongs to those.
     pub fn matching(&self, patterns: &[String]) -> impl Iterator<Item = String> {
         let is_named = move |name: &String| {
             let name = name.replace('"', "");
-            let bare = name
-                .trim_start_matches("materialized ")
-                .split_once(' ')
-                .unwrap_or_default()
-                .1;
+            let bare = name.trim_start_matches("materialized ").split_once(' ').unwrap_or_default().1;
             let forms = [name.as_str(), bare, bare.trim_start_matches("public.")];
-            patterns
-                .iter()
-                .any(|pattern| forms.iter().any(|form| matches(&pattern.replace('"', ""), form)))
+            patterns.iter().any(|pattern| forms.iter().any(|form| matches(&pattern.replace('"', ""), form)))
         };
         let parent = |name: &&String| {
-            self.0
-                .get(*name)
-                .map(|object| &object.parent)
-                .filter(|parent| !parent.is_empty())
+            self.0.get(*name).map(|object| &object.parent).filter(|parent| !parent.is_empty())
         };
-        self.0
-            .keys()
-            .filter(move |name| std::iter::successors(Some(*name), parent).any(is_named))
-            .cloned()
+        self.0.keys().filter(move |name| std::iter::successors(Some(*name), parent).any(is_named)).cloned()
     }
 
     fn has_parent_of(&self, object: &Object) -> bool {

@@ -24,25 +24,17 @@ pub fn up_to<'a>(channel: &'a Channel, applied: &Versions, target: u32) -> Vec<P
         ledger_rows: ledger::record_versions(&channel.versions, &baseline.versions),
     });
     let rest = applied.missing(target).filter(|number| !is_squashed(number));
-    first
-        .into_iter()
-        .chain(rest.filter_map(|number| version(channel, number)))
-        .collect()
+    first.into_iter().chain(rest.filter_map(|number| version(channel, number))).collect()
 }
 
 /// One version's own file.
 pub fn version(channel: &Channel, number: u32) -> Option<Pending<'_>> {
     let migration = channel.versions.get((number as usize).checked_sub(1)?)?;
-    Some(Pending {
-        migration,
-        ledger_rows: ledger::record_versions(&channel.versions, &[number].into()),
-    })
+    Some(Pending { migration, ledger_rows: ledger::record_versions(&channel.versions, &[number].into()) })
 }
 
 impl Pending<'_> {
     pub async fn apply(&self, runner: &mut Runner<'_>) -> Result<(), Error> {
-        runner
-            .apply_and_record(self.migration, self.ledger_rows.clone())
-            .await
+        runner.apply_and_record(self.migration, self.ledger_rows.clone()).await
     }
 }

@@ -18,9 +18,8 @@ use crate::identifiers::{Ident, RoleSuffix, literal, tenants_own};
 
 /// Statements that can run procedural code.
 const CALLS: [&str; 3] = ["do", "call", "select"];
-const OTHER_READERS: [&str; 10] = [
-    "insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh",
-];
+const OTHER_READERS: [&str; 10] =
+    ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
 /// Stands in for PostgreSQL's error, which cannot be raised before the table is forced.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
@@ -171,9 +170,7 @@ impl Runner<'_> {
             || facts.table_as_owner.is_some()
             || facts.table_as_stored.is_some()
             || facts.forces_meanwhile
-            || sql
-                .split_ascii_whitespace()
-                .any(|word| ["force", "materialized"].contains(&word))
+            || sql.split_ascii_whitespace().any(|word| ["force", "materialized"].contains(&word))
         {
             return self.execute(REFUSE_BYPASS.to_owned()).await;
         }
@@ -185,8 +182,7 @@ impl Runner<'_> {
                 literal(&facts.tables)
             )
         };
-        self.send_between(each("NO FORCE"), statement, each("FORCE"))
-            .await
+        self.send_between(each("NO FORCE"), statement, each("FORCE")).await
     }
 
     async fn send_between(
@@ -204,17 +200,9 @@ impl Runner<'_> {
     async fn may_meet_policy(&mut self, statement: &Statement) -> sqlx::Result<bool> {
         let is_forced = match self.row_security.is_forced {
             Some(known) => known,
-            None => sqlx::raw_sql(IS_FORCED)
-                .fetch_one(&mut *self.session)
-                .await?
-                .try_get(0)?,
+            None => sqlx::raw_sql(IS_FORCED).fetch_one(&mut *self.session).await?.try_get(0)?,
         };
-        let forces = || {
-            statement
-                .sql
-                .split_ascii_whitespace()
-                .any(|word| word.eq_ignore_ascii_case("force"))
-        };
+        let forces = || statement.sql.split_ascii_whitespace().any(|word| word.eq_ignore_ascii_case("force"));
         Ok(*self.row_security.is_forced.insert(is_forced || forces()))
     }
 
@@ -225,9 +213,8 @@ impl Runner<'_> {
             ledger::text(&statement.sql),
             ledger::text(earlier.unwrap_or_default())
         );
-        let row = sqlx::raw_sql(tenants_own(FACTS.replace("$texts", &texts)))
-            .fetch_one(&mut *self.session)
-            .await?;
+        let row =
+            sqlx::raw_sql(tenants_own(FACTS.replace("$texts", &texts))).fetch_one(&mut *self.session).await?;
         // Checking a constraint against more rows harms none.
         let relies_on_policy = earlier.is_some() && row.try_get(1)? && !statement.has_verb(&["alter"]);
         Ok(Facts {

@@ -85,8 +85,7 @@ impl<'a> Runner<'a> {
 
     /// Runs a file and records it.
     pub async fn apply(&mut self, migration: &Migration) -> Result<(), Error> {
-        self.apply_and_record(migration, ledger::record_applied(migration))
-            .await
+        self.apply_and_record(migration, ledger::record_applied(migration)).await
     }
 
     /// Runs a file, and with it the SQL that records it in the ledger.
@@ -121,10 +120,7 @@ impl<'a> Runner<'a> {
             finish.push("BEGIN".to_owned());
         }
         // Deferred triggers run with the file's settings; the history is written without them.
-        finish.push(format!(
-            "SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}",
-            self.set_role
-        ));
+        finish.push(format!("SET CONSTRAINTS ALL IMMEDIATE; RESET ALL; {}", self.set_role));
         self.execute_for(&migration.file, finish.join("; ")).await?;
         let mut record = Vec::new();
         if let Some(row) = history::record(&self.setup, migration, began.elapsed()) {
@@ -205,9 +201,7 @@ impl<'a> Runner<'a> {
 
     pub(super) async fn send_as_written(&mut self, statement: &Statement) -> sqlx::Result<()> {
         let Action::CopyIn { data, .. } = &statement.action else {
-            return self
-                .execute(statement.sql.replace(TENANT, self.tenant.as_str()))
-                .await;
+            return self.execute(statement.sql.replace(TENANT, self.tenant.as_str())).await;
         };
         let mut copy = self.session.copy_in_raw(&statement.sql).await?;
         for piece in data.chunks(COPY_MESSAGE_BYTES) {

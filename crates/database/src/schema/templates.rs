@@ -59,14 +59,8 @@ pub fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> 
             format!("the template of version {name} is no longer kept; use the channel's newest version");
         return Err(Error::permanent("TEMPLATE", why));
     };
-    let baseline = Baseline {
-        migration: dump.clone(),
-        versions: (1..=version as u32).collect(),
-    };
-    Ok(Some(Channel {
-        baseline: Some(baseline),
-        ..channel(from.versions.clone(), BTreeMap::new())
-    }))
+    let baseline = Baseline { migration: dump.clone(), versions: (1..=version as u32).collect() };
+    Ok(Some(Channel { baseline: Some(baseline), ..channel(from.versions.clone(), BTreeMap::new()) }))
 }
 
 fn channel(versions: Vec<Migration>, dumps: BTreeMap<usize, Migration>) -> Channel {

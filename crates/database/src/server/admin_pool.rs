@@ -168,9 +168,7 @@ impl<'c> Executor<'c> for &Server {
 /// `Executor` requires `Debug`.
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server")
-            .field("port", &self.connector().port)
-            .finish_non_exhaustive()
+        f.debug_struct("Server").field("port", &self.connector().port).finish_non_exhaustive()
     }
 }
 

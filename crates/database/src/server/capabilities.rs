@@ -102,11 +102,9 @@ impl Capability {
                  AND has_parameter_privilege('log_min_error_statement', 'SET') \
                  AND has_parameter_privilege('pgaudit.log', 'SET')",
             ),
-            Capability::ReadVerifiers => (
-                "read_verifiers",
-                "SELECT on pg_authid",
-                "has_table_privilege('pg_authid', 'SELECT')",
-            ),
+            Capability::ReadVerifiers => {
+                ("read_verifiers", "SELECT on pg_authid", "has_table_privilege('pg_authid', 'SELECT')")
+            }
             Capability::Replication => (
                 "replication",
                 "wal_level = logical, and an account with REPLICATION or the role rds_replication",
@@ -167,10 +165,7 @@ impl Capabilities {
         // A provider's build of PostgreSQL may allow these to its administrators, whatever the catalogs show.
         let role = format!("ctl_trial_{:08x}", rand::random::<u32>());
         let trials = [
-            (
-                Capability::BypassRls,
-                format!("CREATE ROLE {role} BYPASSRLS; ALTER ROLE {role} NOBYPASSRLS"),
-            ),
+            (Capability::BypassRls, format!("CREATE ROLE {role} BYPASSRLS; ALTER ROLE {role} NOBYPASSRLS")),
             (
                 Capability::ReplicationRole,
                 format!("CREATE ROLE {role}; ALTER ROLE {role} SET session_replication_role = replica"),
@@ -211,9 +206,7 @@ pub(crate) async fn refusal_of(session: &mut PgConnection, sql: &str) -> Result<
     let Err(error) = tried else {
         return Ok(None);
     };
-    let message = error
-        .as_database_error()
-        .map(|error| error.message().replace(char::is_control, " "));
+    let message = error.as_database_error().map(|error| error.message().replace(char::is_control, " "));
     match Error::from(error) {
         error if error.is_permanent() => Ok(message),
         error => Err(error),

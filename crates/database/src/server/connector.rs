@@ -68,10 +68,7 @@ impl Connector {
         match &self.transport {
             Transport::Socket(folder) => options.socket(folder).ssl_mode(PgSslMode::Disable),
             Transport::Tls { host, ca, .. } => {
-                let options = options
-                    .host(host)
-                    .ssl_mode(PgSslMode::VerifyFull)
-                    .ssl_root_cert(ca);
+                let options = options.host(host).ssl_mode(PgSslMode::VerifyFull).ssl_root_cert(ca);
                 match self.password_of(role) {
                     Some(password) => options.password(&password),
                     None => options,
@@ -107,11 +104,7 @@ impl Programs {
             command.uid(uid).gid(gid);
         }
         // That user may have no access to the agent's working directory.
-        command
-            .current_dir("/")
-            .stdin(Stdio::null())
-            .env_remove("NOTIFY_SOCKET")
-            .env("LC_ALL", "C.UTF-8");
+        command.current_dir("/").stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").env("LC_ALL", "C.UTF-8");
         command
     }
 }
@@ -133,10 +126,7 @@ mod tests {
             port: 6432,
             account: "admin".to_owned(),
             major: 17,
-            programs: Programs {
-                bin_dir: PathBuf::new(),
-                run_as: None,
-            },
+            programs: Programs { bin_dir: PathBuf::new(), run_as: None },
         };
         for (role, has_password) in [("admin", true), ("ctl_dump", false)] {
             let options = connector.options(SessionSettings::unprivileged(17), role, "postgres");

@@ -31,10 +31,7 @@ pub(crate) enum Holder {
 }
 
 pub(crate) fn not_acting() -> Error {
-    Error::retry(
-        NOT_PRIMARY,
-        "this agent does not hold the group's lock on the server",
-    )
+    Error::retry(NOT_PRIMARY, "this agent does not hold the group's lock on the server")
 }
 
 impl Server {

@@ -65,10 +65,7 @@ fn read_pem<T: PemObject>(options: &PgConnectOptions, name: &str) -> io::Result<
             None => T::pem_slice_iter(value.as_bytes()).collect(),
         }
     };
-    parameter(options, name)
-        .map(read)
-        .transpose()
-        .map_err(io::Error::other)
+    parameter(options, name).map(read).transpose().map_err(io::Error::other)
 }
 
 async fn open_tcp(options: &PgConnectOptions) -> io::Result<Box<dyn Stream>> {
@@ -100,11 +97,7 @@ fn tls_connector(options: &PgConnectOptions) -> io::Result<TlsConnector> {
         });
     }
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-    let verifier = Verifier {
-        mode,
-        roots,
-        algorithms: provider.signature_verification_algorithms,
-    };
+    let verifier = Verifier { mode, roots, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?.dangerous();
     let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
@@ -176,9 +169,7 @@ mod tests {
     #[test]
     fn any_password_is_read_back_whatever_the_host_and_the_user() {
         for text in ["plain", "p%41 @:/?#'\\", "mật khẩu%"] {
-            let options = PgConnectOptions::new_without_pgpass()
-                .host("::1")
-                .username("a@b/c");
+            let options = PgConnectOptions::new_without_pgpass().host("::1").username("a@b/c");
             assert_eq!(password(&options.password(text)).unwrap().as_str(), text);
         }
     }

@@ -83,11 +83,7 @@ struct Connectors(Connector, OnceLock<Box<Connectors>>);
 impl Server {
     /// Opens no connection yet.
     pub fn new(connector: Connector, capabilities: Capabilities) -> Server {
-        let facts = Facts {
-            capabilities,
-            provider: "",
-            sees_tls: true,
-        };
+        let facts = Facts { capabilities, provider: "", sees_tls: true };
         Server::with_facts(connector, facts)
     }
 
@@ -121,11 +117,7 @@ impl Server {
 
     /// Changes the password with which all clones log in as the account.
     pub fn set_password(&self, new: Zeroizing<String>) {
-        if self
-            .connector()
-            .password_of(&self.connector().account)
-            .is_none_or(|old| old == new)
-        {
+        if self.connector().password_of(&self.connector().account).is_none_or(|old| old == new) {
             return;
         }
         self.change_connector(move |connector| {
@@ -157,11 +149,7 @@ impl Server {
     /// A physical copy of this server at another address: a reader, or one that was recovered to a point in time. Its
     /// sessions need no lock.
     pub fn copy_at(&self, transport: Transport, port: u16) -> Server {
-        let connector = Connector {
-            transport,
-            port,
-            ..self.connector().clone()
-        };
+        let connector = Connector { transport, port, ..self.connector().clone() };
         let facts = *self.facts.lock();
         Server {
             names: self.names.clone(),
@@ -274,12 +262,7 @@ impl Server {
         let options = self.connector().options(own, &self.connector().account, database);
         let options = options.application_name(name);
         let opened = connect(&options).await;
-        if opened
-            .as_ref()
-            .err()
-            .and_then(sqlstate_of)
-            .is_some_and(|code| code == STARTS_OR_STOPS)
-        {
+        if opened.as_ref().err().and_then(sqlstate_of).is_some_and(|code| code == STARTS_OR_STOPS) {
             self.reserved.lock().take();
         }
         if opened.is_ok() || !self.admin_pool.close_all() {
@@ -296,9 +279,7 @@ impl Server {
             // A notice may hold row data, and sqlx would write it to the agent's log.
             .with([("client_min_messages", "error")]);
         let (role, database) = (Ident::role(tenant, RoleSuffix::Mig), Ident::of(tenant));
-        let options = self
-            .connector()
-            .options(settings, role.as_str(), database.as_str());
+        let options = self.connector().options(settings, role.as_str(), database.as_str());
         let mut session = connect(&options.password(password).application_name("reeve-migrate")).await?;
         self.check_session(&mut session, database.as_str()).await?;
         Ok(session)
@@ -316,8 +297,7 @@ impl Server {
         database: &str,
         statements: &[Statement],
     ) -> Result<(), Error> {
-        self.run_ending_blockers(database, self.transaction(statements))
-            .await
+        self.run_ending_blockers(database, self.transaction(statements)).await
     }
 
     /// Runs one statement that cannot run in a transaction, such as CREATE DATABASE.
@@ -344,14 +324,8 @@ impl Server {
     /// database and roles indefinitely by naming them.
     async fn run_ending_blockers(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await?;
-        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-            .fetch_one(&mut session)
-            .await?;
-        let end = if self.is_shared() {
-            END_OUR_BLOCKERS
-        } else {
-            END_BLOCKERS
-        };
+        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
+        let end = if self.is_shared() { END_OUR_BLOCKERS } else { END_BLOCKERS };
         {
             let mut execution = pin!(self.run_script(&mut session, script));
             loop {
@@ -387,13 +361,9 @@ impl Server {
         if self.capabilities().has(Capability::LogSettings)
             && let Some(announcement) = marks::announcement(&script)
         {
-            sqlx::raw_sql(identifiers::ours(announcement))
-                .execute(&mut *session)
-                .await?;
+            sqlx::raw_sql(identifiers::ours(announcement)).execute(&mut *session).await?;
         }
-        sqlx::raw_sql(identifiers::ours(marks::with_operation(script)))
-            .execute(session)
-            .await?;
+        sqlx::raw_sql(identifiers::ours(marks::with_operation(script))).execute(session).await?;
         Ok(())
     }
 }

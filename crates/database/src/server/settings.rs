@@ -145,10 +145,7 @@ impl SessionSettings {
 
     /// A statement that applies those of them that the server knows.
     pub(crate) fn statement(&self) -> String {
-        let rows = self
-            .0
-            .iter()
-            .map(|(name, value)| format!("({}, {})", literal(name), literal(value)));
+        let rows = self.0.iter().map(|(name, value)| format!("({}, {})", literal(name), literal(value)));
         format!(
             "SELECT pg_catalog.set_config(name, value, false) FROM (VALUES {}) AS wanted (name, value) \
              WHERE pg_catalog.current_setting(name, true) IS NOT NULL",
@@ -161,11 +158,7 @@ impl SessionSettings {
         let mut text = String::new();
         for (name, value) in &self.0 {
             // Writing to a String cannot fail.
-            let _ = write!(
-                text,
-                " -c {name}={}",
-                value.replace('\\', r"\\").replace(' ', r"\ ")
-            );
+            let _ = write!(text, " -c {name}={}", value.replace('\\', r"\\").replace(' ', r"\ "));
         }
         text.trim_start().to_owned()
     }

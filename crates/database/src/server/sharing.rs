@@ -29,14 +29,8 @@ pub const FOREIGN: &str = "FOREIGN_OBJECT";
 /// On a server that is not shared: an unused database that no tenant may connect to.
 pub const CANARY: &str = "ctl_canary";
 const OWNER: &str = "ctl_owner";
-const OWN_CONTROL_ROLES: [&str; 6] = [
-    OWNER,
-    "ctl_replicator",
-    DUMP_ROLE,
-    "ctl_load",
-    "ctl_move",
-    "ctl_audit",
-];
+const OWN_CONTROL_ROLES: [&str; 6] =
+    [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
 
 /// With the lock's session and the observer's, an idle agent holds at most four connections.
 const IDLE_MAX: usize = 2;
@@ -94,11 +88,7 @@ impl Server {
     /// A handle whose sessions do not need the acting agent's lock, and that a takeover leaves open. Only for looking.
     pub fn observer(&self) -> Server {
         let pool = self.sharing().map(|sharing| &sharing.observer_pool);
-        Server {
-            fence: None,
-            admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)),
-            ..self.clone()
-        }
+        Server { fence: None, admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)), ..self.clone() }
     }
 
     pub fn is_shared(&self) -> bool {
@@ -111,8 +101,7 @@ impl Server {
 
     /// For what makes sense only on a shared server.
     pub(crate) fn require_sharing(&self) -> Result<&Sharing, Error> {
-        self.sharing()
-            .ok_or_else(|| Error::permanent("NOT_SHARED", "this is only for an external server"))
+        self.sharing().ok_or_else(|| Error::permanent("NOT_SHARED", "this is only for an external server"))
     }
 
     /// The role that owns Reeve's databases. The name needs no quotes.
@@ -178,10 +167,7 @@ impl Server {
                      UNION ALL SELECT oid FROM pg_roles WHERE rolname = '{mark}')"
                 ),
             ),
-            None => (
-                "(SELECT oid FROM pg_database)".to_owned(),
-                "(SELECT oid FROM pg_roles)".to_owned(),
-            ),
+            None => ("(SELECT oid FROM pg_database)".to_owned(), "(SELECT oid FROM pg_roles)".to_owned()),
         };
         let sql = sql
             .replace("{roles}", catalog)
@@ -198,9 +184,8 @@ impl Server {
             return Ok(());
         }
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let names: BTreeSet<&str> = words
-            .filter(|word| identifiers::tenant_of(word).is_some() || *word == self.canary())
-            .collect();
+        let names: BTreeSet<&str> =
+            words.filter(|word| identifiers::tenant_of(word).is_some() || *word == self.canary()).collect();
         if names.is_empty() {
             return Ok(());
         }

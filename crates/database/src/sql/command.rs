@@ -90,13 +90,9 @@ impl Changes {
         };
         let new = self.verb.filter(begins).filter(|verb| !self.found.contains(verb));
         self.found.extend(new);
-        let verb = ["DELETE", "UPDATE", "INSERT", "MERGE"]
-            .into_iter()
-            .find(|verb| is(verb));
+        let verb = ["DELETE", "UPDATE", "INSERT", "MERGE"].into_iter().find(|verb| is(verb));
         self.verb = verb.filter(|_| !self.is_in_clause);
-        self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."]
-            .into_iter()
-            .any(is);
+        self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."].into_iter().any(is);
     }
 
     /// Names a WITH or an EXPLAIN ANALYZE after the first change that it makes. Returns the other changes.
@@ -142,31 +138,19 @@ mod tests {
             ("CREATE USER MAPPING FOR u SERVER s", Ddl, "CREATE USER MAPPING"),
             ("CREATE DEFAULT CONVERSION c", Ddl, "CREATE"),
             ("ALTER USER u PASSWORD 'x'", Role, "ALTER ROLE"),
-            (
-                "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO r",
-                Role,
-                "ALTER DEFAULT PRIVILEGES",
-            ),
+            ("ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO r", Role, "ALTER DEFAULT PRIVILEGES"),
             ("REVOKE a FROM b", Role, "REVOKE"),
             ("REASSIGN OWNED BY a TO b", Role, "REASSIGN OWNED"),
             ("DO $$ BEGIN END $$", Ddl, "DO"),
             ("SECURITY LABEL ON TABLE t IS 'x'", Ddl, "SECURITY LABEL"),
             ("REFRESH MATERIALIZED VIEW v", Ddl, "REFRESH MATERIALIZED VIEW"),
-            (
-                "IMPORT FOREIGN SCHEMA a FROM SERVER s INTO b",
-                Ddl,
-                "IMPORT FOREIGN SCHEMA",
-            ),
+            ("IMPORT FOREIGN SCHEMA a FROM SERVER s INTO b", Ddl, "IMPORT FOREIGN SCHEMA"),
             ("(SELECT a INTO b FROM c)", Ddl, "SELECT INTO"),
             ("EXPLAIN ANALYZE CREATE TABLE t AS SELECT 1", Ddl, "SELECT INTO"),
             ("WITH a AS (SELECT 1) INSERT INTO b TABLE a", Statement, "INSERT"),
             ("WITH a AS (SELECT 1) DELETE FROM b", Statement, "DELETE"),
             ("WITH a AS (UPDATE b SET c = 1) SELECT 1", Statement, "UPDATE"),
-            (
-                "WITH a AS (TABLE b FOR UPDATE OF b) SELECT delete FROM a",
-                Statement,
-                "WITH",
-            ),
+            ("WITH a AS (TABLE b FOR UPDATE OF b) SELECT delete FROM a", Statement, "WITH"),
             ("EXPLAIN (ANALYZE) DELETE FROM b", Statement, "DELETE"),
             ("EXPLAIN DELETE FROM b", Statement, "EXPLAIN"),
             ("select 1", Statement, "SELECT"),

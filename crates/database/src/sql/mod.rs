@@ -78,9 +78,7 @@ fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> V
                 break;
             }
         } else if class != Class::Comment {
-            let is_hidden = hidden
-                .get(range.clone())
-                .is_some_and(|bytes| bytes.contains(&true));
+            let is_hidden = hidden.get(range.clone()).is_some_and(|bytes| bytes.contains(&true));
             let is_unknown = matches!(class, Class::Word | Class::QuotedName) && !is_known(token);
             builder.add(class, token, range, is_hidden, is_unknown);
         }
@@ -179,9 +177,7 @@ impl Builder {
     }
 
     fn write(&mut self, shown: &str, range: Range<usize>) {
-        let Statement {
-            text, range: whole, ..
-        } = &mut self.statement;
+        let Statement { text, range: whole, .. } = &mut self.statement;
         let is_first = whole.end == 0;
         let is_spaced = !is_first && whole.end < range.start;
         *whole = if is_first { range } else { whole.start..range.end };
@@ -207,9 +203,7 @@ impl Builder {
 
     fn finish(mut self) -> Option<Statement> {
         self.statement.command = Command::of(&self.statement.words, self.creates_table);
-        self.statement.other_actions = self
-            .changes
-            .apply(&mut self.statement.command, &self.statement.words);
+        self.statement.other_actions = self.changes.apply(&mut self.statement.command, &self.statement.words);
         self.statement.text = without_middle(self.statement.text);
         (!self.statement.text.is_empty()).then_some(self.statement)
     }
@@ -221,10 +215,7 @@ pub fn without_middle(text: String) -> String {
         return text;
     }
     let boundary = |at: usize| (0..=at).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    let (start, end) = (
-        boundary(TEXT_BYTES_MAX - END_BYTES),
-        boundary(text.len() - END_BYTES),
-    );
+    let (start, end) = (boundary(TEXT_BYTES_MAX - END_BYTES), boundary(text.len() - END_BYTES));
     format!("{} … {}", &text[..start], &text[end..])
 }
 
@@ -281,60 +272,30 @@ mod tests {
     #[test]
     fn every_kind_of_literal_is_replaced() {
         for (text, expected) in [
-            (
-                "SELECT 'it''s', N'a', B'01', x'1F', U&'d\\0061' FROM t",
-                "SELECT ?, ?, ?, ?, ? FROM t",
-            ),
+            ("SELECT 'it''s', N'a', B'01', x'1F', U&'d\\0061' FROM t", "SELECT ?, ?, ?, ?, ? FROM t"),
             (r"SELECT E'a\'; b', e'\\', c", "SELECT ?, ?, c"),
             ("SELECT E'a' -- c\n 'b\\' hidden', d", "SELECT ?, d"),
             ("SELECT 'a' -- c\n 'b', x'1'\n'F', d", "SELECT ?, ?, d"),
-            (
-                "SELECT U&\"a\", U&\"Lan\", $12::int",
-                "SELECT U&\"a\", U&?, $12::int",
-            ),
+            ("SELECT U&\"a\", U&\"Lan\", $12::int", "SELECT U&\"a\", U&?, $12::int"),
             ("SELECT 'a' x, 'b' 'c'", "SELECT ? x, ?"),
             ("SELECT a = Lan, b = \"Lan Vu\", c", "SELECT a = ?, b = ?, c"),
-            (
-                "SELECT $$a'$$, $t$ $$ é $t$, a$b$, $1, $ x",
-                "SELECT ?, ?, a$b$, $1, $ x",
-            ),
-            (
-                "SELECT 1, 2.5, .5e-3, 0xFF, 1_000, t1.c2, -7",
-                "SELECT ?, ?, ?, ?, ?, t1.c2, -?",
-            ),
-            (
-                "UPDATE p SET hiv = TRUE, x = false, y = NULL",
-                "UPDATE p SET hiv = ?, x = ?, y = NULL",
-            ),
+            ("SELECT $$a'$$, $t$ $$ é $t$, a$b$, $1, $ x", "SELECT ?, ?, a$b$, $1, $ x"),
+            ("SELECT 1, 2.5, .5e-3, 0xFF, 1_000, t1.c2, -7", "SELECT ?, ?, ?, ?, ?, t1.c2, -?"),
+            ("UPDATE p SET hiv = TRUE, x = false, y = NULL", "UPDATE p SET hiv = ?, x = ?, y = NULL"),
             ("SELECT/* a /* b */ ' */1 -- c\r, d+-- e\n2", "SELECT ? , d+ ?"),
-            (
-                "SELECT \"it's\"\"\n;\" FROM bệnh",
-                "SELECT \"it's\"\"\u{fffd};\" FROM bệnh",
-            ),
-            (
-                "ALTER ROLE r PASSWORD 'p'; ; DROP TABLE t;",
-                "ALTER ROLE r PASSWORD ? | DROP TABLE t",
-            ),
-            (
-                "CREATE FUNCTION f() RETURNS int AS $b$ x; y $b$",
-                "CREATE FUNCTION f() RETURNS int AS ?",
-            ),
+            ("SELECT \"it's\"\"\n;\" FROM bệnh", "SELECT \"it's\"\"\u{fffd};\" FROM bệnh"),
+            ("ALTER ROLE r PASSWORD 'p'; ; DROP TABLE t;", "ALTER ROLE r PASSWORD ? | DROP TABLE t"),
+            ("CREATE FUNCTION f() RETURNS int AS $b$ x; y $b$", "CREATE FUNCTION f() RETURNS int AS ?"),
             (
                 "CREATE RULE r AS ON DELETE TO t DO (a; b); END",
                 "CREATE RULE r AS ON DELETE TO t DO (a; b) | END",
             ),
-            (
-                "SET app.patient TO alice, \"Bob\"; SET ROLE r",
-                "SET app.patient TO ? | SET ROLE r",
-            ),
+            ("SET app.patient TO alice, \"Bob\"; SET ROLE r", "SET app.patient TO ? | SET ROLE r"),
             (
                 "ALTER ROLE r SET a.b = c; ALTER ROLE r RENAME TO s",
                 "ALTER ROLE r SET a.b = ? | ALTER ROLE r RENAME TO s",
             ),
-            (
-                "ALTER TABLE t SET SCHEMA s, OWNER TO o",
-                "ALTER TABLE t SET SCHEMA s, OWNER TO o",
-            ),
+            ("ALTER TABLE t SET SCHEMA s, OWNER TO o", "ALTER TABLE t SET SCHEMA s, OWNER TO o"),
             (r"SELECT 'C:\', x", "SELECT ?, x"),
             (r"SELECT 'o\'brien', x", "SELECT ?, x"),
             (r"SELECT 'a\' secret \'b', x", "SELECT ?, x"),
@@ -355,10 +316,7 @@ mod tests {
 
     #[test]
     fn backslashes_hide_no_statement_and_reveal_no_literal() {
-        for text in [
-            r"SELECT 'a\'; DROP TABLE secret; --'",
-            r"SELECT 'a\''; DROP TABLE secret; --'",
-        ] {
+        for text in [r"SELECT 'a\'; DROP TABLE secret; --'", r"SELECT 'a\''; DROP TABLE secret; --'"] {
             let all = statements(text, true);
             let dropped = all.iter().find(|one| one.command.action == "DROP TABLE");
             assert!(dropped.is_some_and(|one| one.is_ambiguous), "{all:?}");
@@ -371,27 +329,13 @@ mod tests {
         let long = statements(&format!("SELECT {} INTO t", "ệ, ".repeat(5_000)), true);
         let text = &long[0].text;
         assert!(text.contains('…') && text.ends_with("INTO t") && text.len() < TEXT_BYTES_MAX + 10);
-        for (item, shown) in [
-            ("1,", "?,"),
-            ("(-1,NULL,'a'::date),", "(-?,NULL,?::date),"),
-            ("$1,", "$1,"),
-        ] {
+        for (item, shown) in [("1,", "?,"), ("(-1,NULL,'a'::date),", "(-?,NULL,?::date),"), ("$1,", "$1,")] {
             assert_eq!(
-                redacted(&format!(
-                    "SELECT ({}a,{}2) FROM t",
-                    item.repeat(5_000),
-                    item.repeat(50)
-                )),
+                redacted(&format!("SELECT ({}a,{}2) FROM t", item.repeat(5_000), item.repeat(50))),
                 format!("SELECT ({0} …,a,{0} …) FROM t", shown.repeat(VALUES_MAX))
             );
         }
-        assert_eq!(
-            (long[0].words.len(), long[0].command.action.as_str()),
-            (WORDS_MAX, "SELECT INTO")
-        );
-        assert_eq!(
-            statements(&"END;".repeat(STATEMENTS_MAX + 5), true).len(),
-            STATEMENTS_MAX
-        );
+        assert_eq!((long[0].words.len(), long[0].command.action.as_str()), (WORDS_MAX, "SELECT INTO"));
+        assert_eq!(statements(&"END;".repeat(STATEMENTS_MAX + 5), true).len(), STATEMENTS_MAX);
     }
 }

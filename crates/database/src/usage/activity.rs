@@ -64,11 +64,8 @@ fn cancellable_roles(tenant: &TenantId) -> String {
 /// The tenant's sessions and slowest statements without their values, and on a primary its largest tables.
 pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> Result<MemberActivity, Error> {
     let mut activity = MemberActivity::default();
-    let sessions = sqlx::query(SESSIONS)
-        .bind(tenant.as_str())
-        .bind(cancellable_roles(tenant))
-        .fetch_all(server)
-        .await?;
+    let sessions =
+        sqlx::query(SESSIONS).bind(tenant.as_str()).bind(cancellable_roles(tenant)).fetch_all(server).await?;
     // If its catalog is locked, the names that are known already have to do.
     let known = server.names();
     let open = async {
@@ -130,34 +127,24 @@ async fn statements(
     }
     if !has_view {
         let what = "creating the extension pg_stat_statements in the database postgres";
-        server
-            .capabilities()
-            .require(Capability::UntrustedExtensions, what)?;
+        server.capabilities().require(Capability::UntrustedExtensions, what)?;
         if !is_primary {
-            return Ok(Err(
-                "this standby gets the view pg_stat_statements from its primary. Ask again",
-            ));
+            return Ok(Err("this standby gets the view pg_stat_statements from its primary. Ask again"));
         }
-        server
-            .in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned))
-            .await?;
+        server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
     }
     // PostgreSQL has quoted the schema's name.
     let query = STATEMENTS.replace("{schema}", schema.as_deref().unwrap_or("public"));
-    let rows: Vec<(String, i64, f64, f64, i64)> = sqlx::query_as(sqlx::AssertSqlSafe(query))
-        .bind(tenant.as_str())
-        .fetch_all(server)
-        .await?;
-    let statements = rows
-        .into_iter()
-        .map(|(text, calls, total_ms, max_ms, rows)| StatementStatistics {
-            // PostgreSQL leaves comments in, and sometimes literals.
-            statement: redact(&text),
-            calls: unsigned(calls),
-            total_ms,
-            max_ms,
-            rows: unsigned(rows),
-        });
+    let rows: Vec<(String, i64, f64, f64, i64)> =
+        sqlx::query_as(sqlx::AssertSqlSafe(query)).bind(tenant.as_str()).fetch_all(server).await?;
+    let statements = rows.into_iter().map(|(text, calls, total_ms, max_ms, rows)| StatementStatistics {
+        // PostgreSQL leaves comments in, and sometimes literals.
+        statement: redact(&text),
+        calls: unsigned(calls),
+        total_ms,
+        max_ms,
+        rows: unsigned(rows),
+    });
     Ok(Ok(statements.collect()))
 }
 
@@ -178,19 +165,15 @@ pub async fn signal(
         .bind(terminate)
         .bind(session_start)
         .bind(statement_start);
-    let signalled: Option<Option<bool>> = query
-        .fetch_optional(server)
-        .await
-        .map_err(|error| Error::from(error).to_string())?;
+    let signalled: Option<Option<bool>> =
+        query.fetch_optional(server).await.map_err(|error| Error::from(error).to_string())?;
     match signalled {
         Some(Some(true)) => Ok(MemberActivity::default()),
         Some(None) => Err(format!("that statement of session {pid} has already ended")),
         None if session_start.is_some() => Err(format!("session {pid} has already ended")),
-        Some(Some(false)) if !terminate => Err(format!(
-            "session {pid} runs no statement, so only --terminate can end its transaction"
-        )),
-        _ => Err(format!(
-            "the tenant's services and personal logins have no session {pid}"
-        )),
+        Some(Some(false)) if !terminate => {
+            Err(format!("session {pid} runs no statement, so only --terminate can end its transaction"))
+        }
+        _ => Err(format!("the tenant's services and personal logins have no session {pid}")),
     }
 }

@@ -47,24 +47,16 @@ pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Op
 pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result<(), Error> {
     let database = tenant.as_str();
     if !matches!(change, Change::Connections(_)) {
-        server
-            .capabilities()
-            .require(Capability::EventTriggers, "a quota that blocks growth")?;
+        server.capabilities().require(Capability::EventTriggers, "a quota that blocks growth")?;
     }
     match change {
         Change::Connections(limit) => {
             let login = |suffix| {
-                format!(
-                    "ALTER ROLE {} CONNECTION LIMIT {limit}",
-                    Ident::role(tenant, suffix).quoted()
-                )
+                format!("ALTER ROLE {} CONNECTION LIMIT {limit}", Ident::role(tenant, suffix).quoted())
             };
             // As when the database is created.
-            let total = format!(
-                "ALTER DATABASE {} CONNECTION LIMIT {}",
-                Ident::of(tenant).quoted(),
-                limit * 2 + 5
-            );
+            let total =
+                format!("ALTER DATABASE {} CONNECTION LIMIT {}", Ident::of(tenant).quoted(), limit * 2 + 5);
             let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
             server.execute_ending_blockers("postgres", &statements).await
         }
@@ -73,21 +65,14 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
             let block = BLOCK.replace("{owner}", server.owner_role());
             let triggers =
                 agent_schema::add_triggers(agent_schema::QUOTA_TRIGGER, "INSERT OR UPDATE", "'r', 'p', 'v'");
-            server
-                .execute_ending_blockers(database, &[define_function(&block), triggers])
-                .await
+            server.execute_ending_blockers(database, &[define_function(&block), triggers]).await
         }
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
-            match server
-                .in_one_transaction(database, &[define_function(&allow)])
-                .await
-            {
+            match server.in_one_transaction(database, &[define_function(&allow)]).await {
                 // Only release 0.2 can have blocked such a tenant.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
-                    return server
-                        .in_one_transaction(database, &[REMOVE_0_2.to_owned()])
-                        .await;
+                    return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }
                 other => other?,
             }
@@ -101,11 +86,8 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
 
 /// Drops what a block that has ended left in a database, also one of release 0.2. Fails if a table is in use.
 pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    let statements = [
-        "SET LOCAL lock_timeout = '50ms'".to_owned(),
-        agent_schema::remove(PREFIX),
-        REMOVE_0_2.to_owned(),
-    ];
+    let statements =
+        ["SET LOCAL lock_timeout = '50ms'".to_owned(), agent_schema::remove(PREFIX), REMOVE_0_2.to_owned()];
     server.in_one_transaction(tenant.as_str(), &statements).await
 }
 
@@ -127,12 +109,7 @@ mod tests {
 
     #[test]
     fn growth_is_blocked_exactly_while_a_blocking_quota_is_reached() {
-        let quota = |blocks_growth| {
-            Some(Quota {
-                bytes: 100,
-                blocks_growth,
-            })
-        };
+        let quota = |blocks_growth| Some(Quota { bytes: 100, blocks_growth });
         for (quota, size_bytes, growth_blocked, lately, expected) in [
             (quota(true), Some(99), false, false, None),
             (quota(true), Some(100), false, true, Some(Change::Block)),
@@ -144,11 +121,7 @@ mod tests {
             (quota(false), None, true, true, Some(Change::Allow)),
             (None, Some(200), true, true, Some(Change::Allow)),
         ] {
-            let load = Load {
-                size_bytes,
-                growth_blocked,
-                ..Load::default()
-            };
+            let load = Load { size_bytes, growth_blocked, ..Load::default() };
             assert_eq!(growth(quota, &load, lately), expected, "{quota:?} {load:?}");
         }
     }

@@ -50,9 +50,7 @@ impl Sampler {
     pub async fn sample(&mut self, server: &Server) -> Result<Sample, Error> {
         let mut session = server.acquire("postgres").await?;
         let (used, limit): (i64, i64) = sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
-        let rows = sqlx::query(server.fill(DATABASES))
-            .fetch_all(&mut session)
-            .await?;
+        let rows = sqlx::query(server.fill(DATABASES)).fetch_all(&mut session).await?;
         let now = Instant::now();
         server.release("postgres", session).await;
 
@@ -85,22 +83,14 @@ impl Sampler {
             sample.report.databases.insert(tenant.clone(), load);
             sample.databases.insert(tenant, database);
         }
-        self.before = sample
-            .databases
-            .iter()
-            .map(|(id, one)| (id.clone(), (now, *one)))
-            .collect();
+        self.before = sample.databases.iter().map(|(id, one)| (id.clone(), (now, *one))).collect();
         Ok(sample)
     }
 
     fn lowest_connections(&mut self, now: Instant, used: u32) -> u32 {
         self.connections.retain(|(at, _)| now - *at <= CONNECTIONS_WINDOW);
         self.connections.push_back((now, used));
-        self.connections
-            .iter()
-            .map(|(_, used)| *used)
-            .min()
-            .unwrap_or(used)
+        self.connections.iter().map(|(_, used)| *used).min().unwrap_or(used)
     }
 }
 
@@ -137,11 +127,7 @@ mod tests {
     fn rates_are_of_the_same_database_and_counters_do_not_dip() {
         let database = |oid, transactions, query_ms| Database {
             oid,
-            counters: Counters {
-                transactions,
-                query_ms,
-                ..Counters::default()
-            },
+            counters: Counters { transactions, query_ms, ..Counters::default() },
             connection_limit: 50,
         };
         let before = (Instant::now(), database(1, 100, 4_000));
@@ -153,10 +139,7 @@ mod tests {
             (database(2, 150, 14_000), (0.0, 0.0, 14_000)),
         ] {
             let load = rates(Some(&before), now, &mut is);
-            assert_eq!(
-                (load.transactions, load.query_seconds, is.counters.query_ms),
-                expected
-            );
+            assert_eq!((load.transactions, load.query_seconds, is.counters.query_ms), expected);
         }
     }
 

@@ -42,19 +42,12 @@ impl Sizes {
         let mut due = Vec::new();
         for ((id, database), load) in sample.databases.iter().zip(sample.report.databases.values()) {
             let has_quota = sample.quotas.contains_key(id);
-            let at = self
-                .0
-                .get(id)
-                .map(|last| last.at + pause(&last.database, database, load, has_quota));
+            let at = self.0.get(id).map(|last| last.at + pause(&last.database, database, load, has_quota));
             // Those with a quota go first: the others may wait for a later round.
             due.extend(at.is_none_or(|at| at <= now).then_some((!has_quota, at, id)));
         }
         due.sort();
-        let names: Vec<String> = due
-            .iter()
-            .take(PER_ROUND)
-            .map(|(_, _, id)| id.to_string())
-            .collect();
+        let names: Vec<String> = due.iter().take(PER_ROUND).map(|(_, _, id)| id.to_string()).collect();
         for (name, bytes) in measure(server, names).await {
             if let (Ok(id), Some(bytes)) = (TenantId::parse(&name), bytes)
                 && let Some(&database) = sample.databases.get(&id)
@@ -111,15 +104,8 @@ mod tests {
         ] {
             let mut now = Database::default();
             (now.counters.transactions, now.counters.rows_written) = (transactions, rows_written);
-            let load = Load {
-                oldest_transaction_s,
-                ..Load::default()
-            };
-            assert_eq!(
-                pause(&Database::default(), &now, &load, has_quota),
-                expected,
-                "{now:?}"
-            );
+            let load = Load { oldest_transaction_s, ..Load::default() };
+            assert_eq!(pause(&Database::default(), &now, &load, has_quota), expected, "{now:?}");
         }
     }
 }

@@ -39,12 +39,10 @@ pub fn sample_interval(threshold_ms: u32) -> Duration {
 
 /// The statements that are running now, and have reached the threshold.
 pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Error> {
-    let rows: Vec<(String, i32, i64, i64, bool, String)> = sqlx::query_as(server.fill(RUNNING))
-        .bind(i64::from(threshold_ms))
-        .fetch_all(server)
-        .await?;
-    let runs = rows.into_iter().filter_map(
-        |(database, pid, start_micros, duration_ms, waited_for_lock, text)| {
+    let rows: Vec<(String, i32, i64, i64, bool, String)> =
+        sqlx::query_as(server.fill(RUNNING)).bind(i64::from(threshold_ms)).fetch_all(server).await?;
+    let runs =
+        rows.into_iter().filter_map(|(database, pid, start_micros, duration_ms, waited_for_lock, text)| {
             Some(Run {
                 tenant: TenantId::parse(&database).ok()?,
                 pid,
@@ -53,8 +51,7 @@ pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Erro
                 waited_for_lock,
                 text,
             })
-        },
-    );
+        });
     Ok(runs.collect())
 }
 
@@ -98,9 +95,7 @@ mod tests {
         let mut tracker = Tracker::default();
         let mut ended = |sample: Vec<Run>| -> Vec<(i32, u64, bool)> {
             let ended = tracker.advance(sample).into_iter();
-            ended
-                .map(|run| (run.pid, run.duration_ms, run.waited_for_lock))
-                .collect()
+            ended.map(|run| (run.pid, run.duration_ms, run.waited_for_lock)).collect()
         };
         assert_eq!(ended(vec![run(1, 10, 200, true), run(2, 10, 250, false)]), []);
         assert_eq!(ended(vec![run(1, 10, 300, false)]), [(2, 250, false)]);

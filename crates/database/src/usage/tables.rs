@@ -22,10 +22,7 @@ pub(super) async fn largest(session: Result<PgConnection, String>) -> LargestTab
         let listed = listed.map_err(|_| CATALOG_TIMED_OUT.to_owned())?;
         listed.map_err(|error| error.to_string())
     };
-    listed.await.unwrap_or_else(|not_checked| LargestTables {
-        not_checked,
-        ..Default::default()
-    })
+    listed.await.unwrap_or_else(|not_checked| LargestTables { not_checked, ..Default::default() })
 }
 
 async fn list(mut session: PgConnection) -> Result<LargestTables, Error> {

@@ -32,11 +32,7 @@ pub async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres
         (!postgres.is_superuser).then(|| Capability::UntrustedExtensions.needed_for("the indexes: amcheck"));
     assert_eq!(differences.unchecked, Vec::from_iter(unchecked));
     let sql = template::dump(&postgres.server, &tenant.spec.id).await.unwrap();
-    assert!(
-        String::from_utf8(sql)
-            .unwrap()
-            .contains("CREATE TABLE public.patient")
-    );
+    assert!(String::from_utf8(sql).unwrap().contains("CREATE TABLE public.patient"));
 }
 
 async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
@@ -50,9 +46,7 @@ async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
     let table = MaskTable {
         table: "public.patient".to_owned(),
         empty: false,
-        columns: [("id", "keep", ""), ("name", "constant", "masked")]
-            .map(column)
-            .into(),
+        columns: [("id", "keep", ""), ("name", "constant", "masked")].map(column).into(),
     };
     let masker = Masker::new(&MaskRules { tables: vec![table] }, b"key").unwrap();
     let (names, differences) = copy(postgres, &tenant, Some(masker)).await;
@@ -65,27 +59,18 @@ pub async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
     dump_session(server, tenant.database()).await.unwrap();
     // The dump login gets its password back.
     let role = server.dump_role(tenant.database());
-    postgres
-        .as_operator(&format!("ALTER ROLE {role} PASSWORD NULL"))
-        .await;
+    postgres.as_operator(&format!("ALTER ROLE {role} PASSWORD NULL")).await;
     let hide =
         "ALTER TABLE patient ENABLE ROW LEVEL SECURITY; CREATE POLICY no_rows ON patient USING (false);";
     postgres.migrate(&tenant, "V002__hide", hide).await.unwrap();
     assert_eq!(copy(postgres, &tenant, None).await.0, ["Lan"]);
     let force = "ALTER TABLE patient FORCE ROW LEVEL SECURITY;";
     postgres.migrate(&tenant, "V003__force", force).await.unwrap();
-    postgres.needs(
-        Capability::BypassRls,
-        dump_session(server, tenant.database()).await,
-    );
+    postgres.needs(Capability::BypassRls, dump_session(server, tenant.database()).await);
     let opened = Snapshot::open(server, tenant.database()).await;
     if let Some(mut snapshot) = postgres.needs(Capability::BypassRls, opened) {
         let tables = snapshot.tables(false, &Progress::default()).await.unwrap();
-        assert!(
-            tables
-                .iter()
-                .any(|table| table.name == "public.patient" && table.rows == 1)
-        );
+        assert!(tables.iter().any(|table| table.name == "public.patient" && table.rows == 1));
     }
 }
 
@@ -106,9 +91,7 @@ async fn a_backup_with_large_objects_moves_between_an_own_and_a_shared_server() 
         source.migrate(&tenant, "V002__ward", schema).await.unwrap();
         // On the shared server, the tenant can have them although its channel does not allow them.
         (tenant.spec.large_objects, moved.spec.large_objects) = (source.is_superuser, target.is_superuser);
-        database_settings::catch_up(&source.server, &tenant.spec)
-            .await
-            .unwrap();
+        database_settings::catch_up(&source.server, &tenant.spec).await.unwrap();
         let create = "SELECT lo_from_bytea(70000, 'scan')::text";
         run(&mut source.application(&tenant).await, create).await.unwrap();
 
@@ -127,10 +110,7 @@ async fn a_backup_with_large_objects_moves_between_an_own_and_a_shared_server() 
             let force = "ALTER TABLE ward.bed FORCE ROW LEVEL SECURITY;";
             source.migrate(&tenant, "V003__force", force).await.unwrap();
             let backup = back_up(&source.server, tenant.database()).await;
-            assert_missing(
-                Capability::BypassRls,
-                load(target, &moved, &backup, None, &read).await,
-            );
+            assert_missing(Capability::BypassRls, load(target, &moved, &backup, None, &read).await);
         }
     }
 }
@@ -167,9 +147,7 @@ async fn load(
         catalog_edits: None,
         accepts_differences: false,
     };
-    let archive = Archive::open(stream::iter([Ok(bytes.clone().into())]).boxed())
-        .await
-        .unwrap();
+    let archive = Archive::open(stream::iter([Ok(bytes.clone().into())]).boxed()).await.unwrap();
     let mut differences = Differences::default();
     let restored = restore.run(archive, masker, &mut differences).await?;
 
@@ -178,9 +156,7 @@ async fn load(
         recorded: manifest.contents.as_ref(),
         masked_rows: restored.masked_rows,
     };
-    let loaded = source
-        .compare_rows(server, &progress, &name, &mut differences)
-        .await;
+    let loaded = source.compare_rows(server, &progress, &name, &mut differences).await;
     assert_eq!(loaded.unwrap().schema_version, manifest.schema_version);
     let mut session = loader.session().await.unwrap();
     let passed = verify::indexes(server, &side, &mut session, &mut differences).await;
@@ -191,10 +167,7 @@ async fn load(
     let names = run(&mut session, query).await.unwrap();
     drop(session);
     side.drop_login().await.unwrap();
-    source
-        .compare_definitions(server, &name, &mut differences)
-        .await
-        .unwrap();
+    source.compare_definitions(server, &name, &mut differences).await.unwrap();
     side.mark_ready().await.unwrap();
     assert!(side.is_ready().await.unwrap());
     SideDatabase::drop_all(server, id, false).await.unwrap();
@@ -214,10 +187,7 @@ async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {
     pg_dump.wait().await.unwrap();
     let recorded = recorded.unwrap();
     let definitions = definitions::read(&mut snapshot.session, false).await.unwrap();
-    let contents = recorded
-        .finish(&mut snapshot, &mut out, &relations)
-        .await
-        .unwrap();
+    let contents = recorded.finish(&mut snapshot, &mut out, &relations).await.unwrap();
     drop(out);
     let mut bytes = Vec::new();
     tokio::io::copy(&mut stored, &mut bytes).await.unwrap();
@@ -229,10 +199,7 @@ async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {
         postgres_version: snapshot.postgres_version.clone(),
         database_bytes: snapshot.database_bytes,
         tables: recorded.tables(&relations),
-        contents: Some(Contents {
-            definitions,
-            ..contents
-        }),
+        contents: Some(Contents { definitions, ..contents }),
         parts: Parts::begin().unwrap(),
         warnings: Vec::new(),
         slot_lsn: None,

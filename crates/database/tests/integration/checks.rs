@@ -30,13 +30,8 @@ async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres
     let (id, other, login) = (&tenant.spec.id, &neighbour.spec.id, tenant.login());
     // The account's memberships in these roles are no findings.
     roles::admit_dump(server, id.as_str()).await.unwrap();
-    logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite))
-        .await
-        .unwrap();
-    let allowed = AllowedObjects {
-        extensions: vec!["plpgsql".to_owned()],
-        ..AllowedObjects::default()
-    };
+    logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite)).await.unwrap();
+    let allowed = AllowedObjects { extensions: vec!["plpgsql".to_owned()], ..AllowedObjects::default() };
     let mut open = BTreeSet::new();
     if server.is_shared() {
         let warning = |name| format!("database {name}: tenants' logins may connect to it");
@@ -55,20 +50,12 @@ async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres
     open.insert(format!("role {id}_a: member of {other}"));
     let shared = shared_catalogs::check(server, &mut session, &allowed, CheckTarget::All(&known)).await;
     assert_eq!(subjects(shared.unwrap()), open);
-    let sums = BTreeMap::from([(
-        login.as_str().to_owned(),
-        hex::encode(Sha256::digest(&tenant.verifier)),
-    )]);
-    let checked = isolation::logins::check(server, &sums, &mut session, CheckTarget::One(id))
-        .await
-        .unwrap();
+    let sums = BTreeMap::from([(login.as_str().to_owned(), hex::encode(Sha256::digest(&tenant.verifier)))]);
+    let checked = isolation::logins::check(server, &sums, &mut session, CheckTarget::One(id)).await.unwrap();
     let mut rules: Vec<Rule> = checked.findings.iter().map(|finding| finding.rule).collect();
     rules.sort();
     if postgres.is_superuser {
-        assert_eq!(
-            (rules, checked.not_checked),
-            (vec![Rule::Login, Rule::Password], None)
-        );
+        assert_eq!((rules, checked.not_checked), (vec![Rule::Login, Rule::Password], None));
     } else {
         assert_eq!(rules, [Rule::Login]);
         assert!(checked.not_checked.unwrap().contains("read_verifiers"));
@@ -85,9 +72,7 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     let mut measured = DatabaseMeasurements::default();
     before.put(&mut measured);
     assert_eq!(measured.connections, 1);
-    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'")
-        .await
-        .unwrap();
+    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'").await.unwrap();
     // An account that cannot read passwords sees the change in the statistics, which an idle session sends within 10 s.
     for statement in ["SELECT pg_stat_force_next_flush()::text", "SELECT ''"] {
         run(&mut session, statement).await.unwrap();
@@ -102,27 +87,13 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     assert!(sample.report.databases[id].size_bytes > Some(1 << 20));
 
     if !postgres.is_superuser {
-        let why = activity::activity(server, id, true)
-            .await
-            .unwrap()
-            .statements_error;
+        let why = activity::activity(server, id, true).await.unwrap().statements_error;
         assert!(why.contains("CREATE EXTENSION pg_stat_statements"), "{why}");
-        postgres
-            .as_operator("CREATE EXTENSION pg_stat_statements SCHEMA public")
-            .await;
+        postgres.as_operator("CREATE EXTENSION pg_stat_statements SCHEMA public").await;
     }
     let activity = activity::activity(server, id, true).await.unwrap();
-    assert!(
-        activity
-            .statements
-            .iter()
-            .any(|one| one.statement.contains("patient")),
-        "{activity:?}"
-    );
-    let own = activity
-        .sessions
-        .iter()
-        .find(|one| one.role == tenant.login().as_str());
+    assert!(activity.statements.iter().any(|one| one.statement.contains("patient")), "{activity:?}");
+    let own = activity.sessions.iter().find(|one| one.role == tenant.login().as_str());
     let own = own.unwrap();
     assert!(own.cancellable);
     let exact = ActivityQuestion {
@@ -144,10 +115,7 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     assert!(run(&mut session, "SELECT pg_sleep(5)::text").await.is_err());
 
     let relations = integrity::list(server, id.as_str()).await.unwrap();
-    let own: Vec<_> = relations
-        .iter()
-        .filter(|one| one.name.contains("patient"))
-        .collect();
+    let own: Vec<_> = relations.iter().filter(|one| one.name.contains("patient")).collect();
     assert!(own.len() >= 2);
     let mut failed = BTreeSet::new();
     let checked = amcheck::run(server, id.as_str(), &own, u64::MAX, &mut failed).await;
@@ -170,16 +138,9 @@ async fn the_largest_tables_are_listed_while_one_is_locked(postgres: &Postgres) 
     }
     let seen = activity::activity(server, id, true).await.unwrap();
     let largest = seen.largest_tables.unwrap();
-    let listed: Vec<_> = largest
-        .tables
-        .iter()
-        .map(|table| (table.name.as_str(), table.size_is_estimate))
-        .collect();
-    assert_eq!(
-        listed,
-        [("public.visit", false), ("public.\"Locked\"", true)],
-        "{largest:?}"
-    );
+    let listed: Vec<_> =
+        largest.tables.iter().map(|table| (table.name.as_str(), table.size_is_estimate)).collect();
+    assert_eq!(listed, [("public.visit", false), ("public.\"Locked\"", true)], "{largest:?}");
     assert!(largest.tables[0].size_bytes > 20_000 * 32 && largest.tables[1].size_bytes > 5_000 * 32);
     assert_eq!(largest.tables[1].estimated_rows, Some(5_000));
     assert!(!seen.sessions.is_empty() && seen.sessions.iter().all(|admin| !admin.cancellable));

@@ -18,9 +18,7 @@ async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
     let (database, all) = (tenant.database(), Selection::default());
     if !postgres.is_superuser {
         assert_missing(Capability::Replication, Connection::open(&server, database).await);
-        postgres
-            .as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION"))
-            .await;
+        postgres.as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION")).await;
         server.remeasure().await.unwrap();
     }
     let mut admin = server.control(database).await.unwrap();
@@ -31,9 +29,7 @@ async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
     connection.start(SLOT, lsn).await.unwrap();
     // The row is longer than a TLS record.
     let insert = "INSERT INTO patient (name) VALUES (repeat('x', 100000) || 'Mai')";
-    run(&mut postgres.application(&tenant).await, insert)
-        .await
-        .unwrap();
+    run(&mut postgres.application(&tenant).await, insert).await.unwrap();
     let streaming = async {
         loop {
             match connection.buffered().unwrap() {
@@ -51,8 +47,6 @@ async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), streaming)
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(60), streaming).await.unwrap();
     assert!(slots::remove(&server, SLOT).await.unwrap());
 }

@@ -105,11 +105,7 @@ impl Postgres {
         ))
         .await;
         let connector = Connector {
-            transport: Transport::Tls {
-                host: HOST.to_owned(),
-                ca: self.process.path("root.crt"),
-                password,
-            },
+            transport: Transport::Tls { host: HOST.to_owned(), ca: self.process.path("root.crt"), password },
             account: name.to_owned(),
             ..self.operator.connector().clone()
         };
@@ -118,34 +114,24 @@ impl Postgres {
 
     /// Runs SQL as the superuser.
     pub async fn as_operator(&self, sql: &str) {
-        run(&mut self.operator.control("postgres").await.unwrap(), sql)
-            .await
-            .unwrap();
+        run(&mut self.operator.control("postgres").await.unwrap(), sql).await.unwrap();
     }
 
     /// An admitted tenant with its roles and an empty database.
     pub async fn tenant(&self) -> Tenant {
-        self.tenant_on(&self.server, TenantId::from_random(rand::random()))
-            .await
+        self.tenant_on(&self.server, TenantId::from_random(rand::random())).await
     }
 
     pub async fn tenant_on(&self, server: &Server, id: TenantId) -> Tenant {
         let (spec, password) = (spec(id), random_password());
         let verifier = verifier(&password);
-        tenant_roles::create(server, &spec, Slot::A, &verifier)
-            .await
-            .unwrap();
+        tenant_roles::create(server, &spec, Slot::A, &verifier).await.unwrap();
         let warnings = provision::create_database(server, &spec, false).await.unwrap();
         if server.is_shared() {
             let is_changed = admission::set(server, &spec.id, true).await.unwrap();
             assert!(is_changed, "a new database is closed");
         }
-        Tenant {
-            spec,
-            password,
-            verifier,
-            warnings,
-        }
+        Tenant { spec, password, verifier, warnings }
     }
 
     /// A tenant at version 1, whose table `patient` has one row.
@@ -159,10 +145,7 @@ impl Postgres {
     /// Applies one more version, as the migration role.
     pub async fn migrate(&self, tenant: &Tenant, name: &str, sql: &str) -> Result<(), Error> {
         let (server, id, setup) = (&self.server, &tenant.spec.id, Setup::from(Layout::Numbered));
-        let file = File {
-            path: format!("{name}.sql"),
-            bytes: sql.into(),
-        };
+        let file = File { path: format!("{name}.sql"), bytes: sql.into() };
         let kind = reeve_schema::Kind::Version;
         let migration = Migration::parse(Layout::Numbered, kind, name.to_owned(), file, None).unwrap();
         let mut session = migrator::open(server, id).await?;
@@ -171,9 +154,7 @@ impl Postgres {
             privileges::prepare(server, &mut session, id, &setup).await?;
             let allowed = EXTENSIONS.map(str::to_owned);
             let created = extensions::prepare(server, id, &allowed, &setup, &[&migration]).await?;
-            Runner::new(server, &mut session, id, &setup, created)
-                .apply(&migration)
-                .await?;
+            Runner::new(server, &mut session, id, &setup, created).apply(&migration).await?;
             privileges::grant(&mut session, &setup).await
         }
         .await;
@@ -197,9 +178,7 @@ impl Postgres {
 
     /// A session of the tenant's application.
     pub async fn application(&self, tenant: &Tenant) -> PgConnection {
-        self.log_in(&tenant.login(), &tenant.password, tenant.database())
-            .await
-            .unwrap()
+        self.log_in(&tenant.login(), &tenant.password, tenant.database()).await.unwrap()
     }
 
     /// The superuser's result. The ordinary account must have been refused for lack of this capability.
@@ -236,17 +215,12 @@ pub fn assert_missing<T>(capability: Capability, result: Result<T, Error>) {
         panic!("it succeeded without {capability}");
     };
     assert_eq!(error.code(), MISSING_CAPABILITY, "{error}");
-    assert!(
-        error.is_permanent() && error.to_string().contains(&capability.to_string()),
-        "{error}"
-    );
+    assert!(error.is_permanent() && error.to_string().contains(&capability.to_string()), "{error}");
 }
 
 /// The first column of each row, which must be text.
 pub async fn run(session: &mut PgConnection, sql: &str) -> Result<Vec<String>, Error> {
-    let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .fetch_all(session)
-        .await?;
+    let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(session).await?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
@@ -289,20 +263,11 @@ impl Process {
         }
         let process = Process {
             folder,
-            programs: Programs {
-                bin_dir: bin_dir(),
-                run_as,
-            },
+            programs: Programs { bin_dir: bin_dir(), run_as },
             port: reeve_local::free_ports(1).unwrap()[0],
         };
         let mut initdb = process.command("initdb");
-        succeed(initdb.args([
-            "--no-sync",
-            "--auth=reject",
-            "--encoding=UTF8",
-            "--username",
-            superuser,
-        ]));
+        succeed(initdb.args(["--no-sync", "--auth=reject", "--encoding=UTF8", "--username", superuser]));
 
         let (folder, port) = (process.folder.path().display(), process.port);
         let settings = format!(
@@ -317,12 +282,7 @@ impl Process {
             rules.push_str("local all ctl_dump trust\nlocal all all scram-sha-256\n");
         }
         fs::write(process.path("pg/pg_hba.conf"), rules).unwrap();
-        succeed(
-            process
-                .command("pg_ctl")
-                .args(["start", "--log"])
-                .arg(process.path("pg/server.log")),
-        );
+        succeed(process.command("pg_ctl").args(["start", "--log"]).arg(process.path("pg/server.log")));
         process
     }
 
@@ -342,10 +302,7 @@ impl Drop for Process {
         let _ = self.command("pg_ctl").args(["stop", "--mode=immediate"]).output();
         if std::thread::panicking() {
             // The crate's errors leave PostgreSQL's messages out.
-            eprintln!(
-                "{}",
-                fs::read_to_string(self.path("pg/server.log")).unwrap_or_default()
-            );
+            eprintln!("{}", fs::read_to_string(self.path("pg/server.log")).unwrap_or_default());
         }
         leak_scan::report(|| leak_scan::search([self.path("pg")], None));
     }
@@ -353,12 +310,7 @@ impl Drop for Process {
 
 /// `REEVE_TEST_PG_BIN`, or else the newest version that is installed.
 fn bin_dir() -> PathBuf {
-    let folders = |major| {
-        [
-            format!("/usr/lib/postgresql/{major}/bin"),
-            format!("/usr/pgsql-{major}/bin"),
-        ]
-    };
+    let folders = |major| [format!("/usr/lib/postgresql/{major}/bin"), format!("/usr/pgsql-{major}/bin")];
     let mut known = (15..=18).rev().flat_map(folders).map(PathBuf::from);
     let named = std::env::var_os("REEVE_TEST_PG_BIN").map(PathBuf::from);
     let found = named.or_else(|| known.find(|folder| folder.join("initdb").is_file()));
@@ -366,10 +318,7 @@ fn bin_dir() -> PathBuf {
 }
 
 fn id_of_postgres(flag: &str) -> u32 {
-    succeed(Command::new("id").args([flag, "postgres"]))
-        .trim()
-        .parse()
-        .unwrap()
+    succeed(Command::new("id").args([flag, "postgres"])).trim().parse().unwrap()
 }
 
 fn succeed(command: &mut Command) -> String {
@@ -385,12 +334,8 @@ fn write_certificates(folder: &Path) {
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
     let request = KeyRequest::generate().unwrap();
     let id = SpiffeId::new("test", Kind::Agent("a".into())).unwrap();
-    let usage = Usage::Postgres {
-        hosts: vec![HOST.into()],
-    };
-    let issued = issuer
-        .issue(&request.csr_pem, &id, &usage, ca::AGENT_TTL, now)
-        .unwrap();
+    let usage = Usage::Postgres { hosts: vec![HOST.into()] };
+    let issued = issuer.issue(&request.csr_pem, &id, &usage, ca::AGENT_TTL, now).unwrap();
     for (name, text, mode) in [
         ("root.crt", root.cert_pem.as_bytes(), 0o644),
         ("pg.crt", issued.chain_pem.as_bytes(), 0o644),

@@ -26,33 +26,18 @@ pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     // What the account cannot log or check, it warns of.
     let warning = roles::warning(server);
     let is_logged = run(&mut session, "SHOW log_statement").await.unwrap() == ["all"];
-    assert_eq!(
-        [is_logged, !warning.contains("log_settings")],
-        [postgres.is_superuser; 2]
-    );
-    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'")
-        .await
-        .unwrap();
+    assert_eq!([is_logged, !warning.contains("log_settings")], [postgres.is_superuser; 2]);
+    run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'").await.unwrap();
     let is_noticed = !roles::all(server).await.unwrap()[0].matches(&wanted);
-    assert_eq!(
-        [is_noticed, !warning.contains("read_verifiers")],
-        [postgres.is_superuser; 2]
-    );
+    assert_eq!([is_noticed, !warning.contains("read_verifiers")], [postgres.is_superuser; 2]);
 
     roles::enable(server, &wanted).await.unwrap();
     // Something depends on the role from here on.
-    run(
-        &mut session,
-        "ALTER DEFAULT PRIVILEGES REVOKE USAGE ON TYPES FROM PUBLIC",
-    )
-    .await
-    .unwrap();
+    run(&mut session, "ALTER DEFAULT PRIVILEGES REVOKE USAGE ON TYPES FROM PUBLIC").await.unwrap();
     expiring::disable(server, &wanted.role, 0).await.unwrap();
     assert!(run(&mut session, INSERT).await.is_err());
     assert_eq!(log_in().await.unwrap_err().code(), "28P01");
-    roles::remove(server, &roles::all(server).await.unwrap()[0])
-        .await
-        .unwrap();
+    roles::remove(server, &roles::all(server).await.unwrap()[0]).await.unwrap();
     assert!(roles::all(server).await.unwrap().is_empty());
 }
 
@@ -61,10 +46,7 @@ pub async fn a_read_only_login_cannot_write(postgres: &Postgres) {
     let (id, wanted) = (&tenant.spec.id, wanted(&tenant, Access::ReadOnly));
     let mut admin = server.control(tenant.database()).await.unwrap();
     let statements = reader::setup(server, &mut admin, id, false).await.unwrap();
-    server
-        .in_one_transaction(tenant.database(), &statements.unwrap())
-        .await
-        .unwrap();
+    server.in_one_transaction(tenant.database(), &statements.unwrap()).await.unwrap();
     let repeated = reader::setup(server, &mut admin, id, false).await;
     assert_eq!(repeated.unwrap(), Some(Vec::new()));
     let Readiness::Ready(warning) = reader::readiness(&mut admin, id).await.unwrap() else {
@@ -72,30 +54,17 @@ pub async fn a_read_only_login_cannot_write(postgres: &Postgres) {
     };
     assert_eq!(warning.is_empty(), postgres.is_superuser, "{warning}");
     roles::enable(server, &wanted).await.unwrap();
-    let mut session = postgres
-        .log_in(&wanted.role, &tenant.password, tenant.database())
-        .await
-        .unwrap();
-    assert_eq!(
-        run(&mut session, "SELECT name FROM patient").await.unwrap(),
-        ["Lan"]
-    );
+    let mut session = postgres.log_in(&wanted.role, &tenant.password, tenant.database()).await.unwrap();
+    assert_eq!(run(&mut session, "SELECT name FROM patient").await.unwrap(), ["Lan"]);
     for write in [INSERT, "CREATE TABLE own ()", "CREATE TEMP TABLE own ()"] {
         assert_eq!(refusal(&mut session, write).await, "42501", "{write}");
     }
     // The warning names what is not prevented.
     for (write, what) in [
         ("SELECT lo_create(0)::text", "large objects"),
-        (
-            "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC",
-            "default privileges",
-        ),
+        ("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC", "default privileges"),
     ] {
-        assert_eq!(
-            run(&mut session, write).await.is_ok(),
-            warning.contains(what),
-            "{write}"
-        );
+        assert_eq!(run(&mut session, write).await.is_ok(), warning.contains(what), "{write}");
     }
     if postgres.is_superuser {
         assert_eq!(refusal(&mut session, "DROP OWNED BY CURRENT_USER").await, "42501");

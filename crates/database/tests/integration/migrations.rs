@@ -19,20 +19,13 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let changed = Objects::read(server, id, &setup).await.unwrap().unequal(&before);
     assert!(changed.contains("column public.patient.email"), "{changed:?}");
     assert_eq!(backup::schema_of(server, id.as_str()).await.unwrap().0, 2);
-    privileges::verify(server, id, &tenant.login(), &setup)
-        .await
-        .unwrap();
+    privileges::verify(server, id, &tenant.login(), &setup).await.unwrap();
 
-    let untrusted = postgres
-        .migrate(&tenant, "V003__pages", "CREATE EXTENSION pageinspect;")
-        .await;
+    let untrusted = postgres.migrate(&tenant, "V003__pages", "CREATE EXTENSION pageinspect;").await;
     assert_eq!(untrusted.is_ok(), postgres.is_superuser);
     if let Err(error) = untrusted {
         let refusal = "permission denied to create extension";
-        assert!(
-            error.is_permanent() && error.to_string().contains(refusal),
-            "{error}"
-        );
+        assert!(error.is_permanent() && error.to_string().contains(refusal), "{error}");
     }
 
     let forced = "CREATE TABLE note (body text); INSERT INTO note VALUES ('old');
@@ -48,15 +41,8 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let hidden = "DO $$ BEGIN ALTER TABLE patient ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         UPDATE patient SET name = 'Mai'; EXCEPTION WHEN others THEN NULL; END $$;";
     let updated = postgres.migrate(&tenant, "V005__rename", hidden).await;
-    let name = postgres
-        .needs(Capability::BypassRls, updated)
-        .map_or("Lan", |()| "Mai");
-    assert_eq!(
-        run(&mut session, "SELECT name FROM public.patient")
-            .await
-            .unwrap(),
-        [name]
-    );
+    let name = postgres.needs(Capability::BypassRls, updated).map_or("Lan", |()| "Mai");
+    assert_eq!(run(&mut session, "SELECT name FROM public.patient").await.unwrap(), [name]);
     let enabled =
         format!("SELECT (rolcanlogin OR rolbypassrls)::text FROM pg_roles WHERE rolname = '{id}_mig'");
     assert_eq!(run(&mut session, &enabled).await.unwrap(), ["false"]);

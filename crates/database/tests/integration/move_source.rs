@@ -24,9 +24,7 @@ const NAME: &str = "reeve_move_0123456789abcdef";
 const OTHER: &str = "reeve_move_fedcba9876543210";
 
 /// Each has a column `n`.
-const TABLES: [&str; 8] = [
-    "computed", "deferred", "dropped", "indexed", "keyed", "keyless", "none", "part",
-];
+const TABLES: [&str; 8] = ["computed", "deferred", "dropped", "indexed", "keyed", "keyless", "none", "part"];
 const SCHEMA: &str = "
     CREATE TABLE computed (n int, id int GENERATED ALWAYS AS (n * 2) STORED NOT NULL);
     CREATE UNIQUE INDEX \"Computed key\" ON computed (id); ALTER TABLE computed REPLICA IDENTITY USING INDEX \"Computed key\";
@@ -58,13 +56,8 @@ async fn prepare(postgres: &Postgres, schema: &str) -> (Tenant, Source, PgConnec
     let source = Source::of_tenant(&postgres.server, &tenant.spec.id, NAME);
     if !postgres.is_superuser {
         let obstacles = plan::inspect(&source).await.unwrap().obstacles;
-        assert!(
-            matches!(&obstacles[..], [one] if one.contains("lacks REPLICATION")),
-            "{obstacles:?}"
-        );
-        postgres
-            .as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION"))
-            .await;
+        assert!(matches!(&obstacles[..], [one] if one.contains("lacks REPLICATION")), "{obstacles:?}");
+        postgres.as_operator(&format!("ALTER ROLE {ADMIN} REPLICATION")).await;
         postgres.server.remeasure().await.unwrap();
     }
     let mut owner = as_owner(postgres, &tenant).await;
@@ -84,9 +77,7 @@ async fn write_to_each(session: &mut PgConnection) {
         let writes = format!(
             "INSERT INTO \"{table}\" (n) VALUES (1); UPDATE \"{table}\" SET n = 2; DELETE FROM \"{table}\""
         );
-        run(session, &writes)
-            .await
-            .unwrap_or_else(|error| panic!("{table}: {error}"));
+        run(session, &writes).await.unwrap_or_else(|error| panic!("{table}: {error}"));
     }
 }
 
@@ -102,9 +93,7 @@ async fn changes(connection: &mut Connection, count: usize) -> String {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), reading)
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(60), reading).await.unwrap();
     tags
 }
 
@@ -117,28 +106,17 @@ async fn every_table_is_published_without_a_failed_write_and_put_back(postgres: 
     assert_eq!(names(&others), ["cache", "report", "keyed_n_seq"]);
     let plan = plan::inspect(&source).await.unwrap();
     assert!(plan.obstacles.is_empty(), "{plan:?}");
-    assert!(
-        (300_000..plan.database_bytes).contains(&plan.pause_bytes),
-        "{plan:?}"
-    );
-    assert!(
-        plan.notes.join("\n").contains("public.cache, public.report"),
-        "{plan:?}"
-    );
+    assert!((300_000..plan.database_bytes).contains(&plan.pause_bytes), "{plan:?}");
+    assert!(plan.notes.join("\n").contains("public.cache, public.report"), "{plan:?}");
 
     let changed = publication::create(&source, &Progress::default()).await.unwrap();
-    let shown = changed
-        .iter()
-        .map(|it| format!("{} {} {}", it.table, it.former, it.former_index));
+    let shown = changed.iter().map(|it| format!("{} {} {}", it.table, it.former, it.former_index));
     assert_eq!(
         shown.collect::<Vec<_>>().join(","),
         "computed default Computed key,deferred default ,dropped nothing ,keyless default ,none nothing ,part default "
     );
     assert_eq!(run(&mut owner, IDENTITIES).await.unwrap(), ["fffidfff"]);
-    assert_eq!(
-        publication::create(&source, &Progress::default()).await.unwrap(),
-        changed
-    );
+    assert_eq!(publication::create(&source, &Progress::default()).await.unwrap(), changed);
     assert_eq!(publication::identities(&source).await.unwrap(), changed);
 
     let mut start = slot::begin(&source, false).await.unwrap();
@@ -150,12 +128,7 @@ async fn every_table_is_published_without_a_failed_write_and_put_back(postgres: 
     let (id, allowed) = (&tenant.spec.id, AllowedObjects::default());
     let no_streams = || Registered(Some(Default::default()));
     let found = isolation::database::check(&postgres.server, &allowed, id, id.as_str(), no_streams).await;
-    assert!(
-        found
-            .unwrap()
-            .iter()
-            .all(|it| !it.subject.contains("publication"))
-    );
+    assert!(found.unwrap().iter().all(|it| !it.subject.contains("publication")));
     let second = source.named(OTHER);
     assert_eq!(publication::leftovers(&second).await.unwrap(), [NAME]);
     let refused = publication::create(&second, &Progress::default()).await;
@@ -163,27 +136,20 @@ async fn every_table_is_published_without_a_failed_write_and_put_back(postgres: 
     assert_eq!(publication::publishers(&postgres.server).await.unwrap()[0].0, *id);
 
     // The slot is in use, and a table has another name.
-    run(&mut owner, "ALTER TABLE keyless RENAME TO keyless2")
-        .await
-        .unwrap();
+    run(&mut owner, "ALTER TABLE keyless RENAME TO keyless2").await.unwrap();
     for _ in 0..2 {
         publication::remove(&source).await.unwrap();
     }
     assert_eq!(run(&mut owner, IDENTITIES).await.unwrap(), ["idniddnd"]);
     assert!(publication::leftovers(&second).await.unwrap().is_empty());
-    run(&mut owner, "ALTER TABLE keyless2 RENAME TO keyless")
-        .await
-        .unwrap();
+    run(&mut owner, "ALTER TABLE keyless2 RENAME TO keyless").await.unwrap();
     write_to_each(&mut owner).await;
 
     if postgres.server.connector().major >= 18 {
         let create = "CREATE TABLE shown (n int, twice int GENERATED ALWAYS AS (n * 2) VIRTUAL)";
         run(&mut owner, create).await.unwrap();
         let obstacles = plan::inspect(&source).await.unwrap().obstacles;
-        assert!(
-            obstacles[0].starts_with("table public.shown has a virtual"),
-            "{obstacles:?}"
-        );
+        assert!(obstacles[0].starts_with("table public.shown has a virtual"), "{obstacles:?}");
         assert!(publication::create(&source, &Progress::default()).await.is_err());
         run(&mut owner, "UPDATE shown SET n = 1").await.unwrap();
     }
@@ -227,10 +193,7 @@ async fn ddl_changes_the_fingerprint_and_maintenance_does_not(postgres: &Postgre
     for (ddl, kind) in [
         ("ALTER TABLE keyed ALTER note TYPE text USING 'other'", "a column"),
         ("ALTER TABLE keyed ALTER added TYPE int USING 7", "a column"),
-        (
-            "ALTER TYPE mood RENAME VALUE 'a' TO 'b'; ALTER TYPE mood RENAME VALUE 'b' TO 'a'",
-            "a type",
-        ),
+        ("ALTER TYPE mood RENAME VALUE 'a' TO 'b'; ALTER TYPE mood RENAME VALUE 'b' TO 'a'", "a type"),
         (
             "ALTER TABLE parent DETACH PARTITION part; ALTER TABLE parent ATTACH PARTITION part DEFAULT",
             "a partition",
@@ -243,46 +206,30 @@ async fn ddl_changes_the_fingerprint_and_maintenance_does_not(postgres: &Postgre
         ("GRANT SELECT ON keyed TO PUBLIC", "a privilege"),
         ("COMMENT ON COLUMN keyed.n IS 'x'", "a comment"),
         ("CREATE POLICY mine ON keyed USING (true)", "a policy"),
-        (
-            "ALTER SEQUENCE keyed_n_seq INCREMENT 2",
-            "a table, view or sequence",
-        ),
+        ("ALTER SEQUENCE keyed_n_seq INCREMENT 2", "a table, view or sequence"),
         (setting.as_str(), "a setting of the database"),
         (new_table.as_str(), "a table, view or sequence"),
     ] {
         run(&mut owner, ddl).await.unwrap();
         let error = publication::check(&source, &mut admin).await.expect_err(ddl);
-        assert!(
-            error.code() == SCHEMA_CHANGED && error.to_string().contains(kind),
-            "{ddl}: {error}"
-        );
+        assert!(error.code() == SCHEMA_CHANGED && error.to_string().contains(kind), "{ddl}: {error}");
         publication::remove(&source).await.unwrap();
         publication::create(&source, &Progress::default()).await.unwrap();
     }
 
     assert!(!publication::stop_if_unfit(&source).await.unwrap());
-    run(&mut owner, "ALTER TABLE keyed DROP CONSTRAINT keyed_pkey")
-        .await
-        .unwrap();
+    run(&mut owner, "ALTER TABLE keyed DROP CONSTRAINT keyed_pkey").await.unwrap();
     assert!(publication::stop_if_unfit(&source).await.unwrap());
     write_to_each(&mut owner).await;
-    assert_eq!(
-        publication::check(&source, &mut admin).await.unwrap_err().code(),
-        SCHEMA_CHANGED
-    );
+    assert_eq!(publication::check(&source, &mut admin).await.unwrap_err().code(), SCHEMA_CHANGED);
     publication::remove(&source).await.unwrap();
-    assert_eq!(
-        publication::check(&source, &mut admin).await.unwrap_err().code(),
-        slot::GAP
-    );
+    assert_eq!(publication::check(&source, &mut admin).await.unwrap_err().code(), slot::GAP);
 }
 
 async fn a_locked_table_is_waited_for_without_blocking_the_tenant(postgres: &Postgres) {
     let (tenant, source, mut long) = prepare(postgres, SCHEMA).await;
     let (mut owner, progress) = (as_owner(postgres, &tenant).await, Progress::default());
-    run(&mut long, "BEGIN; INSERT INTO keyless VALUES (9)")
-        .await
-        .unwrap();
+    run(&mut long, "BEGIN; INSERT INTO keyless VALUES (9)").await.unwrap();
     let working = async {
         // A request that stayed in the lock's queue would make these writes time out.
         run(&mut owner, "SET lock_timeout = '5s'").await.unwrap();
@@ -295,9 +242,7 @@ async fn a_locked_table_is_waited_for_without_blocking_the_tenant(postgres: &Pos
     let (created, ()) = tokio::join!(publication::create(&source, &progress), working);
     assert_eq!(created.unwrap().len(), 6);
 
-    run(&mut long, "BEGIN; INSERT INTO keyless VALUES (9)")
-        .await
-        .unwrap();
+    run(&mut long, "BEGIN; INSERT INTO keyless VALUES (9)").await.unwrap();
     let working = async {
         while run(&mut owner, IDENTITIES).await.unwrap() != ["idnidfnd"] {
             write_to_each(&mut owner).await;
@@ -344,9 +289,7 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
     // The table has one row at every commit, and looks empty in a snapshot from before a TRUNCATE.
     let truncating = async {
         loop {
-            run(&mut owner, "TRUNCATE churn; INSERT INTO churn VALUES (1)")
-                .await
-                .unwrap();
+            run(&mut owner, "TRUNCATE churn; INSERT INTO churn VALUES (1)").await.unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -366,11 +309,7 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
     let mut start = slot::begin(&source, false).await.unwrap();
     run(&mut owner, "INSERT INTO churn VALUES (2)").await.unwrap();
     let snapshot = Snapshot::adopt(&postgres.server, tenant.database(), start.locks).await;
-    let counted = snapshot
-        .unwrap()
-        .tables(false, &Progress::default())
-        .await
-        .unwrap();
+    let counted = snapshot.unwrap().tables(false, &Progress::default()).await.unwrap();
     assert_eq!(counted[0].rows, 1);
     start.connection.start(NAME, start.lsn).await.unwrap();
     assert_eq!(changes(&mut start.connection, 1).await, "I");
@@ -400,14 +339,8 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
         postgres.as_operator(&create).await;
     }
     let slots = slot::list(&postgres.server).await.unwrap();
-    assert!(
-        matches!(&slots[..], [one] if one.name == NAME && one.retained_bytes > 0),
-        "{slots:?}"
-    );
-    assert_eq!(
-        slots[0].limit_bytes,
-        postgres.server.is_shared().then_some(4 << 30)
-    );
+    assert!(matches!(&slots[..], [one] if one.name == NAME && one.retained_bytes > 0), "{slots:?}");
+    assert_eq!(slots[0].limit_bytes, postgres.server.is_shared().then_some(4 << 30));
     slot::give_up(&postgres.server, &slots[0]).await.unwrap();
     let error = slot::check(&source, &mut admin, start.lsn).await.unwrap_err();
     assert_eq!(error.code(), slot::GAP);
@@ -417,18 +350,12 @@ async fn a_change_stream_of_the_same_tenant_makes_no_update_fail(postgres: &Post
     let (_tenant, source, mut owner) = prepare(postgres, SCHEMA).await;
     let (mut admin, all) = (source.admin().await.unwrap(), Selection::default());
     publication::create(&source, &Progress::default()).await.unwrap();
-    assert!(
-        objects::install(&postgres.server, &mut admin, &all)
-            .await
-            .unwrap()
-    );
+    assert!(objects::install(&postgres.server, &mut admin, &all).await.unwrap());
     let streamed = "SELECT pubname::text FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
         WHERE prrelid = 'part'::regclass AND starts_with(pubname, 'reeve_cdc')";
     assert_eq!(run(&mut owner, streamed).await.unwrap().len(), 1);
     write_to_each(&mut owner).await;
-    publication::check(&source, &mut source.admin().await.unwrap())
-        .await
-        .unwrap();
+    publication::check(&source, &mut source.admin().await.unwrap()).await.unwrap();
     publication::remove(&source).await.unwrap();
     write_to_each(&mut owner).await;
 }
@@ -474,11 +401,7 @@ async fn a_foreign_source_accepts_each_password_method_and_sslmode_and_keeps_its
     .enumerate()
     {
         let source = Source::foreign(options, NAME);
-        assert_eq!(
-            plan::inspect(&source).await.unwrap().obstacles,
-            [""; 0],
-            "{index}"
-        );
+        assert_eq!(plan::inspect(&source).await.unwrap().obstacles, [""; 0], "{index}");
         publication::create(&source, &Progress::default()).await.unwrap();
         let mut start = slot::begin(&source, true).await.unwrap();
         drop(start.locks);
@@ -490,9 +413,7 @@ async fn a_foreign_source_accepts_each_password_method_and_sslmode_and_keeps_its
     for wrong in [
         options("hashed", "wrong", PgSslMode::Disable),
         scram(PgSslMode::VerifyCa).ssl_root_cert(postgres.other_root()),
-        scram(PgSslMode::VerifyFull)
-            .host("localhost")
-            .ssl_root_cert(&root),
+        scram(PgSslMode::VerifyFull).host("localhost").ssl_root_cert(&root),
     ] {
         assert!(Source::foreign(wrong, NAME).replication().await.is_err());
     }
@@ -503,14 +424,8 @@ async fn a_foreign_source_accepts_each_password_method_and_sslmode_and_keeps_its
     run(&mut operator, theirs).await.unwrap();
     let obstacles = plan::inspect(&source).await.unwrap().obstacles;
     assert_eq!(obstacles.len(), 2, "{obstacles:?}");
-    assert!(
-        obstacles[0].starts_with("table public.alien belongs to a role"),
-        "{obstacles:?}"
-    );
-    assert!(
-        obstacles[1].starts_with("table public.computed has a generated"),
-        "{obstacles:?}"
-    );
+    assert!(obstacles[0].starts_with("table public.alien belongs to a role"), "{obstacles:?}");
+    assert!(obstacles[1].starts_with("table public.computed has a generated"), "{obstacles:?}");
     assert!(publication::create(&source, &Progress::default()).await.is_err());
     publication::remove(&source).await.unwrap();
     let left = run(&mut operator, "SELECT pubname::text FROM pg_publication").await;

@@ -15,10 +15,7 @@ pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(po
     assert!(tenant_roles::are_current(server, &tenant.spec).await.unwrap());
     assert_eq!(tenant.warnings.len(), if postgres.is_superuser { 0 } else { 2 });
     for (warning, what) in tenant.warnings.iter().zip(["plpgsql", "large objects"]) {
-        assert!(
-            warning.contains(what) && warning.contains("built_in_privileges"),
-            "{warning}"
-        );
+        assert!(warning.contains(what) && warning.contains("built_in_privileges"), "{warning}");
     }
     let repeated = provision::create_database(server, &tenant.spec, false).await;
     assert_eq!(repeated.unwrap(), tenant.warnings);
@@ -47,15 +44,10 @@ pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(po
         "GRANT USAGE ON SCHEMA ward TO {other}_a; GRANT SELECT ON ward.bed TO {other}_a WITH GRANT OPTION; \
          SET ROLE {other}_a; GRANT SELECT ON ward.bed TO {id}_b; RESET ROLE; REVOKE USAGE ON SCHEMA ward FROM {other}_a, {other}"
     );
-    run(&mut postgres.operator.control(other).await.unwrap(), &passed_on)
-        .await
-        .unwrap();
+    run(&mut postgres.operator.control(other).await.unwrap(), &passed_on).await.unwrap();
     provision::drop_database(server, &id).await.unwrap();
     assert_eq!(tenant_roles::remove(server, &id).await.unwrap(), 5);
     assert!(tenant_roles::existing(server, &id).await.unwrap().is_empty());
     let mut session = postgres.application(&neighbour).await;
-    assert_eq!(
-        run(&mut session, "SELECT name FROM patient").await.unwrap(),
-        ["Lan"]
-    );
+    assert_eq!(run(&mut session, "SELECT name FROM patient").await.unwrap(), ["Lan"]);
 }

@@ -48,10 +48,7 @@ async fn an_ordinary_account_changes_nothing_foreign() {
 async fn foreign_objects_are_never_changed(postgres: &Postgres) {
     let server = &postgres.server;
     let (one, two) = (spec(TenantId::from_random(1)), spec(TenantId::from_random(2)));
-    let (side, login) = (
-        format!("{}_old_0123456789abcdef", one.id),
-        format!("{}_rw000000000001", one.id),
-    );
+    let (side, login) = (format!("{}_old_0123456789abcdef", one.id), format!("{}_rw000000000001", one.id));
     let mut account = server.control("postgres").await.unwrap();
     for object in [
         format!("DATABASE {}", one.id),
@@ -108,39 +105,22 @@ async fn two_clusters_share_a_server_with_one_account_or_two() {
         shared::claim(&other).await.unwrap();
         let _lock = Lock::take(&other, 9).await.unwrap();
         assert_ne!(other.shadow_id(), first.shadow_id());
-        let own = postgres
-            .tenant_on(&other, TenantId::from_random(rand::random()))
-            .await;
+        let own = postgres.tenant_on(&other, TenantId::from_random(rand::random())).await;
         postgres.tenant_on(&other, other.shadow_id()).await;
-        assert_eq!(
-            shared::tenants(&other).await.unwrap(),
-            [own.spec.id.clone()].into()
-        );
-        assert_eq!(
-            admission::all(&other).await.unwrap(),
-            [(own.spec.id.clone(), true)].into()
-        );
+        assert_eq!(shared::tenants(&other).await.unwrap(), [own.spec.id.clone()].into());
+        assert_eq!(admission::all(&other).await.unwrap(), [(own.spec.id.clone(), true)].into());
         assert_eq!(code(provision::drop_database(&other, id).await), FOREIGN);
         assert_eq!(code(migrator::open(&other, id).await), FOREIGN);
         assert_eq!(tenant_roles::remove(&other, id).await.unwrap(), 0);
-        assert_eq!(
-            code(postgres.log_in(&own.login(), &own.password, id.as_str()).await),
-            "42501"
-        );
+        assert_eq!(code(postgres.log_in(&own.login(), &own.password, id.as_str()).await), "42501");
     }
     run(&mut first_session, "SELECT ''").await.unwrap();
     assert_eq!(shared::tenants(first).await.unwrap(), [id.clone()].into());
     assert_eq!(backup::schema_of(first, id.as_str()).await.unwrap().0, 1);
 
     shared::claim(first).await.unwrap();
-    assert_eq!(
-        code(shared::claim(&first.shared_as(CLUSTER, "another")).await),
-        CLAIMED
-    );
-    assert_eq!(
-        code(shared::check_claim(&other_account.shared_as(CLUSTER, GROUP)).await),
-        "ACCOUNT"
-    );
+    assert_eq!(code(shared::claim(&first.shared_as(CLUSTER, "another")).await), CLAIMED);
+    assert_eq!(code(shared::check_claim(&other_account.shared_as(CLUSTER, GROUP)).await), "ACCOUNT");
     let late = first.shared_as("fourth", GROUP);
     assert!(shared::has_claim(first).await.unwrap() && !shared::has_claim(&late).await.unwrap());
     for role in late.control_roles() {
@@ -171,29 +151,15 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
     // None of these admits the tenant, and none needs it to be admitted.
     let mut admin = server.control(live).await.unwrap();
     let statements = reader::setup(server, &mut admin, id, false).await.unwrap();
-    server
-        .in_one_transaction(live, &statements.unwrap())
-        .await
-        .unwrap();
+    server.in_one_transaction(live, &statements.unwrap()).await.unwrap();
     drop(admin);
     personal::enable(server, &read_only).await.unwrap();
-    provision::create_database(server, &tenant.spec, true)
-        .await
-        .unwrap();
-    postgres
-        .migrate(&tenant, "V002__ward", "CREATE TABLE ward ();")
-        .await
-        .unwrap();
+    provision::create_database(server, &tenant.spec, true).await.unwrap();
+    postgres.migrate(&tenant, "V002__ward", "CREATE TABLE ward ();").await.unwrap();
     assert_eq!(backup::schema_of(server, live).await.unwrap().0, 2);
     assert!(!can_connect(live).await);
-    assert_eq!(
-        admission::all(server).await.unwrap(),
-        BTreeMap::from([(id.clone(), false)])
-    );
-    assert_eq!(
-        code(postgres.log_in(&tenant.login(), "wrong", live).await),
-        "28P01"
-    );
+    assert_eq!(admission::all(server).await.unwrap(), BTreeMap::from([(id.clone(), false)]));
+    assert_eq!(code(postgres.log_in(&tenant.login(), "wrong", live).await), "28P01");
 
     for (is_open, digit) in [(false, 1), (true, 2)] {
         assert_eq!(admission::set(server, id, is_open).await.unwrap(), is_open);
@@ -211,10 +177,7 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
         ];
         swap.extend(admission::copy_statements(server, id, live, &new).await.unwrap());
         server.in_one_transaction("postgres", &swap).await.unwrap();
-        assert_eq!(
-            [can_connect(live).await, can_connect(&old).await],
-            [is_open, false]
-        );
+        assert_eq!([can_connect(live).await, can_connect(&old).await], [is_open, false]);
         migrator::open(server, id).await.unwrap();
     }
 
@@ -238,9 +201,7 @@ async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dro
     }
     // REASSIGN OWNED would give the tenant this database.
     let personal_role = login.role.as_str();
-    postgres
-        .as_operator(&format!("CREATE DATABASE copy OWNER {personal_role}"))
-        .await;
+    postgres.as_operator(&format!("CREATE DATABASE copy OWNER {personal_role}")).await;
     expiring::disable(server, &login.role, 0).await.unwrap();
     let role = personal::all(server).await.unwrap().remove(0);
     let error = personal::remove(server, &role).await.unwrap_err();
@@ -250,9 +211,7 @@ async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dro
 
     provision::drop_database(server, id).await.unwrap();
     postgres
-        .as_operator(&format!(
-            "CREATE TABLE public.kept (); ALTER TABLE public.kept OWNER TO {id}_ddl"
-        ))
+        .as_operator(&format!("CREATE TABLE public.kept (); ALTER TABLE public.kept OWNER TO {id}_ddl"))
         .await;
     assert_eq!(code(tenant_roles::remove(server, id).await), "OWNS");
     postgres.as_operator("DROP TABLE public.kept").await;
@@ -267,10 +226,7 @@ async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dro
 async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothing() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (first, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
-    let (id, change) = (
-        &tenant.spec.id,
-        ["CREATE ROLE passing", "DROP ROLE passing"].map(str::to_owned),
-    );
+    let (id, change) = (&tenant.spec.id, ["CREATE ROLE passing", "DROP ROLE passing"].map(str::to_owned));
     let agent = async || {
         let server = Server::measure(first.connector().clone()).await;
         server.unwrap().shared_as(CLUSTER, GROUP)
@@ -317,10 +273,7 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
 
     // However busy it was, an idle agent holds few connections.
     let busy = |server: Server| async move {
-        sqlx::query("SELECT pg_sleep(0.2)")
-            .execute(&server)
-            .await
-            .unwrap();
+        sqlx::query("SELECT pg_sleep(0.2)").execute(&server).await.unwrap();
     };
     futures::future::join_all((0..12).map(|n| busy([third.clone(), third.observer()][n % 2].clone()))).await;
     drop((spared, second, unshared));
@@ -329,17 +282,9 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     let count = format!("SELECT count(*)::text FROM pg_stat_activity WHERE usename = '{ADMIN}'");
     until(async || run(&mut operator, &count).await.unwrap() == ["4"]).await;
 
-    postgres
-        .as_operator("ALTER SYSTEM SET default_transaction_read_only = on")
-        .await;
+    postgres.as_operator("ALTER SYSTEM SET default_transaction_read_only = on").await;
     postgres.as_operator("SELECT pg_reload_conf()::text").await;
-    until(async || {
-        third_lock
-            .check()
-            .await
-            .is_err_and(|error| error.code() == READ_ONLY)
-    })
-    .await;
+    until(async || third_lock.check().await.is_err_and(|error| error.code() == READ_ONLY)).await;
     drop(third_lock);
     assert_eq!(code(third.control("postgres").await), NOT_PRIMARY);
     assert_eq!(code(Lock::take(&third, 7).await), READ_ONLY);
@@ -348,32 +293,21 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
 #[tokio::test]
 async fn the_schema_public_is_taken_over_from_a_providers_role() {
     let postgres = Postgres::start(Account::Ordinary).await;
-    postgres
-        .as_operator("CREATE ROLE azure_pg_admin; ALTER DATABASE template0 ALLOW_CONNECTIONS true")
-        .await;
+    postgres.as_operator("CREATE ROLE azure_pg_admin; ALTER DATABASE template0 ALLOW_CONNECTIONS true").await;
     let mut template = postgres.operator.control("template0").await.unwrap();
     let give = "ALTER SCHEMA public OWNER TO azure_pg_admin; GRANT ALL ON SCHEMA public TO PUBLIC";
     run(&mut template, give).await.unwrap();
     drop(template);
     let (server, first) = (&postgres.server, spec(TenantId::from_random(1)));
     let verifier = reeve_database::scram::verifier("unused");
-    tenant_roles::create(server, &first, Slot::A, &verifier)
-        .await
-        .unwrap();
-    let error = provision::create_database(server, &first, false)
-        .await
-        .unwrap_err();
+    tenant_roles::create(server, &first, Slot::A, &verifier).await.unwrap();
+    let error = provision::create_database(server, &first, false).await.unwrap_err();
     assert!(error.to_string().contains("owns the schema public"), "{error}");
 
-    postgres
-        .as_operator(&format!("GRANT azure_pg_admin TO {ADMIN}"))
-        .await;
+    postgres.as_operator(&format!("GRANT azure_pg_admin TO {ADMIN}")).await;
     provision::create_database(server, &first, false).await.unwrap();
     let mut session = postgres.application(&postgres.tenant_with_patient().await).await;
-    assert_eq!(
-        run(&mut session, "SELECT name FROM patient").await.unwrap(),
-        ["Lan"]
-    );
+    assert_eq!(run(&mut session, "SELECT name FROM patient").await.unwrap(), ["Lan"]);
     assert_eq!(code(run(&mut session, "CREATE TABLE own ()").await), "42501");
 }
 

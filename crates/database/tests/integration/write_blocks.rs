@@ -8,19 +8,14 @@ use crate::fixture::{Postgres, refusal, run};
 
 const INSERT: &str = "INSERT INTO patient (name) VALUES ('Mai')";
 
-as_both_accounts!(
-    limits_and_quotas_are_applied,
-    a_freeze_refuses_writes_and_finds_the_rest
-);
+as_both_accounts!(limits_and_quotas_are_applied, a_freeze_refuses_writes_and_finds_the_rest);
 
 async fn limits_and_quotas_are_applied(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let id = &tenant.spec.id;
     let mut session = postgres.application(&tenant).await;
     limits::apply(server, id, Change::Connections(1)).await.unwrap();
-    let second = postgres
-        .log_in(&tenant.login(), &tenant.password, id.as_str())
-        .await;
+    let second = postgres.log_in(&tenant.login(), &tenant.password, id.as_str()).await;
     assert!(second.unwrap_err().is_full());
 
     let blocked = limits::apply(server, id, Change::Block).await;
@@ -39,25 +34,14 @@ async fn a_freeze_refuses_writes_and_finds_the_rest(postgres: &Postgres) {
         return;
     };
     for statement in [refuse_ddl, freeze::refuse_writes()] {
-        server
-            .execute_ending_blockers(tenant.database(), &[statement])
-            .await
-            .unwrap();
+        server.execute_ending_blockers(tenant.database(), &[statement]).await.unwrap();
     }
     let mut session = postgres.application(&tenant).await;
     assert_eq!(refusal(&mut session, INSERT).await, "25006");
     let mut admin = server.control(tenant.database()).await.unwrap();
     assert!(freeze::changes(&mut admin).await.unwrap().is_empty());
-    run(&mut session, "SELECT nextval('patient_id_seq')::text")
-        .await
-        .unwrap();
-    assert_eq!(
-        freeze::changes(&mut admin).await.unwrap(),
-        ["sequence public.patient_id_seq changed"]
-    );
-    server
-        .execute_ending_blockers(tenant.database(), &[freeze::remove()])
-        .await
-        .unwrap();
+    run(&mut session, "SELECT nextval('patient_id_seq')::text").await.unwrap();
+    assert_eq!(freeze::changes(&mut admin).await.unwrap(), ["sequence public.patient_id_seq changed"]);
+    server.execute_ending_blockers(tenant.database(), &[freeze::remove()]).await.unwrap();
     run(&mut session, INSERT).await.unwrap();
 }

@@ -117,10 +117,7 @@ impl Approval {
     }
 
     fn change(&self) -> Change {
-        Change {
-            tenant: self.request.tenant.clone(),
-            ..Change::of(format!("approval/{}", self.request.id))
-        }
+        Change { tenant: self.request.tenant.clone(), ..Change::of(format!("approval/{}", self.request.id)) }
     }
 }
 
@@ -215,11 +212,7 @@ pub(super) fn decide(state: &mut State, at: Stamp, actor: &str, order: Decide) -
         identity::profile::check_other_person(state, actor, &approval.requester)?;
         approval.expires = at.plus_millis(APPROVED_MS);
     }
-    approval.status = if order.approve {
-        Status::Approved
-    } else {
-        Status::Rejected
-    };
+    approval.status = if order.approve { Status::Approved } else { Status::Rejected };
     approval.decider = actor.to_owned();
     approval.reason = order.reason;
     Ok(store(state, approval))
@@ -231,10 +224,7 @@ fn check_second_person(state: &State, approver: &str, requester: &str) -> Result
         "you cannot approve your own request"
     } else if tokens.contains_key(approver) {
         "an API token cannot approve"
-    } else if tokens
-        .get(requester)
-        .is_some_and(|token| token.creator == approver)
-    {
+    } else if tokens.get(requester).is_some_and(|token| token.creator == approver) {
         "you created the API token that made this request"
     } else if identity::creators(state, approver).contains(requester) {
         "the requester enrolled your identity, directly or through others"

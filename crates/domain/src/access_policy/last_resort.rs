@@ -18,10 +18,7 @@ pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
 /// Whether this principal may read and change policies whatever they say: the only enrolled admin, or one who was just
 /// recovered with the root key.
 pub fn is_last_resort(state: &State, principal: &str, now: Stamp) -> bool {
-    let admins = state
-        .principals
-        .values()
-        .filter(|known| known.role == Role::Admin && !known.revoked);
+    let admins = state.principals.values().filter(|known| known.role == Role::Admin && !known.revoked);
     let mut admins = admins.filter(|known| identity::is_enrolled(state, &known.id));
     let is_only = admins.next().is_some_and(|first| first.id == principal) && admins.next().is_none();
     let recovered = state.policies.recovered.get(principal);

@@ -131,11 +131,7 @@ fn store(state: &mut State, at: Stamp, actor: &str, name: Name, text: String) ->
     if documents.get(&name).is_some_and(|known| known.text == text) {
         return Ok(Change::none());
     }
-    let document = Document {
-        text,
-        author: actor.to_owned(),
-        updated: at,
-    };
+    let document = Document { text, author: actor.to_owned(), updated: at };
     documents.insert(name.clone(), Arc::new(document));
     if documents.len() > POLICIES_MAX {
         let why = format!("there are {POLICIES_MAX} policies already; put several rules into one");

@@ -43,10 +43,7 @@ impl Resource {
             return known.clone();
         }
         let Some(gone) = deleted::get(state, id) else {
-            return Resource {
-                slug: id.to_string(),
-                ..Resource::default()
-            };
+            return Resource { slug: id.to_string(), ..Resource::default() };
         };
         let group = state.groups.get(&gone.group);
         let region = group.map(|group| &group.region).or(gone.profile.regions.first());

@@ -43,9 +43,7 @@ const TEST_SUBJECT: &str = "alerts";
 pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -> Result<Change, Refusal> {
     check(&order.note)?;
     let known = state.alerts.get(&order.alert);
-    let mut alert = known
-        .ok_or_else(|| Refusal::AlertNotFound(order.alert.to_string()))?
-        .clone();
+    let mut alert = known.ok_or_else(|| Refusal::AlertNotFound(order.alert.to_string()))?.clone();
     if !alert.is_open() {
         return Err(Refusal::WrongState {
             tenant: alert.subject,
@@ -59,11 +57,8 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
         (Some(known), false) if is_same(known) => return Ok(Change::none()),
         _ => {}
     }
-    alert.acknowledged = (!order.undo).then(|| AlertAcknowledgement {
-        by: by.to_owned(),
-        at,
-        note: order.note,
-    });
+    alert.acknowledged =
+        (!order.undo).then(|| AlertAcknowledgement { by: by.to_owned(), at, note: order.note });
     alert.modified = state.revision.next();
     state.alerts.insert(order.alert.clone(), alert);
     Ok(Change::of(format!("alert/{}", order.alert)))
@@ -74,9 +69,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
     check(&order.note)?;
     let id = id(Kind::Test, TEST_SUBJECT);
     if state.alerts.get(&id).is_some_and(super::Alert::is_open) {
-        return Err(Refusal::AlreadyExists(format!(
-            "the test {id}, which is over within a minute,"
-        )));
+        return Err(Refusal::AlreadyExists(format!("the test {id}, which is over within a minute,")));
     }
     raise(
         state,

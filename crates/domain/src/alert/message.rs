@@ -51,10 +51,7 @@ impl Names {
 
     /// Such as ", including bach-mai, viet-duc". Empty if only the first tenant is known.
     fn others(&self) -> String {
-        let others = self
-            .all
-            .iter()
-            .filter(|one| Some(&one.id) != self.tenant.as_ref());
+        let others = self.all.iter().filter(|one| Some(&one.id) != self.tenant.as_ref());
         let names: Vec<&str> = others
             .map(|one| one.slug.as_ref().map_or(one.id.as_str(), Slug::as_str))
             .take(OTHERS_MAX)
@@ -325,21 +322,13 @@ impl<'a> Item<'a> {
         };
         let (id, rest) = text.split_once(' ').unwrap_or((text, ""));
         match TenantId::parse(id.trim_end_matches(':')) {
-            Ok(tenant) => Item {
-                object,
-                tenant: Some(tenant),
-                rest,
-            },
+            Ok(tenant) => Item { object, tenant: Some(tenant), rest },
             Err(_) => Item::without_tenant(whole),
         }
     }
 
     fn without_tenant(rest: &'a str) -> Item<'a> {
-        Item {
-            object: "",
-            tenant: None,
-            rest,
-        }
+        Item { object: "", tenant: None, rest }
     }
 }
 
@@ -370,10 +359,7 @@ fn explain(label: &str) -> &str {
 /// One line with a capital letter and a full stop. An agent's error may have several lines.
 fn sentence(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    let mut line = words
-        .filter(|word| !word.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ");
+    let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
     if let Some(first) = line.get_mut(..1) {
         first.make_ascii_uppercase();
     }

@@ -66,16 +66,10 @@ impl ReportAlerts {
 /// worse is told of again, and nobody looks after that yet.
 pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Change, Refusal> {
     let open = state.alerts.values().filter(|alert| alert.is_open()).count();
-    for (field, got) in [
-        ("raised", open + order.raised.len()),
-        ("resolved", order.resolved.len()),
-    ] {
+    for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
         if got > 2 * OPEN_MAX {
             let max = 2 * OPEN_MAX;
-            return Err(Refusal::field(
-                field,
-                format!("makes {got}; at most {max} are allowed"),
-            ));
+            return Err(Refusal::field(field, format!("makes {got}; at most {max} are allowed")));
         }
     }
     let mut happened = false;
@@ -196,10 +190,7 @@ pub fn mark_delivered(state: &mut State, order: MarkDelivered) -> Result<Change,
         let why = format!("is {}; the State is at {}", order.through, state.revision);
         return Err(Refusal::field("through", why));
     }
-    if state
-        .alerts_told
-        .is_some_and(|delivered_through| delivered_through >= order.through)
-    {
+    if state.alerts_told.is_some_and(|delivered_through| delivered_through >= order.through) {
         return Ok(Change::none());
     }
     state.alerts_told = Some(order.through);

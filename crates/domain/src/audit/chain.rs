@@ -61,20 +61,12 @@ pub struct Verifier {
 impl Verifier {
     /// Begins at the first record of a shard.
     pub fn new(shard: &str) -> Verifier {
-        Verifier {
-            shard: shard.to_owned(),
-            head: Head::default(),
-            stamp: Stamp(0),
-            revision: Revision(0),
-        }
+        Verifier { shard: shard.to_owned(), head: Head::default(), stamp: Stamp(0), revision: Revision(0) }
     }
 
     /// Begins after a head, which is taken as it is.
     pub fn after(shard: &str, head: Head) -> Verifier {
-        Verifier {
-            head,
-            ..Verifier::new(shard)
-        }
+        Verifier { head, ..Verifier::new(shard) }
     }
 
     /// Checks the next record and gives back what it says.
@@ -82,18 +74,10 @@ impl Verifier {
         let shard = self.shard.clone();
         let expected = self.head.sequence.saturating_add(1);
         if record.sequence != expected || record.shard != shard {
-            return Err(ChainBreak::Gap {
-                shard,
-                expected,
-                got: record.sequence,
-            });
+            return Err(ChainBreak::Gap { shard, expected, got: record.sequence });
         }
         let sequence = record.sequence;
-        let changed = |what| ChainBreak::Changed {
-            shard: shard.clone(),
-            sequence,
-            what,
-        };
+        let changed = |what| ChainBreak::Changed { shard: shard.clone(), sequence, what };
         if record::leaf(&record.canonical) != record.leaf {
             return Err(changed("leaf hash"));
         }
@@ -116,10 +100,7 @@ impl Verifier {
             return Err(changed("time"));
         }
         (self.stamp, self.revision) = (shown.stamp, shown.revision);
-        self.head = Head {
-            sequence,
-            chain: record.chain,
-        };
+        self.head = Head { sequence, chain: record.chain };
         Ok(shown)
     }
 

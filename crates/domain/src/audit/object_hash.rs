@@ -25,11 +25,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let is_about_auditing =
         [crate::audit_store::RESOURCE, crate::checkpoint::RESOURCE].contains(&change.resource.as_str());
     if is_about_auditing && !(state.audit_regions.is_empty() && state.audit_verification.is_empty()) {
-        let stores = (
-            &state.audit_store,
-            &state.audit_regions,
-            &state.audit_verification,
-        );
+        let stores = (&state.audit_store, &state.audit_regions, &state.audit_verification);
         return digest::of(&(&change.resource, stores, &state.checkpoints));
     }
     if change.resource == crate::audit_store::RESOURCE {
@@ -42,11 +38,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         };
     }
     if change.resource == crate::ca::RESOURCE {
-        return digest::of(&(
-            &change.resource,
-            &state.cluster.root_ca_pem,
-            &state.cluster.issuing_chain_pem,
-        ));
+        return digest::of(&(&change.resource, &state.cluster.root_ca_pem, &state.cluster.issuing_chain_pem));
     }
     if change.resource == crate::checkpoint::RESOURCE {
         return digest::of(&(&change.resource, &state.checkpoints));
@@ -61,17 +53,11 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     }
     if let Some(name) = change.resource.strip_prefix("policy/") {
         let name = Name::parse(name).ok();
-        return digest::of(&(
-            &change.resource,
-            name.and_then(|name| state.policies.documents.get(&name)),
-        ));
+        return digest::of(&(&change.resource, name.and_then(|name| state.policies.documents.get(&name))));
     }
     if let Some(id) = change.resource.strip_prefix("approval/") {
         let id = crate::ids::ApprovalId::parse(id).ok();
-        return digest::of(&(
-            &change.resource,
-            id.and_then(|id| state.policies.approvals.get(&id)),
-        ));
+        return digest::of(&(&change.resource, id.and_then(|id| state.policies.approvals.get(&id))));
     }
     if let Some(evacuation) = relocation::evacuation::of_resource(state, &change.resource) {
         return digest::of(&(&change.resource, evacuation));
@@ -85,12 +71,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
             return digest::of(&(&change.resource, &state.store_checks, &state.store_copies));
         }
         let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
-        return digest::of(&(
-            &change.resource,
-            &state.backup_stores,
-            state.backup_policy,
-            catalog,
-        ));
+        return digest::of(&(&change.resource, &state.backup_stores, state.backup_policy, catalog));
     }
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));
@@ -126,21 +107,10 @@ fn of_rows(state: &State, change: &Change) -> Hash {
     let operation = change.operation.as_ref().and_then(|id| state.operations.get(id));
     let group = change.group.as_ref().and_then(|name| state.groups.get(name));
     let tenant = tenant.map(|tenant| ByteArray::new(of_row(tenant)));
-    let config = change
-        .group
-        .as_ref()
-        .and_then(|name| state.group_configs.get(name));
+    let config = change.group.as_ref().and_then(|name| state.group_configs.get(name));
     let locale = change.tenant.as_ref().and_then(|id| state.locales.get(id));
     if let Some(replication) = change.group.as_ref().and_then(|name| state.replication.get(name)) {
-        return digest::of(&(
-            &change.resource,
-            tenant,
-            operation,
-            group,
-            config,
-            locale,
-            replication,
-        ));
+        return digest::of(&(&change.resource, tenant, operation, group, config, locale, replication));
     }
     if config.is_some() || locale.is_some() {
         return digest::of(&(&change.resource, tenant, operation, group, config, locale));

@@ -87,18 +87,9 @@ pub fn append(head: &mut Head, mut shown: RecordFields) -> Record {
     let canonical = canonical::encode(&shown);
     let leaf = leaf(&canonical);
     let chain = chain(&head.chain, &leaf);
-    let record = Record {
-        shard: shown.shard,
-        sequence: shown.sequence,
-        canonical,
-        leaf,
-        previous: head.chain,
-        chain,
-    };
-    *head = Head {
-        sequence: record.sequence,
-        chain,
-    };
+    let record =
+        Record { shard: shown.shard, sequence: shown.sequence, canonical, leaf, previous: head.chain, chain };
+    *head = Head { sequence: record.sequence, chain };
     record
 }
 

@@ -32,18 +32,11 @@ mod tests {
         assert_eq!(summary_of(0, 5), "");
         assert_eq!(summary_of(3, 1), "x; x; x");
         assert_eq!(summary_of(1, BYTES_MAX).len(), BYTES_MAX);
-        assert_eq!(
-            summary_of(2, BYTES_MAX),
-            format!("{}; 1 more", "x".repeat(BYTES_MAX))
-        );
+        assert_eq!(summary_of(2, BYTES_MAX), format!("{}; 1 more", "x".repeat(BYTES_MAX)));
         assert_eq!(summary_of(3, BYTES_MAX + 1), "3 more");
         // 800 words of 3 bytes, each but the first behind 2 more.
         let summary = summary_of(900, 3);
-        assert!(
-            summary.ends_with("xxx; 100 more"),
-            "{}",
-            &summary[summary.len() - 20..]
-        );
+        assert!(summary.ends_with("xxx; 100 more"), "{}", &summary[summary.len() - 20..]);
         assert_eq!(summary.matches("xxx").count(), 800);
     }
 }

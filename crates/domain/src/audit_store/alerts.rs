@@ -99,11 +99,7 @@ pub fn evaluate(
                 evaluation.cannot_tell(kind, name);
             }
             match liveness.hears(&member.name, now) {
-                true => evaluation.say(
-                    Kind::AuditLogSilent,
-                    name,
-                    "its agent sends heartbeats".to_owned(),
-                ),
+                true => evaluation.say(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
                 false => evaluation.cannot_tell(Kind::AuditLogSilent, name),
             }
             continue;

@@ -62,14 +62,7 @@ impl PartName {
     pub fn parse(object: &str) -> Option<PartName> {
         let mut folders = object.rsplit('/');
         let mut fields = folders.next()?.strip_suffix(".v1")?.splitn(3, '_');
-        let mut time = || {
-            fields
-                .next()
-                .filter(|text| text.len() == 13)?
-                .parse()
-                .ok()
-                .map(Stamp)
-        };
+        let mut time = || fields.next().filter(|text| text.len() == 13)?.parse().ok().map(Stamp);
         let (last, first) = (time()?, time()?);
         let name = PartName {
             last,

@@ -51,18 +51,13 @@ pub struct UsedStore {
 
 impl UsedStore {
     pub fn of(store: &Store) -> UsedStore {
-        UsedStore {
-            name: store.name.clone(),
-            url: store.url.clone(),
-        }
+        UsedStore { name: store.name.clone(), url: store.url.clone() }
     }
 
     /// The backup store at its URL, which may have been removed, or added again under another name.
     pub fn find<'a>(&self, state: &'a State) -> Option<&'a Store> {
         let named = state.backup_stores.get(&self.name).into_iter();
-        named
-            .chain(state.backup_stores.values())
-            .find(|store| store.url == self.url)
+        named.chain(state.backup_stores.values()).find(|store| store.url == self.url)
     }
 }
 
@@ -139,14 +134,8 @@ impl Settings {
     /// Returns whether anything has changed.
     pub(crate) fn apply(&self, state: &mut State, at: Stamp) -> Result<bool, Refusal> {
         let before = (state.audit_regions.clone(), state.audit_verification.clone());
-        if self
-            .verify_every_ms
-            .is_some_and(|ms| !verification::EVERY_MS.contains(&ms))
-        {
-            return Err(Refusal::field(
-                "verify_every",
-                "must be from one second to 90 days",
-            ));
+        if self.verify_every_ms.is_some_and(|ms| !verification::EVERY_MS.contains(&ms)) {
+            return Err(Refusal::field("verify_every", "must be from one second to 90 days"));
         }
         if let Some(region) = &self.clear_region {
             regional::clear(state, at, region)?;
@@ -167,10 +156,8 @@ impl Settings {
         let parts = [
             (self.clear_region.as_ref()).map(|region| format!("region {region} uses the fleet's store")),
             (self.regional_store.as_ref()).map(|store| format!("store {store} keeps its region's records")),
-            self.verify_every_ms
-                .map(|ms| format!("verify every {} s", ms / 1_000)),
-            self.accept_problems
-                .then(|| "the last verification's problems are accepted".to_owned()),
+            self.verify_every_ms.map(|ms| format!("verify every {} s", ms / 1_000)),
+            self.accept_problems.then(|| "the last verification's problems are accepted".to_owned()),
         ];
         parts.into_iter().flatten()
     }
@@ -187,11 +174,7 @@ impl Order {
             }
             Order::Heads(heads) => {
                 for (member, head) in heads {
-                    if known
-                        .members
-                        .get(&member)
-                        .is_none_or(|old| old.entry < head.entry)
-                    {
+                    if known.members.get(&member).is_none_or(|old| old.entry < head.entry) {
                         known.members.insert(member, head);
                     }
                 }

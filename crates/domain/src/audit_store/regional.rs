@@ -59,29 +59,19 @@ impl Regions {
 pub(super) fn assign(state: &mut State, at: Stamp, name: &Name) -> Result<(), Refusal> {
     let refused = |why: String| Refusal::field("regional_store", why);
     let store = state.backup_stores.get(name).cloned();
-    let store = store.ok_or_else(|| {
-        refused(format!(
-            "there is no store {name}; `reeve backup store ls` lists them"
-        ))
-    })?;
+    let store = store
+        .ok_or_else(|| refused(format!("there is no store {name}; `reeve backup store ls` lists them")))?;
     if state.store_copies.contains_key(name) {
-        return Err(refused(format!(
-            "store {name} is a copy of another; name one that is not"
-        )));
+        return Err(refused(format!("store {name} is a copy of another; name one that is not")));
     }
-    state
-        .audit_regions
-        .set(&store.region, Some(UsedStore::of(&store)), at);
+    state.audit_regions.set(&store.region, Some(UsedStore::of(&store)), at);
     Ok(())
 }
 
 /// Lets a region's records go to the fleet's store again.
 pub(super) fn clear(state: &mut State, at: Stamp, region: &Name) -> Result<(), Refusal> {
     if !state.regions.contains_key(region) {
-        return Err(Refusal::field(
-            "clear_region",
-            format!("there is no region {region}"),
-        ));
+        return Err(Refusal::field("clear_region", format!("there is no region {region}")));
     }
     state.audit_regions.set(region, None, at);
     Ok(())
@@ -121,14 +111,7 @@ pub(crate) fn region_of<'a>(state: &'a State, group: &'a Group, member: &Name) -
 
 /// Every store that has been written to: the fleet's, the present one first, and then the regions'.
 pub fn all(state: &State) -> Vec<&UsedStore> {
-    distinct(
-        state
-            .audit_store
-            .used
-            .iter()
-            .rev()
-            .chain(&state.audit_regions.used),
-    )
+    distinct(state.audit_store.used.iter().rev().chain(&state.audit_regions.used))
 }
 
 /// The stores that may hold the records of a region's members. `None` is for a member that was removed.
@@ -143,10 +126,7 @@ pub(crate) fn written_since<'a>(state: &'a State, region: &Name, since: Stamp) -
     let earlier = assignments.partition_point(|assignment| assignment.since <= since);
     let in_force = &assignments[earlier.saturating_sub(1)..];
     let used_fleets = earlier == 0 || in_force.iter().any(|assignment| assignment.store.is_none());
-    let own = in_force
-        .iter()
-        .rev()
-        .filter_map(|assignment| assignment.store.as_ref());
+    let own = in_force.iter().rev().filter_map(|assignment| assignment.store.as_ref());
     let fleets = state.audit_store.used.iter().rev().filter(|_| used_fleets);
     distinct(own.filter(|store| known.has_used(&store.url)).chain(fleets))
 }

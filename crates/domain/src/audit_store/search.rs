@@ -95,9 +95,7 @@ impl Event {
     }
 
     fn session_owner(&self) -> Option<&str> {
-        self.resource
-            .strip_prefix("principal/")
-            .filter(|_| self.action.starts_with("session."))
+        self.resource.strip_prefix("principal/").filter(|_| self.action.starts_with("session."))
     }
 
     /// Adds the name and the address that its person has now.
@@ -112,29 +110,18 @@ impl Event {
     pub fn by(&self) -> &str {
         let person = profile::short_id(self.principal());
         let known = [person, &self.operation_id, &self.role, &self.member];
-        known
-            .into_iter()
-            .find(|name| !name.is_empty())
-            .unwrap_or_default()
+        known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
     }
 
     /// For people: the statement or else the resource, and the detail.
     pub fn details(&self) -> String {
-        let subject = if self.statement.is_empty() {
-            &self.resource
-        } else {
-            &self.statement
-        };
+        let subject = if self.statement.is_empty() { &self.resource } else { &self.statement };
         let is_tenant = subject.strip_prefix("tenant/") == Some(self.tenant_id.as_str());
         let user = format!("for user:{}", self.application_user);
         // A statement may reach a table through a view.
         let names_object = !self.statement.is_empty() && self.kind == "access";
         let parts = [
-            if self.application_user.is_empty() {
-                ""
-            } else {
-                user.as_str()
-            },
+            if self.application_user.is_empty() { "" } else { user.as_str() },
             if names_object { self.resource.as_str() } else { "" },
             if is_tenant { "" } else { subject.as_str() },
             &self.detail,
@@ -181,18 +168,8 @@ pub struct Filter {
 
 impl Filter {
     pub fn new(person: &str, action: &str, text: &str) -> Filter {
-        let plain = |text: &str| {
-            text.split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ")
-                .to_lowercase()
-        };
-        Filter {
-            person: plain(person),
-            action: plain(action),
-            text: plain(text),
-            ..Filter::default()
-        }
+        let plain = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        Filter { person: plain(person), action: plain(action), text: plain(text), ..Filter::default() }
     }
 
     pub fn matches(&self, event: &Event) -> bool {
@@ -210,10 +187,7 @@ impl Filter {
         if let Some(user) = self.person.strip_prefix("user:") {
             return !user.is_empty() && event.application_user.to_lowercase() == user;
         }
-        if self
-            .principals
-            .contains(event.session_owner().unwrap_or(&event.actor))
-        {
+        if self.principals.contains(event.session_owner().unwrap_or(&event.actor)) {
             return true;
         }
         let actor = event.actor.to_lowercase();
@@ -256,15 +230,7 @@ pub struct Hits {
 
 impl Hits {
     pub fn new(filter: Filter, since: Stamp, before: Key, size: usize) -> Hits {
-        Hits {
-            filter,
-            profiles: OrdMap::new(),
-            since,
-            before,
-            size,
-            events: BTreeMap::new(),
-            floor: None,
-        }
+        Hits { filter, profiles: OrdMap::new(), since, before, size, events: BTreeMap::new(), floor: None }
     }
 
     /// Sets the principals that the filter's person names, and the names to add to events.
@@ -295,11 +261,7 @@ impl Hits {
 
     /// Whether an event below this key could still be on the page.
     pub fn wants_below(&self, key: &Key) -> bool {
-        let oldest = self
-            .events
-            .keys()
-            .next()
-            .filter(|_| self.events.len() > self.size);
+        let oldest = self.events.keys().next().filter(|_| self.events.len() > self.size);
         *key > start_of(self.since) && self.floor.iter().chain(oldest).all(|bound| key > bound)
     }
 

@@ -19,13 +19,8 @@ pub fn may_report(state: &State, member: &Name, tenant: &TenantId) -> bool {
             .chain(catalog.kept.iter().map(|kept| &kept.group))
     });
     let stays = state.backups.values().flat_map(|catalog| &catalog.former);
-    let stays = stays
-        .filter(|stay| stay.database == *tenant)
-        .map(|stay| &stay.group);
-    let erased = state
-        .erasures
-        .values()
-        .filter(|erasure| erasure.ids.contains(tenant));
+    let stays = stays.filter(|stay| stay.database == *tenant).map(|stay| &stay.group);
+    let erased = state.erasures.values().filter(|erasure| erasure.ids.contains(tenant));
     let erased = erased.flat_map(|erasure| erasure.groups.keys());
     let ran_here = |operation: &Operation| {
         operation.steps.iter().any(|step| {

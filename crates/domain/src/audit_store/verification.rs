@@ -87,9 +87,7 @@ impl Verification {
 
     /// The problems that no admin has accepted.
     pub fn open_problems(&self) -> Option<&Problems> {
-        self.problems
-            .as_ref()
-            .filter(|problems| Some(problems.digest) != self.accepted)
+        self.problems.as_ref().filter(|problems| Some(problems.digest) != self.accepted)
     }
 
     pub(super) fn record(&mut self, attempt: Attempt, at: Stamp) {
@@ -112,16 +110,9 @@ impl Verification {
 impl Attempt {
     pub(super) fn summary(&self) -> String {
         let problems = self.problems.as_ref().map(Problems::summary);
-        let error = self
-            .error
-            .as_ref()
-            .map(|error| format!("not checked: {}", clip(error)));
+        let error = self.error.as_ref().map(|error| format!("not checked: {}", clip(error)));
         let parts: Vec<String> = problems.into_iter().chain(error).collect();
-        if parts.is_empty() {
-            "intact".to_owned()
-        } else {
-            parts.join("; ")
-        }
+        if parts.is_empty() { "intact".to_owned() } else { parts.join("; ") }
     }
 }
 

@@ -26,10 +26,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
             found.insert((Kind::BackupStoreMissing, region), vec![detail]);
         }
     }
-    let tenants = state
-        .tenants
-        .values()
-        .take_while(|_| !state.backup_stores.is_empty());
+    let tenants = state.tenants.values().take_while(|_| !state.backup_stores.is_empty());
     for tenant in tenants {
         let catalog = state.backups.get(&tenant.id);
         let mut add = |kind, why: &str| {
@@ -40,10 +37,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
             let failure = catalog.and_then(|catalog| catalog.backup_failure.as_ref());
             let obstacle = features::obstacle(state, &tenant.placement.group, Feature::Backups);
             let why = obstacle.as_ref().or(failure.map(|failure| &failure.error));
-            add(
-                Kind::BackupOverdue,
-                why.map_or("no backup has finished", String::as_str),
-            );
+            add(Kind::BackupOverdue, why.map_or("no backup has finished", String::as_str));
         }
         if let Some(error) = catalog.and_then(|catalog| catalog.drill.as_ref()?.error.as_ref()) {
             add(Kind::RestoreDrillFailed, error);
@@ -53,9 +47,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
         let details = found.entry((Kind::RestoreFailed, group)).or_default();
         details.push(format!("{tenant}: {}", failure.error));
     }
-    found
-        .into_iter()
-        .map(|((kind, subject), details)| (kind, subject, details))
+    found.into_iter().map(|((kind, subject), details)| (kind, subject, details))
 }
 
 /// The tenants whose last restore failed, each with the group that it is on or was deleted from.
@@ -74,10 +66,7 @@ pub fn failed_restores(state: &State, now: Stamp) -> impl Iterator<Item = (&Name
 /// How well a tenant is backed up, and why.
 pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, String) {
     if store::for_tenant(state, tenant).is_none() {
-        return (
-            Grade::Unknown,
-            "none of its regions has a backup store".to_owned(),
-        );
+        return (Grade::Unknown, "none of its regions has a backup store".to_owned());
     }
     if let Some(why) = features::obstacle(state, &tenant.placement.group, Feature::Backups) {
         return (Grade::Warning, why);
@@ -90,10 +79,7 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
                 Some(Load::Drilled(_)) => (Grade::Good, "restored in a drill"),
                 Some(Load::Failed(_)) => (Grade::Warning, "failed to load"),
             };
-            (
-                grade,
-                format!("last backup {}, {checked}", ago(latest.data_time, now)),
-            )
+            (grade, format!("last backup {}, {checked}", ago(latest.data_time, now)))
         }
         None => (Grade::Unknown, "no backup yet".to_owned()),
     };
@@ -124,11 +110,7 @@ pub(crate) fn health(state: &State, tenant: &Tenant, now: Stamp) -> (Grade, Stri
     }
     if let Some(failure) = catalog.and_then(|catalog| catalog.restore_failure.as_ref()) {
         grade = Grade::Warning;
-        text.push_str(&format!(
-            "; restore {} failed: {}",
-            ago(failure.at, now),
-            failure.error
-        ));
+        text.push_str(&format!("; restore {} failed: {}", ago(failure.at, now), failure.error));
     }
     (grade, text)
 }

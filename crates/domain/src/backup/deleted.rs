@@ -69,12 +69,7 @@ impl Profile {
         let tenant = state.tenant(id)?.clone();
         let slug = Claim::Slug(tenant.slug.clone());
         Ok(Profile {
-            claims: tenant
-                .claims
-                .iter()
-                .filter(|claim| **claim != slug)
-                .cloned()
-                .collect(),
+            claims: tenant.claims.iter().filter(|claim| **claim != slug).cloned().collect(),
             slug: tenant.slug,
             display_name: tenant.display_name,
             regions: tenant.regions,
@@ -215,9 +210,7 @@ pub(crate) fn delete_with_backup(
         Goal::ProveAbsence,
         Goal::Release,
     ];
-    let goals = goals
-        .into_iter()
-        .filter(|goal| drills || *goal != Goal::LoadDatabase);
+    let goals = goals.into_iter().filter(|goal| drills || *goal != Goal::LoadDatabase);
     let new = NewTask {
         id: order.operation,
         kind: operation::Kind::Offboard,
@@ -251,18 +244,9 @@ impl Workflow for FinalBackup {
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         self.take.ended(state, at, operation);
         if let Some(load) = operation.step(Goal::LoadDatabase).filter(|load| load.attempt > 0) {
-            verify::record(
-                state,
-                at,
-                operation,
-                &self.take.backup,
-                load.state == StepState::Done,
-            );
+            verify::record(state, at, operation, &self.take.backup, load.state == StepState::Done);
         }
-        if let Some(status) = self
-            .status
-            .filter(|_| operation.status == operation::Status::Undone)
-        {
+        if let Some(status) = self.status.filter(|_| operation.status == operation::Status::Undone) {
             // The tenant is there: this operation holds it.
             let _ = state.set_status(&operation.tenant, at, status);
         }
@@ -304,13 +288,7 @@ pub(super) fn undelete(
     let source = Source::of(super::find(state, &order.tenant, None)?);
     let create = Profile::of(state, &order.tenant)?.into_create(order.identity);
     let restore = restore::Restore::new(source, Purpose::Undelete(order.tenant));
-    restore::into_new_tenant(
-        state,
-        at,
-        actor,
-        create,
-        restore.accepting(order.accept_differences),
-    )
+    restore::into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
 }
 
 /// Gives an undeleted tenant the backups, the window, the policy, the hold, the status and the principals of the one that it was.
@@ -331,11 +309,7 @@ pub(super) fn inherit(
     })?;
     let (backups, stays, policy) = super::edit(state, former, |c| {
         c.restore_failure = None;
-        (
-            std::mem::take(&mut c.backups),
-            std::mem::take(&mut c.former),
-            c.policy,
-        )
+        (std::mem::take(&mut c.backups), std::mem::take(&mut c.former), c.policy)
     });
     super::edit(state, tenant, |catalog| {
         catalog.backups = backups;

@@ -58,10 +58,7 @@ fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     let mut due: Vec<&Tenant> = state.tenants.values().map(AsRef::as_ref).filter(is_due).collect();
     due.sort_by_key(|tenant| Reverse(tenant.created));
     for tenant in due {
-        let (count, group) = (
-            running.entry(region(tenant)).or_default(),
-            &tenant.placement.group,
-        );
+        let (count, group) = (running.entry(region(tenant)).or_default(), &tenant.placement.group);
         let is_older = store::for_tenant(state, tenant).is_some_and(|store| tenant.created < store.added);
         let has_capacity = match is_older {
             true => *count < OLDER_PER_REGION && *round.count(group, Kind::Backup) == 0,
@@ -87,11 +84,7 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let backing_up: BTreeSet<Version> = backing_up.map(version_of).collect();
 
     let mut candidates: BTreeMap<Version, Vec<(bool, u64, &Tenant)>> = BTreeMap::new();
-    for tenant in state
-        .tenants
-        .values()
-        .filter(|t| !covered.contains(&version_of(t)))
-    {
+    for tenant in state.tenants.values().filter(|t| !covered.contains(&version_of(t))) {
         let is_eligible = policy::of(state, &tenant.id).drill_every_ms > 0
             && now.millis_since(tenant.updated) >= SETTLED_MS
             && schedule::unprotected_since(state, tenant).is_some()
@@ -107,9 +100,7 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     }
     // One that has a backup of the version, and of those the smallest: every tenant has the same definitions.
     for (version, tenants) in candidates {
-        let best = tenants
-            .into_iter()
-            .min_by_key(|(needs_backup, bytes, _)| (*needs_backup, *bytes));
+        let best = tenants.into_iter().min_by_key(|(needs_backup, bytes, _)| (*needs_backup, *bytes));
         let (kind, tenant) = match best {
             Some((false, _, tenant)) => (Kind::Drill, tenant),
             Some((true, _, tenant)) if !backing_up.contains(&version) => (Kind::Backup, tenant),
@@ -122,15 +113,11 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
 /// The tenants for which an operation of this kind is open, or starts in this round. Those on a group that is down are
 /// left out, so that they do not hold up other groups.
 fn working<'a>(state: &'a State, round: &Round<'_>, kind: Kind) -> Vec<&'a Tenant> {
-    let open = state
-        .open_operations()
-        .filter(|o| o.kind == kind && o.status != Status::Stuck);
+    let open = state.open_operations().filter(|o| o.kind == kind && o.status != Status::Stuck);
     let starting = round.due.iter().filter(|due| due.kind == kind);
     let ids = open.map(|o| &o.tenant).chain(starting.map(|due| &due.tenant));
     let tenants = ids.filter_map(|id| state.tenants.get(id).map(AsRef::as_ref));
-    tenants
-        .filter(|tenant| round.is_usable(&tenant.placement.group))
-        .collect()
+    tenants.filter(|tenant| round.is_usable(&tenant.placement.group)).collect()
 }
 
 fn may_start(state: &State, tenant: &Tenant, now: Stamp) -> bool {

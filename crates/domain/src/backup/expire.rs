@@ -49,10 +49,7 @@ pub struct Expire {
 /// The backups that open operations read or write.
 pub(super) fn in_use(state: &State) -> BTreeSet<&BackupId> {
     let users = state.open_operations().filter(|o| o.kind != Kind::Expire);
-    users
-        .flat_map(Operation::backups)
-        .map(|backup| &backup.id)
-        .collect()
+    users.flat_map(Operation::backups).map(|backup| &backup.id).collect()
 }
 
 /// A tenant's backups that may be deleted now.
@@ -62,10 +59,7 @@ pub(super) fn expired_backups<'a>(
     in_use: &BTreeSet<&BackupId>,
     now: Stamp,
 ) -> Vec<&'a BackupRef> {
-    let catalog = state
-        .backups
-        .get(tenant)
-        .filter(|_| !policy::is_held(state, tenant));
+    let catalog = state.backups.get(tenant).filter(|_| !policy::is_held(state, tenant));
     let Some(catalog) = catalog else {
         return Vec::new();
     };
@@ -78,11 +72,7 @@ pub(super) fn expired_backups<'a>(
     // While backups fail, the store is unlikely to accept a deletion.
     let can_clean = catalog.backup_failure.is_none() || catalog.deleted.is_some();
     let incomplete = catalog.incomplete.iter().filter(|_| can_clean);
-    expired
-        .chain(incomplete)
-        .filter(|backup| !in_use.contains(&backup.id))
-        .take(AT_ONCE_MAX)
-        .collect()
+    expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()
 }
 
 /// A tenant's replaced databases that may be dropped now. One of them may be what an open restore brings back.
@@ -124,17 +114,10 @@ pub(super) fn discard(state: &mut State, at: Stamp, actor: &str, order: Discard)
     super::edit(state, &tenant.id, |catalog| {
         catalog.kept.iter_mut().for_each(|kept| kept.until = at);
     });
-    let Some(group) = expired_databases(state, &tenant.id, at)
-        .last()
-        .map(|k| k.group.clone())
-    else {
+    let Some(group) = expired_databases(state, &tenant.id, at).last().map(|k| k.group.clone()) else {
         return Err(tenant.wrong_state("it has no replaced database to discard"));
     };
-    let order = Start {
-        tenant: order.tenant,
-        operation: order.operation,
-        group,
-    };
+    let order = Start { tenant: order.tenant, operation: order.operation, group };
     open(state, at, actor, order, false)
 }
 
@@ -165,18 +148,10 @@ impl Expire {
         scheduled: bool,
     ) -> Result<Change, Refusal> {
         super::edit(state, &order.tenant, |catalog| {
-            for backup in catalog
-                .backups
-                .iter_mut()
-                .filter(|b| self.backups.contains(&b.at))
-            {
+            for backup in catalog.backups.iter_mut().filter(|b| self.backups.contains(&b.at)) {
                 backup.status = Status::Expiring;
             }
-            for kept in catalog
-                .kept
-                .iter_mut()
-                .filter(|k| self.databases.contains(&k.name))
-            {
+            for kept in catalog.kept.iter_mut().filter(|k| self.databases.contains(&k.name)) {
                 kept.dropping = true;
             }
         });
@@ -205,9 +180,7 @@ impl Workflow for Expire {
         super::edit(state, &operation.tenant, |catalog| {
             catalog.expiry_failure = catalog.failure_of(operation, at);
             if operation.status == operation::Status::Done {
-                catalog
-                    .backups
-                    .retain(|backup| !self.backups.contains(&backup.at));
+                catalog.backups.retain(|backup| !self.backups.contains(&backup.at));
                 catalog.incomplete.retain(|backup| !self.backups.contains(backup));
                 catalog.kept.retain(|kept| !self.databases.contains(&kept.name));
             }

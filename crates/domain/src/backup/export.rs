@@ -64,10 +64,7 @@ pub(super) fn start_masked(
     order: StartMasked,
 ) -> Result<Change, Refusal> {
     mask::check_supported(state, &order.start.tenant)?;
-    let export = Export {
-        masking: Some(order.mask.accept(state, &order.start.operation)),
-        is_draft: false,
-    };
+    let export = Export { masking: Some(order.mask.accept(state, &order.start.operation)), is_draft: false };
     open(state, at, actor, order.start, export)
 }
 
@@ -79,12 +76,7 @@ pub(super) fn start_draft(
 ) -> Result<Change, Refusal> {
     mask::check_supported(state, &order.start.tenant)?;
     let export = Export {
-        masking: order.rules.map(|rules| {
-            Box::new(Masking {
-                rules,
-                has_key: false,
-            })
-        }),
+        masking: order.rules.map(|rules| Box::new(Masking { rules, has_key: false })),
         is_draft: true,
     };
     open(state, at, actor, order.start, export)

@@ -34,15 +34,10 @@ pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
 pub(super) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
     // Replay stops only at a commit, and DROP DATABASE removes the files before its own. So the last time to restore
     // must be before an earlier commit: the one that disables the tenant's logins.
-    let deletion = state
-        .holder(&tenant.id)
-        .filter(|o| o.kind == operation::Kind::Offboard);
+    let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
     let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
     // A tenant that is given up with its lost group is not dropped, and is in the archive up to its end.
-    let is_lost = state
-        .groups
-        .get(&tenant.placement.group)
-        .is_some_and(|group| group.fenced);
+    let is_lost = state.groups.get(&tenant.placement.group).is_some_and(|group| group.fenced);
     let cut_off = cut_off.or((is_lost && tenant.has_database()).then_some(state.clock));
     let Some(cut_off) = cut_off.filter(|_| state.cluster.version >= version::RELEASE_0_2) else {
         return;

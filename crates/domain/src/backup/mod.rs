@@ -205,10 +205,7 @@ impl Catalog {
 
     /// The newest backup that lacks its key, unless a later one has been read. Earlier ones probably lack it too.
     fn without_key(&self) -> Option<&Backup> {
-        let newest = self
-            .backups
-            .iter()
-            .rfind(|backup| backup.protects() || backup.status == Status::NoKey);
+        let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
     }
 
@@ -239,10 +236,8 @@ impl Failure {
     /// Of an operation that has ended. `None` if it succeeded, or was stopped on purpose.
     fn of(operation: &Operation, at: Stamp) -> Option<Failure> {
         let was_stopped = [operation::CANCELLED, operation::PREEMPTED].contains(&operation.reason.as_str());
-        (operation.status == OperationStatus::Undone && !was_stopped).then(|| Failure {
-            at,
-            error: operation::clip(&operation.detail),
-        })
+        (operation.status == OperationStatus::Undone && !was_stopped)
+            .then(|| Failure { at, error: operation::clip(&operation.detail) })
     }
 }
 
@@ -305,15 +300,8 @@ pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(
     // Before the change, which may remove a store's last backup.
     if state.cluster.version >= crate::version::RELEASE_0_3 {
         for name in catalog.backups.iter().map(|backup| &backup.at.store) {
-            if let Some(store) = state
-                .backup_stores
-                .get(name)
-                .filter(|store| !store.has_held_backups)
-            {
-                let store = Store {
-                    has_held_backups: true,
-                    ..store.clone()
-                };
+            if let Some(store) = state.backup_stores.get(name).filter(|store| !store.has_held_backups) {
+                let store = Store { has_held_backups: true, ..store.clone() };
                 state.backup_stores.insert(name.clone(), store);
             }
         }

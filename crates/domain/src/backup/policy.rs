@@ -46,12 +46,7 @@ impl Default for Policy {
 impl Policy {
     /// The longest of its retention periods.
     pub fn span_ms(&self) -> u64 {
-        let periods = [
-            (self.daily, 1),
-            (self.weekly, 7),
-            (self.monthly, 31),
-            (self.yearly, 366),
-        ];
+        let periods = [(self.daily, 1), (self.weekly, 7), (self.monthly, 31), (self.yearly, 366)];
         let days = periods.map(|(count, days)| u64::from(count) * days);
         days.into_iter().max().unwrap_or_default().saturating_mul(DAY_MS)
     }
@@ -115,19 +110,12 @@ impl Update {
             ("drill_every_ms", self.drill_every_ms),
             ("keep_replaced_ms", self.keep_replaced_ms),
         ];
-        values
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
+        values.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 
     pub(super) fn summary(&self) -> String {
         let values = self.values().map(|(name, value)| format!("{name}={value}"));
-        let parts: Vec<String> = self
-            .reset
-            .then(|| "reset".to_owned())
-            .into_iter()
-            .chain(values)
-            .collect();
+        let parts: Vec<String> = self.reset.then(|| "reset".to_owned()).into_iter().chain(values).collect();
         parts.join(" ")
     }
 
@@ -209,10 +197,7 @@ pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change,
     });
     let mut change = Change::tenant(id);
     for operation in destructive.map(|o| o.id.clone()).collect::<Vec<OperationId>>() {
-        let cancel = Cancel {
-            operation,
-            reason: "its tenant was put under a legal hold".to_owned(),
-        };
+        let cancel = Cancel { operation, reason: "its tenant was put under a legal hold".to_owned() };
         // A deletion that is past its final backup goes on, and the hold protects the backups.
         if let Ok(cancelled) = operation::cancel(state, at, cancel) {
             change.operation = cancelled.operation.or(change.operation);

@@ -32,10 +32,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         tenant: order.tenant,
         operation: order.operation,
     };
-    let expire = Expire {
-        backups: vec![backup.at.clone()],
-        databases: Vec::new(),
-    };
+    let expire = Expire { backups: vec![backup.at.clone()], databases: Vec::new() };
     expire.start(state, at, actor, start, false)
 }
 
@@ -54,10 +51,7 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     let next = if policy::is_held(state, &order.tenant) {
         "it is under a legal hold; lift that first".to_owned()
     } else if let Some(user) = user {
-        format!(
-            "operation {} is using backup {id}; wait for that, or cancel it",
-            user.id
-        )
+        format!("operation {} is using backup {id}; wait for that, or cancel it", user.id)
     } else if is_only && !order.force {
         format!("{id} is its only usable backup; --force removes it anyway")
     } else if backup.protects() && guard::is_damaged(state, &order.tenant) && !order.force {
@@ -65,15 +59,8 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     } else {
         return Ok(backup);
     };
-    let status = state
-        .tenants
-        .get(&order.tenant)
-        .map(|tenant| tenant.status.as_str());
-    Err(Refusal::WrongState {
-        tenant: slug.to_string(),
-        state: status.unwrap_or("deleted").to_owned(),
-        next,
-    })
+    let status = state.tenants.get(&order.tenant).map(|tenant| tenant.status.as_str());
+    Err(Refusal::WrongState { tenant: slug.to_string(), state: status.unwrap_or("deleted").to_owned(), next })
 }
 
 /// The group whose primary deletes the objects: one in the store's region, or else the tenant's own.

@@ -229,13 +229,7 @@ pub(crate) fn clone_tenant(
     order: CloneTenant,
     masking: Option<Box<Masking>>,
 ) -> Result<Change, Refusal> {
-    let source = Source::at(
-        state,
-        at,
-        &order.original,
-        &order.point,
-        &order.identity.operation,
-    )?;
+    let source = Source::at(state, at, &order.original, &order.point, &order.identity.operation)?;
     let mut profile = Profile {
         display_name: order.slug.to_string(),
         slug: order.slug,
@@ -247,17 +241,8 @@ pub(crate) fn clone_tenant(
         profile.labels.clear();
     }
     let create = profile.into_create(order.identity);
-    let restore = Restore {
-        masking,
-        ..Restore::new(source, Purpose::NewTenant(Some(order.original)))
-    };
-    into_new_tenant(
-        state,
-        at,
-        actor,
-        create,
-        restore.accepting(order.accept_differences),
-    )
+    let restore = Restore { masking, ..Restore::new(source, Purpose::NewTenant(Some(order.original))) };
+    into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
 }
 
 pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -> Result<Change, Refusal> {
@@ -268,16 +253,10 @@ pub(super) fn import(state: &mut State, at: Stamp, actor: &str, order: Import) -
         let why = format!("channel {channel} has no version {version}; its newest is {newest}");
         return Err(Refusal::field("import.schema_version", why));
     }
-    let source = Source::Upload {
-        schema_version: order.schema_version,
-    };
+    let source = Source::Upload { schema_version: order.schema_version };
     let mut restore = Restore::new(source, Purpose::NewTenant(None)).accepting(order.accept_differences);
-    restore.follow = order.follow.map(|switch_mode| {
-        Online::new(Options {
-            switch_mode,
-            ..Options::default()
-        })
-    });
+    restore.follow =
+        order.follow.map(|switch_mode| Online::new(Options { switch_mode, ..Options::default() }));
     into_new_tenant(state, at, actor, order.create, restore)
 }
 
@@ -295,10 +274,7 @@ pub(super) fn into_new_tenant(
     // The original may have been recovered in another region, because its home was lost.
     let fallback = match &restore.purpose {
         Purpose::NewTenant(Some(original)) if state.cluster.version >= crate::version::RELEASE_0_3 => {
-            let group = state
-                .tenants
-                .get(original)
-                .and_then(|t| state.groups.get(&t.placement.group));
+            let group = state.tenants.get(original).and_then(|t| state.groups.get(&t.placement.group));
             group.map(|group| group.region.clone())
         }
         _ => None,
@@ -328,19 +304,15 @@ pub(crate) fn recover(
         return Err(tenant.wrong_state(&format!("it is on group {}", tenant.placement.group)));
     }
     if !state.group(&order.from)?.fenced {
-        let next = format!(
-            "its group is not fenced; if it is lost, run `reeve group fence {}`",
-            order.from
-        );
+        let next = format!("its group is not fenced; if it is lost, run `reeve group fence {}`", order.from);
         return Err(tenant.wrong_state(&next));
     }
     group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
     // If the target of an earlier recovery is lost too, the data is still that of the group before it.
     let (from, status) = match state.holder(&tenant.id).and_then(|o| o.task.as_deref()) {
-        Some(Task::Restore(Restore {
-            purpose: Purpose::Recover { from, status },
-            ..
-        })) => (from.clone(), *status),
+        Some(Task::Restore(Restore { purpose: Purpose::Recover { from, status }, .. })) => {
+            (from.clone(), *status)
+        }
         _ => (order.from, tenant.status),
     };
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
@@ -361,22 +333,12 @@ pub(crate) fn recover(
         Ok(())
     })?;
     let restore = Restore::new(source, Purpose::Recover { from, status }).accepting(order.accept_differences);
-    restore.start(
-        state,
-        at,
-        actor,
-        order.operation,
-        tenant.id,
-        SchedulingOptions::default(),
-    )
+    restore.start(state, at, actor, order.operation, tenant.id, SchedulingOptions::default())
 }
 
 impl Source {
     pub(super) fn of(backup: &Backup) -> Source {
-        Source::Backup {
-            backup: backup.at.clone(),
-            data_time: backup.data_time,
-        }
+        Source::Backup { backup: backup.at.clone(), data_time: backup.data_time }
     }
 
     fn at(
@@ -392,10 +354,7 @@ impl Source {
             Point::Time(micros) => (window::part_at(state, tenant, *micros, now)?, Some(*micros)),
             Point::LatestTime => {
                 let part = window::last_part(state, tenant, now)?;
-                (
-                    part,
-                    (!part.holds_end).then_some(part.range.until.0 as i64 * 1_000),
-                )
+                (part, (!part.holds_end).then_some(part.range.until.0 as i64 * 1_000))
             }
         };
         Ok(Source::Archive {
@@ -438,21 +397,11 @@ impl Source {
 
 impl Restore {
     pub(super) fn new(source: Source, purpose: Purpose) -> Restore {
-        Restore {
-            source,
-            purpose,
-            loaded: None,
-            accept_differences: false,
-            masking: None,
-            follow: None,
-        }
+        Restore { source, purpose, loaded: None, accept_differences: false, masking: None, follow: None }
     }
 
     pub(super) fn accepting(self, accept_differences: bool) -> Restore {
-        Restore {
-            accept_differences,
-            ..self
-        }
+        Restore { accept_differences, ..self }
     }
 
     fn start(
@@ -502,10 +451,7 @@ impl Restore {
             id,
             kind,
             tenant,
-            steps: goals
-                .into_iter()
-                .map(|goal| (goal, self.executor(state, goal)))
-                .collect(),
+            steps: goals.into_iter().map(|goal| (goal, self.executor(state, goal))).collect(),
             task: Task::Restore(self),
             turn: scheduling,
         };
@@ -539,9 +485,8 @@ impl Restore {
             }
             _ => encryption::obstacle(state, own, is_required),
         };
-        obstacle.map_or(Ok(()), |why| {
-            Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`")))
-        })
+        obstacle
+            .map_or(Ok(()), |why| Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`"))))
     }
 
     /// Only the primary that writes an archive can send its last WAL there on demand.
@@ -623,11 +568,7 @@ impl Workflow for Restore {
                 false => Err(tenant.wrong_state("it was restored again while this undo waited")),
             };
         }
-        if state
-            .backups
-            .get(&tenant.id)
-            .is_some_and(|c| c.kept.len() >= KEPT_MAX)
-        {
+        if state.backups.get(&tenant.id).is_some_and(|c| c.kept.len() >= KEPT_MAX) {
             let next = format!(
                 "it has {KEPT_MAX} replaced databases, which is the limit; drop them with `reeve restore discard {}`, \
                  or restore with --as",
@@ -657,12 +598,7 @@ impl Workflow for Restore {
             let Some(StepResult::DatabaseLoaded(loaded)) = result else {
                 return Err(task::missing_result());
             };
-            state.set_schema(
-                &operation.tenant,
-                at,
-                loaded.schema_version,
-                &loaded.schema_checksum,
-            )
+            state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)
         } else if operation.is_running(Goal::ReplaceServer) {
             let (Source::Server(server), Some(StepResult::ServerReplaced(data_time))) =
                 (&mut self.source, result)
@@ -689,27 +625,17 @@ impl Workflow for Restore {
             Purpose::NewTenant(Some(tenant)) | Purpose::Undelete(tenant) => tenant,
             _ => &operation.tenant,
         };
-        if let Some((backup, status)) = self
-            .backups()
-            .first()
-            .zip(super::Status::after_failure(state, operation))
+        if let Some((backup, status)) =
+            self.backups().first().zip(super::Status::after_failure(state, operation))
         {
-            super::edit(state, listed_under, |catalog| {
-                catalog.set_verified(backup, status, at)
-            });
+            super::edit(state, listed_under, |catalog| catalog.set_verified(backup, status, at));
         }
         // A masked load is not compared with its backup, and may fail by its rules: it says nothing about the backup.
         if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
             // After an undelete, the backups have passed to the new tenant.
-            let is_undeleted = matches!(
-                (&self.purpose, operation.status),
-                (Purpose::Undelete(_), Status::Done)
-            );
-            let tenant = if is_undeleted {
-                &operation.tenant
-            } else {
-                listed_under
-            };
+            let is_undeleted =
+                matches!((&self.purpose, operation.status), (Purpose::Undelete(_), Status::Done));
+            let tenant = if is_undeleted { &operation.tenant } else { listed_under };
             verify::record_restore(state, at, operation, tenant);
         }
         if let (Purpose::Recover { from, status }, Status::Undone) = (&self.purpose, operation.status) {
@@ -722,10 +648,7 @@ impl Workflow for Restore {
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let step = operation.steps.get(operation.cursor)?;
         if step.goal == Goal::ReplaceServer {
-            return Some((
-                "being recovered",
-                "its new group's server is being replaced; wait for that",
-            ));
+            return Some(("being recovered", "its new group's server is being replaced; wait for that"));
         }
         let why = "its database is being swapped; wait for that, then run `reeve restore undo`";
         (self.purpose == Purpose::Replace && step.goal == Goal::SwapDatabase)

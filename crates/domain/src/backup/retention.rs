@@ -69,11 +69,8 @@ pub fn review<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<(&'a B
 fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a Backup, Option<KeptAs>)> {
     let latest = catalog.latest();
     let current = periods(now);
-    let classes = [
-        (KeptAs::Yearly, policy.yearly),
-        (KeptAs::Monthly, policy.monthly),
-        (KeptAs::Weekly, policy.weekly),
-    ];
+    let classes =
+        [(KeptAs::Yearly, policy.yearly), (KeptAs::Monthly, policy.monthly), (KeptAs::Weekly, policy.weekly)];
     // A damaged backup keeps its place, since a store can be repaired, and the next verified one stands in for it.
     let (mut previous, mut previous_verified) = (None, None);
     let reason = |backup: &'a Backup| {
@@ -83,12 +80,7 @@ fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a 
         let is_latest = latest.is_none_or(|latest| latest.at == backup.at);
         if backup.kind == Kind::PointInTime {
             let is_recent = now.millis_since(backup.verified) < DAY_MS;
-            return (
-                backup,
-                is_recent
-                    .then_some(KeptAs::Daily)
-                    .or(is_latest.then_some(KeptAs::Latest)),
-            );
+            return (backup, is_recent.then_some(KeptAs::Daily).or(is_latest.then_some(KeptAs::Latest)));
         }
         let own = periods(backup.data_time);
         let before = previous.replace(own);

@@ -35,11 +35,7 @@ impl Due {
     pub fn command(self, operation: OperationId) -> Command {
         let Due { kind, tenant, group } = self;
         match kind {
-            Kind::Backup => Command::Create(take::Create {
-                tenant,
-                operation,
-                scheduled: true,
-            }),
+            Kind::Backup => Command::Create(take::Create { tenant, operation, scheduled: true }),
             Kind::Drill => Command::Verify(verify::Start {
                 tenant,
                 operation,
@@ -47,11 +43,7 @@ impl Due {
                 drill: true,
                 scheduled: true,
             }),
-            _ => Command::Expire(expire::Start {
-                tenant,
-                operation,
-                group,
-            }),
+            _ => Command::Expire(expire::Start { tenant, operation, group }),
         }
     }
 }
@@ -72,9 +64,7 @@ fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     }
     let earliest = since.0 + every_ms / 24;
     let phase = phase(&tenant.id, every_ms);
-    Some(Stamp(
-        earliest + (phase + every_ms - earliest % every_ms) % every_ms,
-    ))
+    Some(Stamp(earliest + (phase + every_ms - earliest % every_ms) % every_ms))
 }
 
 /// A tenant's own time within an interval.
@@ -178,11 +168,7 @@ pub(super) struct Round<'a> {
 impl Round<'_> {
     /// Adds an operation if its tenant is free and its group has capacity.
     pub fn start(&mut self, kind: Kind, tenant: &TenantId, group: &Name) -> bool {
-        let limit = if kind == Kind::Backup {
-            BACKUPS_PER_GROUP
-        } else {
-            1
-        };
+        let limit = if kind == Kind::Backup { BACKUPS_PER_GROUP } else { 1 };
         let starts = self.due.len() < ROUND_MAX
             && self.usable.contains_key(group)
             && !(kind == Kind::Backup && self.without_dumps.contains(group))
@@ -204,9 +190,7 @@ impl Round<'_> {
 
     /// The operations on a group that share a limit with this kind.
     pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
-        self.running
-            .entry((group.clone(), kind == Kind::Backup))
-            .or_default()
+        self.running.entry((group.clone(), kind == Kind::Backup)).or_default()
     }
 }
 
@@ -242,10 +226,7 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
         if crate::integrity::guard::is_damaged(state, tenant) {
             databases.clear();
         }
-        let with_database = databases
-            .iter()
-            .map(|kept| &kept.group)
-            .find(|g| usable.contains_key(g));
+        let with_database = databases.iter().map(|kept| &kept.group).find(|g| usable.contains_key(g));
         let group = with_database.or_else(|| {
             let backups = expire::expired_backups(state, tenant, &in_use, now);
             let region = &state.backup_stores.get(&backups.first()?.store)?.region;
@@ -253,14 +234,9 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             let own = own.or(catalog.deleted.as_ref().map(|deleted| &deleted.group));
             // Its own group has written to the store; another one in the store's region should reach it too.
             let own = own.and_then(|own| usable.get(own));
-            own.or_else(|| usable.values().find(|g| g.region == *region))
-                .map(|group| &group.name)
+            own.or_else(|| usable.values().find(|g| g.region == *region)).map(|group| &group.name)
         })?;
-        let due = Due {
-            kind: Kind::Expire,
-            tenant: tenant.clone(),
-            group: group.clone(),
-        };
+        let due = Due { kind: Kind::Expire, tenant: tenant.clone(), group: group.clone() };
         // It is quick and frees space, so it does not wait behind drills that are due.
         Some((Stamp(0), due))
     };
@@ -275,7 +251,5 @@ pub(super) fn may_back_up(catalog: &Catalog, every_ms: u64, now: Stamp) -> bool 
 }
 
 pub(super) fn was_cancelled(catalog: &Catalog, now: Stamp) -> bool {
-    catalog
-        .cancelled
-        .is_some_and(|at| now.millis_since(at) < RETRY_MS)
+    catalog.cancelled.is_some_and(|at| now.millis_since(at) < RETRY_MS)
 }

@@ -78,8 +78,7 @@ pub struct Remove {
 /// The store that receives a region's new backups.
 pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
     let here = state.backup_stores.values().filter(|s| s.region == *region);
-    here.filter(|store| !state.store_copies.contains_key(&store.name))
-        .max_by_key(|store| store.revision)
+    here.filter(|store| !state.store_copies.contains_key(&store.name)).max_by_key(|store| store.revision)
 }
 
 /// The store whose point-in-time window an order shortens, by changing that store or by taking its place.
@@ -87,10 +86,7 @@ pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
     let (store, days) = match state.backup_stores.get(&order.name) {
         Some(known) => (known, order.pitr_days?),
         None if order.copy_of.is_some() => return None,
-        None => (
-            current(state, &order.region)?,
-            order.pitr_days.unwrap_or(PITR_DAYS_DEFAULT),
-        ),
+        None => (current(state, &order.region)?, order.pitr_days.unwrap_or(PITR_DAYS_DEFAULT)),
     };
     (days < store.pitr_days).then_some(store)
 }
@@ -99,9 +95,7 @@ pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
 pub fn for_tenant<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Store> {
     let group = state.groups.get(&tenant.placement.group);
     let own = group.map(|g| &g.region).filter(|r| tenant.regions.contains(r));
-    own.into_iter()
-        .chain(&tenant.regions)
-        .find_map(|region| current(state, region))
+    own.into_iter().chain(&tenant.regions).find_map(|region| current(state, region))
 }
 
 /// The same, or a refusal that says how to add one.
@@ -118,9 +112,7 @@ pub(crate) fn require<'a>(state: &'a State, tenant: &Tenant) -> Result<&'a Store
 /// A store by its name.
 pub fn get<'a>(state: &'a State, name: &Name) -> Result<&'a Store, Refusal> {
     state.backup_stores.get(name).ok_or_else(|| {
-        Refusal::StoreNotFound(format!(
-            "no backup store {name}; `reeve backup store ls` lists them"
-        ))
+        Refusal::StoreNotFound(format!("no backup store {name}; `reeve backup store ls` lists them"))
     })
 }
 
@@ -173,10 +165,7 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
     let name = &store.name;
     let uses_it = |operation: &&Operation| operation.backups().iter().any(|b| b.store == *name);
     if let Some(operation) = state.open_operations().find(uses_it) {
-        let why = format!(
-            "operation {} is using it; wait for that, or cancel it",
-            operation.id
-        );
+        let why = format!("operation {} is using it; wait for that, or cancel it", operation.id);
         return Err(Refusal::field("store", why));
     }
     if let Some(copy) = store_copy::copy_of(state, name).filter(|_| !order.force) {
@@ -211,10 +200,7 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         );
         return Err(Refusal::field("store", why));
     }
-    if let Some(group) = wal_archive::groups_in(state, name)
-        .next()
-        .filter(|_| !order.force)
-    {
+    if let Some(group) = wal_archive::groups_in(state, name).next().filter(|_| !order.force) {
         let why = format!(
             "it holds the WAL archive of group {group}; add another store and let it expire, or use --force to give it up"
         );

@@ -96,9 +96,7 @@ impl Check {
             }
             None => Verdict::Pending,
         };
-        members(state, &self.store.region)
-            .map(|member| (&member.name, verdict(member)))
-            .collect()
+        members(state, &self.store.region).map(|member| (&member.name, verdict(member))).collect()
     }
 
     fn verdict_of(&self, member: &Name, outcome: &Outcome) -> Verdict {

@@ -222,9 +222,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
         Round::Archives { folders, as_of } => {
             let own = share.archives().map(|archive| archive.at.folder());
             let done = own.filter(|folder| folders.contains(folder));
-            progress
-                .archives
-                .extend(done.map(|folder| (folder, as_of.min(at))));
+            progress.archives.extend(done.map(|folder| (folder, as_of.min(at))));
             let existing: BTreeSet<_> = archives_in(state, &progress.of).map(|a| a.at.folder()).collect();
             progress.archives.retain(|folder, _| existing.contains(folder));
             &mut progress.archive_errors
@@ -235,10 +233,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
         None => errors.remove(&group),
     };
     state.store_copies.insert(report.store.clone(), progress);
-    Ok(Change::of(format!(
-        "{RESOURCE_PREFIX}store/{}/copy",
-        report.store
-    )))
+    Ok(Change::of(format!("{RESOURCE_PREFIX}store/{}/copy", report.store)))
 }
 
 /// The original that a store has once it is added. One that exists keeps its role.
@@ -269,10 +264,7 @@ pub(super) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
                 return Err(Refusal::field("url", why));
             }
             // An old agent would neither copy, nor delete expired backups from the copy.
-            let groups = state
-                .groups
-                .values()
-                .filter(|g| g.region == order.region && !g.fenced);
+            let groups = state.groups.values().filter(|g| g.region == order.region && !g.fenced);
             let mut members = groups.flat_map(|group| &group.members);
             if let Some(old) = members.find(|member| !store_check::is_capable(member)) {
                 return Err(Refusal::AgentTooOld {
@@ -369,14 +361,11 @@ impl<'a> Share<'a> {
             true => {
                 let group_of = |id| state.tenants.get(id).map(|tenant| &tenant.placement.group);
                 let ids = state.backups.keys();
-                ids.filter(|id| group_of(*id).is_none_or(|group| !self.is_another_copier(group)))
-                    .collect()
+                ids.filter(|id| group_of(*id).is_none_or(|group| !self.is_another_copier(group))).collect()
             }
             false => state.placed.get(&self.group.name).into_iter().flatten().collect(),
         };
-        let catalogs = tenants
-            .into_iter()
-            .filter_map(|id| Some((id, state.backups.get(id)?)));
+        let catalogs = tenants.into_iter().filter_map(|id| Some((id, state.backups.get(id)?)));
         catalogs
             .flat_map(|(id, catalog)| catalog.backups.iter().map(move |backup| (id, backup)))
             .filter(move |(_, backup)| is_wanted(backup, original))
@@ -390,11 +379,7 @@ impl<'a> Share<'a> {
     }
 
     fn is_first(&self) -> bool {
-        !self
-            .state
-            .groups
-            .keys()
-            .any(|name| *name < self.group.name && self.is_another_copier(name))
+        !self.state.groups.keys().any(|name| *name < self.group.name && self.is_another_copier(name))
     }
 
     fn is_another_copier(&self, name: &Name) -> bool {
@@ -421,11 +406,7 @@ fn edit_copied(state: &mut State, original: &Name, change: impl Fn(&mut Backup))
     for (tenant, catalog) in state.backups.clone() {
         if catalog.backups.iter().any(is_copied) {
             super::edit(state, &tenant, |catalog| {
-                catalog
-                    .backups
-                    .iter_mut()
-                    .filter(|b| is_copied(b))
-                    .for_each(&change);
+                catalog.backups.iter_mut().filter(|b| is_copied(b)).for_each(&change);
             });
         }
     }

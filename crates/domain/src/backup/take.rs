@@ -56,11 +56,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
-    let kind = if order.scheduled {
-        Kind::Scheduled
-    } else {
-        Kind::Manual
-    };
+    let kind = if order.scheduled { Kind::Scheduled } else { Kind::Manual };
     let take = Take::new(state, state.tenant(&order.tenant)?, &order.operation, kind)?;
     let new = NewTask {
         id: order.operation,
@@ -77,11 +73,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
 pub(crate) fn scheduling(scheduled: bool) -> SchedulingOptions {
     SchedulingOptions {
         queue: true,
-        priority: if scheduled {
-            Priority::Background
-        } else {
-            Priority::Normal
-        },
+        priority: if scheduled { Priority::Background } else { Priority::Normal },
     }
 }
 
@@ -105,11 +97,7 @@ impl Take {
             owner: tenant.id.clone(),
             id: BackupId::of(operation),
         };
-        Ok(Take {
-            backup,
-            kind,
-            data_time: None,
-        })
+        Ok(Take { backup, kind, data_time: None })
     }
 }
 
@@ -168,17 +156,14 @@ impl Workflow for Take {
         if self.data_time.is_some() {
             return;
         }
-        let was_tried = operation
-            .step(Goal::TakeBackup)
-            .is_some_and(|step| step.attempt > 0);
+        let was_tried = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
         let tenant = former::current_id(state, &self.backup.owner).clone();
         super::edit(state, &tenant, |catalog| {
             if was_tried && catalog.incomplete.len() < INCOMPLETE_MAX {
                 catalog.incomplete.push(self.backup.clone());
             }
-            if let Some(failure) = catalog
-                .failure_of(operation, at)
-                .filter(|_| self.kind != Kind::PointInTime)
+            if let Some(failure) =
+                catalog.failure_of(operation, at).filter(|_| self.kind != Kind::PointInTime)
             {
                 catalog.backup_failure = Some(failure);
             }

@@ -64,10 +64,7 @@ impl Drill {
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     // The key may have been put back.
-    let without_key = state
-        .backups
-        .get(&order.tenant)
-        .and_then(|catalog| catalog.without_key());
+    let without_key = state.backups.get(&order.tenant).and_then(|catalog| catalog.without_key());
     let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
     let backup = super::find(state, &order.tenant, id)?.at.clone();
     let (kind, goals): (_, &[Goal]) = match order.drill {
@@ -87,13 +84,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 
 impl Workflow for Verify {
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        record(
-            state,
-            at,
-            operation,
-            &self.backup,
-            operation.status == Status::Done,
-        );
+        record(state, at, operation, &self.backup, operation.status == Status::Done);
     }
 
     fn backups(&self) -> &[BackupRef] {
@@ -113,9 +104,7 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
     super::edit(state, &operation.tenant, |catalog| {
         // A drill that only lacked the key says nothing about the backup, once the key is back.
         if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
-            catalog
-                .drill
-                .take_if(|drill| drill.backup == backup.id && drill.error.is_some());
+            catalog.drill.take_if(|drill| drill.backup == backup.id && drill.error.is_some());
         }
         if let Some(status) = status {
             catalog.set_verified(backup, status, at);
@@ -158,10 +147,7 @@ pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation
         failure.is_some() && !is_outage && last.is_some_and(|step| step.goal == Goal::LoadDatabase);
     let tenant = former::current_id(state, tenant).clone();
     super::edit(state, &tenant, |catalog| {
-        if let Some(known) = catalog
-            .backups
-            .iter_mut()
-            .find(|known| operation.backups().contains(&known.at))
+        if let Some(known) = catalog.backups.iter_mut().find(|known| operation.backups().contains(&known.at))
         {
             if load_failed {
                 known.load = Some(Load::Failed(at));

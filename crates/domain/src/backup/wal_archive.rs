@@ -144,18 +144,10 @@ impl Archive {
         {
             return None;
         }
-        let later = of(state, &self.at.group)
-            .iter()
-            .skip_while(|other| other.at != self.at);
-        let succeeded = later
-            .skip(1)
-            .filter_map(|other| Some(other.ranges().first()?.from));
+        let later = of(state, &self.at.group).iter().skip_while(|other| other.at != self.at);
+        let succeeded = later.skip(1).filter_map(|other| Some(other.ranges().first()?.from));
         // What a replaced primary archived after a forced failover is not the group's history.
-        let history = state
-            .replication
-            .get(&self.at.group)
-            .into_iter()
-            .flat_map(|r| &r.history);
+        let history = state.replication.get(&self.at.group).into_iter().flat_map(|r| &r.history);
         let forced = history.filter(|p| p.cause == Cause::Forced && p.epoch > self.at.epoch);
         succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
     }
@@ -192,11 +184,7 @@ pub fn find<'a>(state: &'a State, at: &ArchiveRef) -> Option<&'a Archive> {
 
 /// The archive that a group's primary should write. `None` if its region archives no WAL, or it is external.
 pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<ArchiveRef> {
-    let history = state
-        .replication
-        .get(&group.name)
-        .into_iter()
-        .flat_map(|r| &r.history);
+    let history = state.replication.get(&group.name).into_iter().flat_map(|r| &r.history);
     let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
     // The history forgets old promotions.
     let known = of(state, &group.name).iter().map(|archive| archive.at.epoch);
@@ -270,10 +258,7 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
             // Of a former archive, only its primary's last report counts, which says where it ends.
             let is_last = state.cluster.version >= version::RELEASE_0_3
                 && contents.as_ref().is_some_and(|contents| !contents.is_growing);
-            match position
-                .zip(known)
-                .filter(|(_, known)| is_last && known.has_open_end())
-            {
+            match position.zip(known).filter(|(_, known)| is_last && known.has_open_end()) {
                 Some((position, known)) => archives.insert(position, Archive { contents, ..known }),
                 None => return Ok(Change::none()),
             }
@@ -300,8 +285,7 @@ pub fn has_archives(state: &State, store: &Name) -> bool {
 /// The groups that have something to restore in a store.
 pub(super) fn groups_in<'a>(state: &'a State, store: &'a Name) -> impl Iterator<Item = &'a Name> {
     let all = state.wal_archives.values().flatten();
-    all.filter(move |a| a.at.store == *store && !a.ranges().is_empty())
-        .map(|a| &a.at.group)
+    all.filter(move |a| a.at.store == *store && !a.ranges().is_empty()).map(|a| &a.at.group)
 }
 
 /// Forgets the archives in a store that is being removed.
@@ -328,21 +312,12 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> Vec<(Kind, &Name, String)> {
         };
         let newest = of(state, &group.name).last().filter(|a| a.at.store == store.name);
         let stalled = match newest {
-            Some(Archive {
-                error: Some(error), ..
-            }) => Some(error.clone()),
-            Some(archive) => (now.millis_since(archive.reported) >= STALE_MS).then(|| {
-                format!(
-                    "its primary has not reported since {}",
-                    archive.reported.rfc3339()
-                )
-            }),
+            Some(Archive { error: Some(error), .. }) => Some(error.clone()),
+            Some(archive) => (now.millis_since(archive.reported) >= STALE_MS)
+                .then(|| format!("its primary has not reported since {}", archive.reported.rfc3339())),
             None => {
                 let has_tenants = state.placed.get(&group.name).into_iter().flatten();
-                let oldest = has_tenants
-                    .filter_map(|id| state.tenants.get(id))
-                    .map(|t| t.created)
-                    .min();
+                let oldest = has_tenants.filter_map(|id| state.tenants.get(id)).map(|t| t.created).min();
                 let is_late =
                     oldest.is_some_and(|since| now.millis_since(since.max(store.added)) >= STALE_MS);
                 is_late.then(|| "its primary has never reported an archive; upgrade its agent".to_owned())

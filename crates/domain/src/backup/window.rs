@@ -62,13 +62,7 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>>
 pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<Part<'a>> {
     let former = former::stays(state, id).iter();
     let mut all: Vec<Part> = former.flat_map(|stay| stay.parts(state, now)).collect();
-    all.extend(
-        state
-            .tenants
-            .get(id)
-            .into_iter()
-            .flat_map(|tenant| of(state, tenant, now)),
-    );
+    all.extend(state.tenants.get(id).into_iter().flat_map(|tenant| of(state, tenant, now)));
     all
 }
 
@@ -79,9 +73,7 @@ pub(crate) fn stays<'a>(
 ) -> impl Iterator<Item = (&'a Name, Stamp, Option<Stamp>)> {
     let departures = departures(state, &tenant.id);
     let groups = departures.iter().map(|left| (&left.group, Some(left.at)));
-    let arrivals = [tenant.created]
-        .into_iter()
-        .chain(departures.iter().map(|left| left.at));
+    let arrivals = [tenant.created].into_iter().chain(departures.iter().map(|left| left.at));
     groups
         .chain([(&tenant.placement.group, None)])
         .zip(arrivals)
@@ -91,14 +83,7 @@ pub(crate) fn stays<'a>(
 impl Stay {
     /// What its group's archives still hold of it.
     pub(super) fn parts<'a>(&'a self, state: &'a State, now: Stamp) -> Vec<Part<'a>> {
-        parts(
-            state,
-            &self.database,
-            &self.group,
-            self.arrived,
-            Some(self.left),
-            now,
-        )
+        parts(state, &self.database, &self.group, self.arrived, Some(self.left), now)
     }
 }
 
@@ -119,10 +104,8 @@ fn parts<'a>(
             let may_reach = archive.may_reach(state, now).filter(|_| is_last);
             let is_present = left.is_none() && may_reach.is_none_or(|end| end == now);
             let part = |from: Stamp, until: Stamp, is_confirmed: bool| {
-                let range = Range {
-                    from: from.max(arrived),
-                    until: left.map_or(until, |left| left.min(until)),
-                };
+                let range =
+                    Range { from: from.max(arrived), until: left.map_or(until, |left| left.min(until)) };
                 (range.from <= range.until).then_some(Part {
                     range,
                     is_open: grows && left.is_none(),
@@ -149,15 +132,12 @@ pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> 
     let why = match newest {
         Some(archive) if archive.is_up_to_date(state, now) => return None,
         _ if wal_archive::wanted(state, group, 0).is_none() => {
-            format!(
-                "region {} has no backup store with --pitr-days above 0",
-                group.region
-            )
+            format!("region {} has no backup store with --pitr-days above 0", group.region)
         }
         _ if group.fenced => format!("group {} is fenced", group.name),
-        Some(Archive {
-            error: Some(error), ..
-        }) => format!("group {} cannot archive WAL: {error}", group.name),
+        Some(Archive { error: Some(error), .. }) => {
+            format!("group {} cannot archive WAL: {error}", group.name)
+        }
         Some(archive) if archive.was_growing() => {
             format!("the primary of group {} has not reported lately", group.name)
         }
@@ -189,9 +169,7 @@ pub(super) fn part_at<'a>(
     }
     let time = Stamp(micros.unsigned_abs() / 1_000);
     let mut parts = including_former(state, tenant, now);
-    let holding = parts
-        .iter()
-        .filter(|p| (p.range.from..=p.range.until).contains(&time));
+    let holding = parts.iter().filter(|p| (p.range.from..=p.range.until).contains(&time));
     // Of several, this is the last one.
     if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
         return Ok(*part);
@@ -201,19 +179,14 @@ pub(super) fn part_at<'a>(
         check_archived(state, tenant)?;
     }
     let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
-    let named: Vec<_> = named
-        .map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339()))
-        .collect();
+    let named: Vec<_> =
+        named.map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339())).collect();
     let mut why = match (named.is_empty(), time > now) {
         (true, _) => format!("tenant {slug} cannot be restored to any time yet"),
         (false, is_future) => format!(
             "{} is {}; tenant {slug} can be restored to any time {}",
             time.rfc3339(),
-            if is_future {
-                "in the future"
-            } else {
-                "outside the window"
-            },
+            if is_future { "in the future" } else { "outside the window" },
             named.join(", and ")
         ),
     };
@@ -238,24 +211,15 @@ pub(super) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> 
 /// Refuses a tenant whose present group can have no WAL archive.
 fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     state.tenants.get(tenant).map_or(Ok(()), |tenant| {
-        features::require(
-            state,
-            &tenant.placement.group,
-            Feature::PointInTimeRestore,
-            "source.time",
-        )
+        features::require(state, &tenant.placement.group, Feature::PointInTimeRestore, "source.time")
     })
 }
 
 /// The archive from which to recover a tenant of a lost group, unless its last backup is newer.
 pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
-    let archive = wal_archive::of(state, group)
-        .iter()
-        .rfind(|a| !a.ranges().is_empty())?;
+    let archive = wal_archive::of(state, group).iter().rfind(|a| !a.ranges().is_empty())?;
     let reported_end = archive.ranges().last()?.until;
-    let arrived = departures(state, &tenant.id)
-        .last()
-        .map_or(tenant.created, |left| left.at);
+    let arrived = departures(state, &tenant.id).last().map_or(tenant.created, |left| left.at);
     let backed_up = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
     let needed = backed_up.map_or(arrived, |backup| backup.data_time.max(arrived));
     // Growth is reported only now and then.
@@ -278,15 +242,10 @@ pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Na
     super::edit(state, tenant, |catalog| {
         let group = group.clone();
         catalog.departures.push(Departure { group, at });
-        catalog
-            .departures
-            .drain(..catalog.departures.len().saturating_sub(DEPARTURES_MAX));
+        catalog.departures.drain(..catalog.departures.len().saturating_sub(DEPARTURES_MAX));
     });
 }
 
 fn departures<'a>(state: &'a State, tenant: &TenantId) -> &'a [Departure] {
-    state
-        .backups
-        .get(tenant)
-        .map_or(&[], |catalog| &catalog.departures)
+    state.backups.get(tenant).map_or(&[], |catalog| &catalog.departures)
 }

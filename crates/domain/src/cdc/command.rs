@@ -110,11 +110,7 @@ impl Spec {
             1..=10 => self.tables.join(" "),
             count => format!("{count} tables"),
         };
-        let masked = if self.mask.is_some() {
-            "masked"
-        } else {
-            "not masked"
-        };
+        let masked = if self.mask.is_some() { "masked" } else { "not masked" };
         let (channel, sink) = (channel.unwrap_or_default(), &self.sink);
         format!("{channel}to {} in {}, {tables}, {masked}", sink.url, sink.region)
     }
@@ -148,10 +144,7 @@ pub fn only_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     let mut regions: BTreeSet<&Name> = tenants.iter().flat_map(|tenant| &tenant.regions).collect();
     match regions.pop_first().filter(|_| regions.is_empty()) {
         Some(only) => Ok(only.clone()),
-        None => Err(Refusal::field(
-            "region",
-            "is required; name the region that the sink is in",
-        )),
+        None => Err(Refusal::field("region", "is required; name the region that the sink is in")),
     }
 }
 
@@ -190,9 +183,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<Chang
 
     let accepted = !tenants.iter().any(|tenant| is_served(state, tenant));
     let arrived = state.revision.next();
-    let streams = tenants
-        .iter()
-        .map(|tenant| Stream::new(&spec, &tenant.id, arrived));
+    let streams = tenants.iter().map(|tenant| Stream::new(&spec, &tenant.id, arrived));
     for stream in streams.collect::<Vec<_>>() {
         state.cdc.streams.insert(stream.id.clone(), stream);
     }
@@ -219,10 +210,7 @@ pub(super) fn check_sink(state: &State, sink: &Sink) -> Result<(), Refusal> {
 
 pub(super) fn check_agents(group: &Group, capability: &str) -> Result<(), Refusal> {
     status::old_agent(group, capability).map_or(Ok(()), |agent| {
-        Err(Refusal::AgentTooOld {
-            agent: agent.clone(),
-            step: capability.to_owned(),
-        })
+        Err(Refusal::AgentTooOld { agent: agent.clone(), step: capability.to_owned() })
     })
 }
 
@@ -267,11 +255,7 @@ fn check_tenants(state: &State, spec: &Spec, tenants: &[&Tenant]) -> Result<(), 
     for tenant in tenants {
         status::check_region(tenant, &spec.sink).map_err(|why| Refusal::field("region", why))?;
         let group = state.group(&tenant.placement.group)?;
-        let field = if spec.source.channel().is_some() {
-            "channel"
-        } else {
-            "tenant"
-        };
+        let field = if spec.source.channel().is_some() { "channel" } else { "tenant" };
         features::require_for(state, tenant, Feature::ChangeStreams, field)?;
         check_agents(group, spec.capability())?;
         let count = counts.entry(&group.name).or_default();
@@ -324,8 +308,5 @@ fn manage(state: &mut State, order: Manage) -> Result<Change, Refusal> {
 }
 
 pub(super) fn change_of(id: &StreamId, tenant: Option<TenantId>) -> Change {
-    Change {
-        tenant,
-        ..Change::of(format!("{RESOURCE_PREFIX}{id}"))
-    }
+    Change { tenant, ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
 }

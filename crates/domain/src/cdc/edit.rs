@@ -141,9 +141,7 @@ fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> 
         command::check_agents(state.group(&tenant.placement.group)?, EDIT_CAPABILITY)?;
     }
     let earlier = &known.edits.earlier;
-    let kept = earlier
-        .iter()
-        .map(|old| super::rules_bytes(&old.tables, old.mask.as_deref()));
+    let kept = earlier.iter().map(|old| super::rules_bytes(&old.tables, old.mask.as_deref()));
     let bytes = kept.sum::<usize>() + known.spec.rules_bytes() + spec.rules_bytes();
     let is_full = earlier.len() >= EARLIER_MAX || bytes > ALL_RULES_BYTES_MAX;
     let outdated = state.cdc.named(&spec.id).filter(|stream| stream.outdated_by != 0);
@@ -225,11 +223,7 @@ fn take_effect(state: &mut State, Proposal { number, spec }: Proposal) {
         has_new_rules = !old.has_rules_of(&definition.spec);
         if has_new_rules {
             edits.in_force = number;
-            edits.earlier.push(Earlier {
-                replaced_by: number,
-                tables: old.tables,
-                mask: old.mask,
-            });
+            edits.earlier.push(Earlier { replaced_by: number, tables: old.tables, mask: old.mask });
         }
     });
     cdc.edit_streams(

@@ -301,9 +301,7 @@ impl Stream {
 /// An id that follows from `seed`.
 pub fn id_from(seed: &impl Serialize) -> StreamId {
     let hash = digest::of(seed);
-    StreamId::from_random(u64::from_be_bytes(
-        hash.first_chunk().copied().unwrap_or_default(),
-    ))
+    StreamId::from_random(u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default()))
 }
 
 /// Where a definition's secrets are sealed to.
@@ -316,36 +314,21 @@ pub fn sinks_of<'a>(
     state: &'a State,
     tenant: &'a TenantId,
 ) -> impl Iterator<Item = (&'a StreamId, &'a Sink)> {
-    let own = state
-        .cdc
-        .streams
-        .values()
-        .filter(move |stream| stream.tenant == *tenant);
-    own.filter_map(|stream| {
-        Some((
-            &stream.id,
-            &state.cdc.definitions.get(&stream.definition)?.spec.sink,
-        ))
-    })
+    let own = state.cdc.streams.values().filter(move |stream| stream.tenant == *tenant);
+    own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
 /// Whether a group has streams that are `accepted`, or that are not. Only the former need `wal_level = logical`: a
 /// stream that may still be refused must not restart PostgreSQL.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
-    let streams = state
-        .cdc
-        .streams
-        .values()
-        .filter(|stream| stream.accepted == accepted);
+    let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
     tenants.any(|tenant| tenant.placement.group == *group)
 }
 
 /// Removes the streams of a tenant that is about to be removed.
 pub(crate) fn remove_tenant(state: &mut State, tenant: &TenantId) {
-    end_streams(state, ended::Reason::TenantDeleted, |stream| {
-        stream.tenant == *tenant
-    });
+    end_streams(state, ended::Reason::TenantDeleted, |stream| stream.tenant == *tenant);
     state.cdc.refused.retain(|refused| refused.tenant != *tenant);
 }
 
@@ -368,13 +351,7 @@ pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     };
     let of_channel =
         |definition: &&Arc<Definition>| definition.spec.source.channel() == Some(&tenant.schema.channel);
-    let wanted: Vec<Arc<Definition>> = state
-        .cdc
-        .definitions
-        .values()
-        .filter(of_channel)
-        .cloned()
-        .collect();
+    let wanted: Vec<Arc<Definition>> = state.cdc.definitions.values().filter(of_channel).cloned().collect();
     let is_wanted = |stream: &Stream| wanted.iter().any(|known| known.spec.id == stream.definition);
     let is_removed =
         |stream: &Stream| stream.tenant == *id && stream.id != stream.definition && !is_wanted(stream);

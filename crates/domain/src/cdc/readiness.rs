@@ -35,9 +35,7 @@ pub fn warnings<'a>(
 
 /// Refuses a switchover that would stop the streams which the primary can run.
 pub fn check_switchover(state: &State, group: &Group, target: &Name) -> Result<(), Refusal> {
-    let can_stream = group
-        .primary_member()
-        .is_some_and(|primary| low_setting(group, primary).is_none());
+    let can_stream = group.primary_member().is_some_and(|primary| low_setting(group, primary).is_none());
     let member = group.standbys().find(|member| member.name == *target);
     match member.and_then(|member| low_setting(group, member)) {
         Some(why) if can_stream && has_streams(state, &group.name, true) => Err(Refusal::field(
@@ -68,10 +66,7 @@ fn low_setting(group: &Group, member: &Member) -> Option<String> {
         "" => String::new(),
         message => format!("{message}, then "),
     };
-    Some(format!(
-        "it runs with {name} = {value}; {first}run `reeve group restart {}`",
-        group.name
-    ))
+    Some(format!("it runs with {name} = {value}; {first}run `reeve group restart {}`", group.name))
 }
 
 fn missing_slot(

@@ -92,9 +92,7 @@ pub fn printable(text: &str) -> String {
 /// The stream with this id, if this agent is the primary of its tenant's group.
 pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a Stream> {
     let stream = state.cdc.streams.get(id)?;
-    let group = state
-        .groups
-        .get(&state.tenants.get(&stream.tenant)?.placement.group)?;
+    let group = state.groups.get(&state.tenants.get(&stream.tenant)?.placement.group)?;
     state.is_primary(group, agent).then_some(stream)
 }
 
@@ -115,17 +113,10 @@ pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) ->
         }
         for (news, is_urgent) in all {
             is_due |= is_urgent;
-            updates.push(Update {
-                stream: id.clone(),
-                generation: seen.generation,
-                news,
-            });
+            updates.push(Update { stream: id.clone(), generation: seen.generation, news });
         }
     }
-    is_due.then(|| Report {
-        agent: agent.clone(),
-        updates,
-    })
+    is_due.then(|| Report { agent: agent.clone(), updates })
 }
 
 /// What State lacks of a report, and whether it must be committed now.
@@ -138,10 +129,7 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
     }
     let Some(position) = seen.position.filter(|position| advances(stream, *position)) else {
         let has_passed = seen.accepted
-            || matches!(
-                seen.phase,
-                Phase::AwaitingRestart | Phase::Snapshot | Phase::Streaming
-            );
+            || matches!(seen.phase, Phase::AwaitingRestart | Phase::Snapshot | Phase::Streaming);
         return (has_passed && !stream.accepted).then_some((News::Accepted, true));
     };
     let is_urgent = stream.position.is_none_or(|stored| {
@@ -220,10 +208,7 @@ pub(super) fn apply(state: &mut State, at: Stamp, report: Report) -> Change {
             state.cdc.ended.remove(&update.stream);
         }
         let stream = run_by(state, &report.agent, &update.stream);
-        if let Some(stream) = stream
-            .filter(|stream| stream.generation == update.generation)
-            .cloned()
-        {
+        if let Some(stream) = stream.filter(|stream| stream.generation == update.generation).cloned() {
             if let News::Checked { proposal, error } = &update.news {
                 edit::record_check(state, &stream, *proposal, error);
                 checked.insert(stream.definition);
@@ -250,11 +235,7 @@ fn record(state: &mut State, at: Stamp, mut stream: Stream, news: News) {
     match news {
         News::Refused(why) if !definition.accepted => {
             cdc.remove_definition(&stream.definition);
-            cdc.refused.push(Refused {
-                id: stream.definition,
-                tenant: stream.tenant,
-                why,
-            });
+            cdc.refused.push(Refused { id: stream.definition, tenant: stream.tenant, why });
             if cdc.refused.len() > REFUSED_MAX {
                 cdc.refused.remove(0);
             }

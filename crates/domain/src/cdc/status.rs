@@ -146,10 +146,7 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
     let primary = view.group.primary_member();
     let capability = view.definition.capability();
     if let Some(old) = primary.filter(|member| !member.facts.steps.contains(capability)) {
-        return Some(Hold::Stopped(format!(
-            "agent {} cannot run this stream; upgrade it",
-            old.name
-        )));
+        return Some(Hold::Stopped(format!("agent {} cannot run this stream; upgrade it", old.name)));
     }
     if is_over_limit {
         return Some(Hold::Stopped(group_is_full(&view.group.name)));
@@ -160,9 +157,7 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
         (false, false) => None,
     };
     let by_user = by_user.map(|id| format!("`reeve cdc resume {id}` continues it"));
-    by_user
-        .or_else(|| paused_by(state, view.tenant).map(str::to_owned))
-        .map(Hold::Paused)
+    by_user.or_else(|| paused_by(state, view.tenant).map(str::to_owned)).map(Hold::Paused)
 }
 
 /// No rows leave a tenant that its own services may not read.
@@ -191,10 +186,7 @@ pub(super) fn check_host(state: &State, sink: &Sink) -> Result<(), String> {
 
 /// A member whose agent could not continue the group's streams as its primary.
 pub(super) fn old_agent<'a>(group: &'a Group, capability: &str) -> Option<&'a Name> {
-    let mut joined = group
-        .members
-        .iter()
-        .filter(|member| member.status != MemberStatus::Joining);
+    let mut joined = group.members.iter().filter(|member| member.status != MemberStatus::Joining);
     let old = joined.find(|member| !member.facts.steps.contains(capability));
     old.map(|member| &member.name)
 }
@@ -214,16 +206,10 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<
     if let Some(why) = features::obstacle(state, &group.name, Feature::ChangeStreams) {
         return Some(why);
     }
-    let streams = state
-        .cdc
-        .streams
-        .values()
-        .filter(|stream| stream.tenant == tenant.id);
+    let streams = state.cdc.streams.values().filter(|stream| stream.tenant == tenant.id);
     let mut definitions = streams.filter_map(|stream| state.cdc.definitions.get(&stream.definition));
     if let Some(agent) = definitions.find_map(|definition| old_agent(group, definition.capability())) {
-        return Some(format!(
-            "agent {agent} cannot run the tenant's change streams; upgrade it"
-        ));
+        return Some(format!("agent {agent} cannot run the tenant's change streams; upgrade it"));
     }
     (views(state, Some(&group.name)).len() + own > PER_GROUP_MAX).then(|| group_is_full(&group.name))
 }
@@ -251,10 +237,9 @@ impl View<'_> {
         let (phase, detail) = match (&self.hold, observed) {
             (Some(Hold::Stopped(why)), _) => (Phase::Stopped, why.clone()),
             (Some(Hold::Paused(why)), _) => (Phase::Paused, why.clone()),
-            (Some(Hold::NoDatabase), _) => (
-                Phase::Paused,
-                format!("the tenant is {}", self.tenant.status.as_str()),
-            ),
+            (Some(Hold::NoDatabase), _) => {
+                (Phase::Paused, format!("the tenant is {}", self.tenant.status.as_str()))
+            }
             (None, Some(seen)) if seen.phase == Phase::AwaitingRestart && seen.error.is_empty() => (
                 seen.phase,
                 match self.can_restart {
@@ -276,11 +261,7 @@ impl View<'_> {
                 format!("agent {primary} has not reported on it lately; see `reeve group ls`"),
             ),
         };
-        Status {
-            phase,
-            detail,
-            observed,
-        }
+        Status { phase, detail, observed }
     }
 }
 

@@ -167,30 +167,25 @@ impl Command {
             }
             Command::RemoveNode { node } => access::remove_node(state, node).map(plain),
             Command::CreateTenant(order) => {
-                let answer = Answer::Operation {
-                    operation: order.operation.clone(),
-                    tenant: order.id.clone(),
-                };
+                let answer =
+                    Answer::Operation { operation: order.operation.clone(), tenant: order.id.clone() };
                 Ok((tenant::create(state, at, actor, order)?, answer))
             }
             Command::UpdateTenant(order) => {
                 let answer = Answer::Tenant(order.tenant.clone());
                 Ok((tenant::update(state, at, order)?, answer))
             }
-            Command::SuspendTenant { tenant, etag } => Ok((
-                tenant::suspend(state, at, &tenant, &etag)?,
-                Answer::Tenant(tenant),
-            )),
+            Command::SuspendTenant { tenant, etag } => {
+                Ok((tenant::suspend(state, at, &tenant, &etag)?, Answer::Tenant(tenant)))
+            }
             Command::ResumeTenant { tenant, etag } => {
                 let change = tenant::resume(state, at, &tenant, &etag)?;
                 group::opening::await_tenant(state, &tenant)?;
                 Ok((change, Answer::Tenant(tenant)))
             }
             Command::DeleteTenant(order) => {
-                let answer = Answer::Operation {
-                    operation: order.operation.clone(),
-                    tenant: order.tenant.clone(),
-                };
+                let answer =
+                    Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
                 Ok((tenant::delete(state, at, actor, order)?, answer))
             }
             Command::ReportMember(order) => group::report(state, at, order).map(plain),
@@ -262,10 +257,8 @@ impl Command {
                 Ok((change, Answer::Schema(Box::new(pushed))))
             }
             Command::SetAllowlist(order) => {
-                let answer = Answer::Operation {
-                    operation: order.operation.clone(),
-                    tenant: order.tenant.clone(),
-                };
+                let answer =
+                    Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
                 Ok((operation::allow(state, at, actor, order)?, answer))
             }
             Command::RotateCredential(order) => {
@@ -285,10 +278,8 @@ impl Command {
                 Ok((change, Answer::Tenant(order.tenant)))
             }
             Command::ScanTenant(order) => {
-                let answer = Answer::Operation {
-                    operation: order.operation.clone(),
-                    tenant: order.tenant.clone(),
-                };
+                let answer =
+                    Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
                 Ok((operation::scan(state, at, actor, order)?, answer))
             }
             #[cfg(feature = "mutants")]
@@ -536,19 +527,13 @@ impl Command {
 pub enum Answer {
     Done,
     Tenant(TenantId),
-    Operation {
-        operation: OperationId,
-        tenant: TenantId,
-    },
+    Operation { operation: OperationId, tenant: TenantId },
     Token(TokenId),
     Redeemed(Box<RedeemedToken>),
     Region(Name),
     Group(Name),
     Principal(String),
-    Witnessed {
-        shard: String,
-        sequence: u64,
-    },
+    Witnessed { shard: String, sequence: u64 },
     Alert(AlertId),
     Schema(Box<Pushed>),
     Rollout(RolloutId),

@@ -77,21 +77,13 @@ pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option
             "the registry was restored at {time}, and lacks the records made after its backup"
         ));
     }
-    let earlier = former::stays(state, tenant)
-        .iter()
-        .rfind(|stay| stay.left >= since)?;
-    Some(format!(
-        "it was undeleted, and its earlier records are in the chain of {}",
-        earlier.database
-    ))
+    let earlier = former::stays(state, tenant).iter().rfind(|stay| stay.left >= since)?;
+    Some(format!("it was undeleted, and its earlier records are in the chain of {}", earlier.database))
 }
 
 /// The principals whose role and scope let them get a tenant's password, a login or a copy.
 pub(super) fn authorized<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<&'a Principal> {
-    let group = state
-        .tenants
-        .get(tenant)
-        .and_then(|tenant| state.groups.get(&tenant.placement.group));
+    let group = state.tenants.get(tenant).and_then(|tenant| state.groups.get(&tenant.placement.group));
     let is_member = |principal: &Principal| {
         let name = principal.id.rsplit('/').next().unwrap_or_default();
         group.is_some_and(|group| group.members.iter().any(|member| member.name.as_str() == name))
@@ -105,9 +97,6 @@ pub(super) fn authorized<'a>(state: &'a State, tenant: &TenantId, now: Stamp) ->
         state.identities.tokens.contains_key(&principal.id)
             && token::active(state, &principal.id, now).is_none()
     };
-    let current = state
-        .principals
-        .values()
-        .filter(|one| !one.revoked && !is_expired(one));
+    let current = state.principals.values().filter(|one| !one.revoked && !is_expired(one));
     current.filter(reaches).collect()
 }

@@ -12,19 +12,13 @@ pub fn fleet(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Check> {
     let days = state.checkpoints.settings().retention_days;
     let retention = passed_if(
         days >= checkpoint::RETENTION_DAYS_DEFAULT,
-        format!(
-            "records are kept for {days} days, and six years are {}",
-            checkpoint::RETENTION_DAYS_DEFAULT
-        ),
+        format!("records are kept for {days} days, and six years are {}", checkpoint::RETENTION_DAYS_DEFAULT),
     );
     vec![
         Check::of("key_age", key_ages(state, founded, now)),
         Check::of("audit_checkpoints", [checkpoints(state, now)]),
         Check::of("audit_verification", [verified(state, now)]),
-        Check::of(
-            "audit_object_lock",
-            std::iter::once(object_lock(state)).chain(regional_locks(state)),
-        ),
+        Check::of("audit_object_lock", std::iter::once(object_lock(state)).chain(regional_locks(state))),
         Check::of("audit_retention", [retention]),
     ]
 }
@@ -37,10 +31,7 @@ fn checkpoints(state: &State, now: Stamp) -> Observation {
             let (number, time) = (last.number, last.at.rfc3339());
             (
                 Outcome::Passed,
-                format!(
-                    "checkpoint {number} was signed at {time} and written to store {}",
-                    last.store
-                ),
+                format!("checkpoint {number} was signed at {time} and written to store {}", last.store),
             )
         }
     }
@@ -53,18 +44,12 @@ fn verified(state: &State, now: Stamp) -> Observation {
     }
     match (verification::unverified(state, now), known.completed) {
         (Some(why), _) => (Outcome::NotChecked, why),
-        (None, None) => (
-            Outcome::NotChecked,
-            "the audit stores have not been verified yet".to_owned(),
-        ),
+        (None, None) => (Outcome::NotChecked, "the audit stores have not been verified yet".to_owned()),
         (None, Some(at)) => {
             let accepted = known.problems.as_ref().map_or_else(String::new, |problems| {
                 format!(", except for what an admin has accepted: {}", problems.summary())
             });
-            (
-                Outcome::Passed,
-                format!("the audit stores were intact at {}{accepted}", at.rfc3339()),
-            )
+            (Outcome::Passed, format!("the audit stores were intact at {}{accepted}", at.rfc3339()))
         }
     }
 }
@@ -83,18 +68,14 @@ fn regional_locks(state: &State) -> impl Iterator<Item = Observation> {
 
 fn object_lock(state: &State) -> Observation {
     let (outcome, evidence) = match state.checkpoints.lock() {
-        Lock::Locked => (
-            Outcome::Passed,
-            "the last checkpoint was written under Object Lock",
-        ),
+        Lock::Locked => (Outcome::Passed, "the last checkpoint was written under Object Lock"),
         Lock::NotLocked => (
             Outcome::Failed,
             "the audit store has no Object Lock, so whoever can write to it can delete records",
         ),
-        Lock::NotChecked => (
-            Outcome::NotChecked,
-            "no checkpoint has shown whether the audit store has Object Lock",
-        ),
+        Lock::NotChecked => {
+            (Outcome::NotChecked, "no checkpoint has shown whether the audit store has Object Lock")
+        }
     };
     (outcome, evidence.to_owned())
 }
@@ -116,8 +97,5 @@ fn key_ages(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Observatio
         }
     };
     let stalled = keys::needs::overdue(state, now).into_iter();
-    stalled
-        .map(|why| (Outcome::Failed, why))
-        .chain(kinds.map(one))
-        .collect()
+    stalled.map(|why| (Outcome::Failed, why)).chain(kinds.map(one)).collect()
 }

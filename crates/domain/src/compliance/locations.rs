@@ -107,17 +107,9 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
 /// The stores that the members of its present and former groups have sent PostgreSQL's audit records to.
 fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
-    let created = if was_undeleted {
-        family.created.unwrap_or(Stamp(0))
-    } else {
-        tenant.created
-    };
+    let created = if was_undeleted { family.created.unwrap_or(Stamp(0)) } else { tenant.created };
     let expired = Stamp(now.0.saturating_sub(state.checkpoints.retention_ms()));
-    let since = if tenant.legal_hold {
-        created
-    } else {
-        created.max(expired)
-    };
+    let since = if tenant.legal_hold { created } else { created.max(expired) };
     let mut stores = BTreeMap::new();
     let audited = groups(state, &tenant.id).filter(|name| !features::lacks(state, name, Feature::AuditLog));
     for group in audited.filter_map(|name| state.groups.get(name)) {
@@ -138,34 +130,20 @@ fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
 /// The groups that a tenant is or was on.
 fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name> + use<'a> {
     let earlier = former::stays(state, id).iter().map(|stay| &stay.group);
-    let stays = state
-        .tenants
-        .get(id)
-        .into_iter()
-        .flat_map(|tenant| window::stays(state, tenant));
+    let stays = state.tenants.get(id).into_iter().flat_map(|tenant| window::stays(state, tenant));
     stays.map(|(group, ..)| group).chain(earlier)
 }
 
 /// The groups whose disks hold the tenant's database, or one that it replaced.
 pub(super) fn holders<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Group> {
-    let kept = state
-        .backups
-        .get(&tenant.id)
-        .into_iter()
-        .flat_map(|catalog| &catalog.kept);
-    let groups: BTreeSet<&Name> = kept
-        .map(|kept| &kept.group)
-        .chain([&tenant.placement.group])
-        .collect();
+    let kept = state.backups.get(&tenant.id).into_iter().flat_map(|catalog| &catalog.kept);
+    let groups: BTreeSet<&Name> = kept.map(|kept| &kept.group).chain([&tenant.placement.group]).collect();
     groups.into_iter().filter_map(|name| state.groups.get(name))
 }
 
 /// The stores that hold its backups or WAL, with their copies.
 pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Store> {
-    let names: BTreeSet<&Name> = stored(state, &tenant.id)
-        .into_iter()
-        .map(|(_, name, _)| name)
-        .collect();
+    let names: BTreeSet<&Name> = stored(state, &tenant.id).into_iter().map(|(_, name, _)| name).collect();
     names
         .into_iter()
         .flat_map(|name| [state.backup_stores.get(name), store_copy::copy_of(state, name)])
@@ -183,9 +161,7 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
         }];
     };
     if state.is_external(name) {
-        let endpoint = group
-            .primary_member()
-            .and_then(|member| member.facts.endpoints.first());
+        let endpoint = group.primary_member().and_then(|member| member.facts.endpoints.first());
         return vec![Location {
             kind: kind.unwrap_or("external server"),
             name: endpoint.map_or_else(|| name.to_string(), |endpoint| endpoint.host.clone()),
@@ -194,11 +170,7 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
         }];
     }
     let one = |member: &Member| Location {
-        kind: kind.unwrap_or(if member.name == group.primary {
-            "primary"
-        } else {
-            "standby"
-        }),
+        kind: kind.unwrap_or(if member.name == group.primary { "primary" } else { "standby" }),
         name: member.name.to_string(),
         region: Some(region_of(state, group, &member.name).clone()),
         detail: detail.to_owned(),
@@ -210,12 +182,7 @@ fn on_group(state: &State, name: &Name, kind: Option<&'static str>, detail: &str
 fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Name, String)> {
     let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
     if let Some(catalog) = state.backups.get(tenant) {
-        for backup in catalog
-            .backups
-            .iter()
-            .map(|backup| &backup.at)
-            .chain(&catalog.incomplete)
-        {
+        for backup in catalog.backups.iter().map(|backup| &backup.at).chain(&catalog.incomplete) {
             *counts.entry(&backup.store).or_default() += 1;
         }
     }
@@ -228,8 +195,7 @@ fn stored<'a>(state: &'a State, tenant: &TenantId) -> Vec<(&'static str, &'a Nam
         .flat_map(|group| wal_archive::of(state, group))
         .map(|archive| (&archive.at.store, &archive.at.group))
         .collect();
-    let archives = archives
-        .into_iter()
-        .map(|(store, group)| (ARCHIVE, store, format!("the archive of group {group}")));
+    let archives =
+        archives.into_iter().map(|(store, group)| (ARCHIVE, store, format!("the archive of group {group}")));
     backups.chain(archives).collect()
 }

@@ -43,11 +43,7 @@ impl Check {
         observations.sort_by_key(|(outcome, _)| std::cmp::Reverse(*outcome));
         let outcome = observations.first().map_or(Outcome::NotChecked, |first| first.0);
         let texts: Vec<_> = observations.into_iter().map(|(_, text)| text).collect();
-        Check {
-            name,
-            outcome,
-            evidence: texts.join("; "),
-        }
+        Check { name, outcome, evidence: texts.join("; ") }
     }
 }
 
@@ -58,11 +54,7 @@ fn passed_if(holds: bool, evidence: String) -> Observation {
 /// Whether something from `since` is younger than a limit.
 fn age(what: &str, since: Stamp, limit_ms: u64, now: Stamp) -> Observation {
     let age_ms = now.millis_since(since);
-    let evidence = format!(
-        "{what} is {} old, and the limit is {}",
-        span(age_ms),
-        span(limit_ms)
-    );
+    let evidence = format!("{what} is {} old, and the limit is {}", span(age_ms), span(limit_ms));
     passed_if(age_ms <= limit_ms, evidence)
 }
 

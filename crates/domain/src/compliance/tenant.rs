@@ -46,19 +46,12 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
     let conditions = health::conditions(state, tenant, seen.liveness, seen.measurements, seen.limits, now);
     let locations = locations::of(state, tenant, seen.family, now);
     let accesses = seen.access.accesses();
-    let password = age(
-        "the password",
-        tenant.credential_published(),
-        limit_of(seen.limits.credential_ms),
-        now,
-    );
+    let password =
+        age("the password", tenant.credential_published(), limit_of(seen.limits.credential_ms), now);
     let holders = locations::holders(state, tenant);
     let checks = vec![
         Check::of("tls", tls(state, tenant, &conditions)),
-        Check::of(
-            "encryption_at_rest",
-            holders.flat_map(|group| encryption_at_rest(state, group, seen)),
-        ),
+        Check::of("encryption_at_rest", holders.flat_map(|group| encryption_at_rest(state, group, seen))),
         Check::of("isolation", isolation(state, tenant, &conditions)),
         Check::of("backup_age", [backup_age(state, tenant, now)]),
         Check::of("restore_drill", [drill(state, tenant, now)]),
@@ -67,12 +60,7 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
         Check::of("database_audit", database_audit(state, tenant, seen)),
         Check::of("access", [access_record(seen.access, &accesses)]),
     ];
-    TenantReport {
-        checks,
-        locations,
-        accesses,
-        authorized: access::authorized(state, &tenant.id, now),
-    }
+    TenantReport { checks, locations, accesses, authorized: access::authorized(state, &tenant.id, now) }
 }
 
 /// What a condition of the tenant's health says, if it is good. `otherwise` is the outcome of a bad one.
@@ -103,21 +91,12 @@ fn failure(finding: &Finding) -> Observation {
         Some(_) => stored_text::finding_subject(&finding.subject),
         None => format!("on server {}", finding.agent),
     };
-    (
-        Outcome::Failed,
-        format!("finding {} ({}) {subject}", finding.id, finding.rule),
-    )
+    (Outcome::Failed, format!("finding {} ({}) {subject}", finding.id, finding.rule))
 }
 
 /// The isolation check reads the HBA rules, the TLS settings and the sessions, and the login probe uses TLS.
 fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
-    let rules = [
-        Rule::Clear,
-        Rule::Hba,
-        Rule::Setting,
-        Rule::Leak,
-        Rule::OpenServer,
-    ];
+    let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak, Rule::OpenServer];
     let unchecked = not_checked(state, &tenant.placement.group);
     let reads_hba = !unchecked.iter().any(|one| one.rule == Rule::Hba);
     let broken = findings(state, tenant).filter(|finding| rules.contains(&finding.rule));
@@ -128,65 +107,36 @@ fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observat
                 Outcome::NotChecked,
                 "pg_hba.conf is the provider's, so Reeve cannot show that every address needs TLS".to_owned(),
             ),
-            Some((Outcome::Passed, _)) => (
-                Outcome::Passed,
-                "the primary admits TLS only, and has no session without it".to_owned(),
-            ),
-            _ => (
-                Outcome::NotChecked,
-                "no recent isolation check without findings".to_owned(),
-            ),
+            Some((Outcome::Passed, _)) => {
+                (Outcome::Passed, "the primary admits TLS only, and has no session without it".to_owned())
+            }
+            _ => (Outcome::NotChecked, "no recent isolation check without findings".to_owned()),
         });
     }
     all.extend(from_health(conditions, "ready", Outcome::NotChecked));
-    let plain = locations::stores(state, tenant).filter(|store| {
-        store
-            .s3
-            .as_ref()
-            .is_some_and(|s3| s3.endpoint.starts_with("http://"))
-    });
-    all.extend(plain.map(|store| {
-        (
-            Outcome::Failed,
-            format!("store {} is reached without TLS", store.name),
-        )
-    }));
-    let plain = cdc::sinks_of(state, &tenant.id).filter(|(_, sink)| {
-        !["https://", "tls://"]
-            .iter()
-            .any(|scheme| sink.url.starts_with(scheme))
-    });
+    let plain = locations::stores(state, tenant)
+        .filter(|store| store.s3.as_ref().is_some_and(|s3| s3.endpoint.starts_with("http://")));
+    all.extend(plain.map(|store| (Outcome::Failed, format!("store {} is reached without TLS", store.name))));
+    let plain = cdc::sinks_of(state, &tenant.id)
+        .filter(|(_, sink)| !["https://", "tls://"].iter().any(|scheme| sink.url.starts_with(scheme)));
     all.extend(plain.map(|(id, _)| (Outcome::Failed, format!("stream {id} does not require TLS"))));
     all
 }
 
 fn encryption_at_rest(state: &State, group: &Group, seen: Observed<'_>) -> Vec<Observation> {
     if !features::lacks(state, &group.name, Feature::EncryptionAtRest) {
-        return group
-            .members
-            .iter()
-            .map(|member| disks(state, member, seen))
-            .collect();
+        return group.members.iter().map(|member| disks(state, member, seen)).collect();
     }
-    let providers = format!(
-        "the disks of the external group {} are the provider's",
-        group.name
-    );
+    let providers = format!("the disks of the external group {} are the provider's", group.name);
     let members = group.members.iter();
     let attested = members.filter(|member| state.encryption.attestations.contains_key(&member.name));
     let attested = attested.map(|member| disks(state, member, seen));
-    [(Outcome::NotChecked, providers)]
-        .into_iter()
-        .chain(attested)
-        .collect()
+    [(Outcome::NotChecked, providers)].into_iter().chain(attested).collect()
 }
 
 fn disks(state: &State, member: &Member, seen: Observed<'_>) -> Observation {
     let name = &member.name;
-    match (
-        encryption::status(state, member),
-        state.encryption.attestations.get(name),
-    ) {
+    match (encryption::status(state, member), state.encryption.attestations.get(name)) {
         (encryption::Status::Encrypted, _) if seen.liveness.hears(name, seen.now) => {
             (Outcome::Passed, format!("{name} keeps its data on dm-crypt"))
         }
@@ -220,10 +170,7 @@ fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
     let Some((catalog, latest)) = catalog.and_then(|catalog| Some((catalog, catalog.latest()?))) else {
         return (Outcome::Failed, "it has no verified backup".to_owned());
     };
-    let last = format!(
-        "the last backup is {} old",
-        span(now.millis_since(latest.data_time))
-    );
+    let last = format!("the last backup is {} old", span(now.millis_since(latest.data_time)));
     let every_ms = backup::policy::of(state, &tenant.id).every_ms;
     let problem = if matches!(catalog.last_load(latest), Some(Load::Failed(_))) {
         "failed to load"
@@ -241,22 +188,12 @@ fn backup_age(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
 }
 
 fn drill(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
-    let Some(drill) = state
-        .backups
-        .get(&tenant.id)
-        .and_then(|catalog| catalog.drill.as_ref())
-    else {
-        return (
-            Outcome::NotChecked,
-            "no backup has been restored in a drill".to_owned(),
-        );
+    let Some(drill) = state.backups.get(&tenant.id).and_then(|catalog| catalog.drill.as_ref()) else {
+        return (Outcome::NotChecked, "no backup has been restored in a drill".to_owned());
     };
     if drill.error.is_some() {
-        let evidence = format!(
-            "the drill at {} failed; see `reeve backup ls {}`",
-            drill.at.rfc3339(),
-            tenant.slug
-        );
+        let evidence =
+            format!("the drill at {} failed; see `reeve backup ls {}`", drill.at.rfc3339(), tenant.slug);
         return (Outcome::Failed, evidence);
     }
     let limit_ms = match backup::policy::of(state, &tenant.id).drill_every_ms {
@@ -271,15 +208,11 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         Some(region) if tenant.regions.contains(region) => None,
         Some(region) => Some((
             Outcome::Failed,
-            format!(
-                "{} {} is in region {region}, which is not allowed",
-                place.kind, place.name
-            ),
+            format!("{} {} is in region {region}, which is not allowed", place.kind, place.name),
         )),
-        None => Some((
-            Outcome::NotChecked,
-            format!("the region of {} {} is not known", place.kind, place.name),
-        )),
+        None => {
+            Some((Outcome::NotChecked, format!("the region of {} {} is not known", place.kind, place.name)))
+        }
     };
     let mut all: Vec<_> = locations.iter().filter_map(problem).collect();
     all.sort();
@@ -304,9 +237,8 @@ fn residency(state: &State, tenant: &Tenant, locations: &[Location], seen: Obser
         all.push((Outcome::NotChecked, evidence.to_owned()));
     }
     let fleet = state.audit_store.used.last().and_then(|used| used.find(state));
-    let fleet = fleet.map_or_else(String::new, |store| {
-        format!(" and in store {} in region {}", store.name, store.region)
-    });
+    let fleet = fleet
+        .map_or_else(String::new, |store| format!(" and in store {} in region {}", store.name, store.region));
     let evidence =
         format!("not counted: the registry's own records of it, which are on every registry node{fleet}");
     all.push((Outcome::Passed, evidence));
@@ -317,47 +249,26 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
     if let Some(why) = features::obstacle(state, &tenant.placement.group, Feature::AuditLog) {
         return vec![(Outcome::NotChecked, why)];
     }
-    let kinds = [
-        Kind::AuditLoggingChanged,
-        Kind::AuditLogGap,
-        Kind::AuditLogSilent,
-        Kind::AuditRecordsNotStored,
-    ];
+    let kinds =
+        [Kind::AuditLoggingChanged, Kind::AuditLogGap, Kind::AuditLogSilent, Kind::AuditRecordsNotStored];
     let one = |member: &Member| {
         let name = &member.name;
-        let mut alerts = kinds
-            .iter()
-            .filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
+        let mut alerts = kinds.iter().filter_map(|kind| state.alerts.get(&alert::id(*kind, name.as_str())));
         if !member.facts.steps.contains(audit_store::alerts::CAPABILITY) {
-            (
-                Outcome::Failed,
-                format!("the agent of {name} is too old to record anything"),
-            )
+            (Outcome::Failed, format!("the agent of {name} is too old to record anything"))
         } else if let Some(open) = alerts.find(|alert| alert.is_open()) {
-            (
-                Outcome::Failed,
-                format!("{name} has the alert {}", open.kind.name()),
-            )
+            (Outcome::Failed, format!("{name} has the alert {}", open.kind.name()))
         } else if !seen.liveness.hears(name, seen.now) {
             (Outcome::NotChecked, format!("the agent of {name} is silent"))
         } else if !state.audit_store.members.contains_key(name) {
-            (
-                Outcome::NotChecked,
-                format!("no record of {name} is known to be in the audit store yet"),
-            )
+            (Outcome::NotChecked, format!("no record of {name} is known to be in the audit store yet"))
         } else {
-            (
-                Outcome::Passed,
-                format!("{name} sends its records, and has no alert about them"),
-            )
+            (Outcome::Passed, format!("{name} sends its records, and has no alert about them"))
         }
     };
     let group = state.groups.get(&tenant.placement.group);
     let mut all: Vec<_> = group.iter().flat_map(|group| &group.members).map(one).collect();
-    let options = state
-        .schemas
-        .get(&tenant.schema.channel)
-        .and_then(|channel| channel.options());
+    let options = state.schemas.get(&tenant.schema.channel).and_then(|channel| channel.options());
     if options.is_some_and(|options| !options.audited_tables.is_empty())
         && versions::lacks_repeatables(state, tenant)
     {
@@ -376,9 +287,6 @@ fn access_record(log: &AccessLog, accesses: &[Access]) -> Observation {
         return (Outcome::NotChecked, why.clone());
     }
     let actors: std::collections::BTreeSet<_> = accesses.iter().map(|access| &access.actor).collect();
-    let evidence = format!(
-        "the audit log covers the period; principals that had access: {}",
-        actors.len()
-    );
+    let evidence = format!("the audit log covers the period; principals that had access: {}", actors.len());
     (Outcome::Passed, evidence)
 }

@@ -143,10 +143,7 @@ pub fn settled(state: &State, tenant: &TenantId, version: u64) -> bool {
 
 /// Whether somebody may hold a version of whom nothing was written down: it is older than the writing down.
 pub(crate) fn may_be_unknown(state: &State, published: Stamp) -> bool {
-    state
-        .cluster
-        .holders_since
-        .is_some_and(|since| published <= since)
+    state.cluster.holders_since.is_some_and(|since| published <= since)
 }
 
 /// Nothing before this version is of use to anybody any more.

@@ -49,10 +49,7 @@ pub struct Erasure {
 impl Erasure {
     /// Whether every group and store was verified. A fenced group may still hold the tenant after the operation.
     pub fn is_complete(&self) -> bool {
-        self.groups
-            .values()
-            .chain(self.stores.values())
-            .all(Option::is_some)
+        self.groups.values().chain(self.stores.values()).all(Option::is_some)
     }
 }
 
@@ -87,9 +84,7 @@ pub fn last_erased<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
         erasure.ids.iter().any(|id| id.as_str() == text)
             || erasure.slug.as_ref().is_some_and(|slug| slug.as_str() == text)
     });
-    named
-        .max_by_key(|(_, erasure)| erasure.requested)
-        .map(|(id, _)| id)
+    named.max_by_key(|(_, erasure)| erasure.requested).map(|(id, _)| id)
 }
 
 /// Whether an erasure covers this id. Its backup key is not decrypted or rewrapped any more.
@@ -117,21 +112,14 @@ pub(crate) fn operation_slug(state: &State, tenant: &TenantId) -> Option<Slug> {
 pub(super) fn root_keys(state: &State) -> BTreeSet<String> {
     let pending = state.keys.pending.iter().flat_map(|ring| ring.keys.clone());
     let all = keys::needs::keys(state).into_iter().chain(pending);
-    all.filter(|key| key.kind != keys::Kind::Backup)
-        .map(|key| key.id)
-        .collect()
+    all.filter(|key| key.kind != keys::Kind::Backup).map(|key| key.id).collect()
 }
 
 /// The providers' keys that protect the active and the pending key ring.
 pub(super) fn providers(state: &State) -> BTreeSet<String> {
     let first = Provider::first_file(keys::first_id(state));
     let active = state.keys.ring.as_ref().map_or(&first, |ring| &ring.provider);
-    let all = state
-        .keys
-        .pending
-        .iter()
-        .map(|ring| &ring.provider)
-        .chain([active]);
+    let all = state.keys.pending.iter().map(|ring| &ring.provider).chain([active]);
     all.map(provider_name).collect()
 }
 
@@ -141,11 +129,7 @@ fn provider_name(provider: &Provider) -> String {
 
 /// Called when a rotation is staged. An ARN in place of an alias is the same key, which still opens earlier rings.
 pub(crate) fn note_resolved_alias(state: &mut State) {
-    let aliased = state
-        .keys
-        .ring
-        .as_ref()
-        .filter(|ring| ring.provider.is_kms_alias());
+    let aliased = state.keys.ring.as_ref().filter(|ring| ring.provider.is_kms_alias());
     let Some((active, pending)) = aliased.zip(state.keys.pending.as_ref()) else {
         return;
     };
@@ -160,10 +144,7 @@ pub(crate) fn note_resolved_alias(state: &mut State) {
 /// The ids of the recovery keys that decrypt the active and the pending key ring.
 pub(super) fn recovery_keys(state: &State) -> BTreeSet<String> {
     let rings = state.keys.ring.iter().chain(&state.keys.pending);
-    rings
-        .filter_map(|ring| ring.recovery.as_ref())
-        .map(|recovery| recovery.id.clone())
-        .collect()
+    rings.filter_map(|ring| ring.recovery.as_ref()).map(|recovery| recovery.id.clone()).collect()
 }
 
 /// The providers' keys and the recovery keys of the active and the pending key ring.
@@ -186,19 +167,12 @@ pub(crate) fn note_providers(state: &mut State) {
 pub fn has_backups(state: &State, store: &Name) -> bool {
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     state.store_copies.get(store).is_some_and(|copy| copy.is_started)
-        || state
-            .backup_stores
-            .get(store)
-            .is_some_and(|store| store.has_held_backups)
+        || state.backup_stores.get(store).is_some_and(|store| store.has_held_backups)
         || backups.any(|backup| backup.at.store == *store)
 }
 
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    let Start {
-        tenant,
-        operation,
-        confirm,
-    } = order;
+    let Start { tenant, operation, confirm } = order;
     if let Ok(live) = state.tenant(&tenant) {
         return Err(live.wrong_state("only a deleted tenant can be erased; run `reeve tenant delete` first"));
     }
@@ -217,22 +191,14 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         owner: tenant.clone(),
         id: BackupId::of(&operation),
     };
-    let stores = steps
-        .iter()
-        .flat_map(|(_, stores)| stores)
-        .map(placeholder)
-        .collect();
+    let stores = steps.iter().flat_map(|(_, stores)| stores).map(placeholder).collect();
     let executor = |(group, _): &(Name, Vec<Name>)| (Goal::EraseTenant, Executor::PrimaryOf(group.clone()));
     let new = NewTask {
         id: operation,
         kind: Kind::Erase,
         tenant: tenant.clone(),
         steps: steps.iter().map(executor).collect(),
-        task: Task::Erase(Erase {
-            ids: erasure.ids.clone(),
-            steps,
-            stores,
-        }),
+        task: Task::Erase(Erase { ids: erasure.ids.clone(), steps, stores }),
         turn: Default::default(),
     };
     // From here on nothing can be restored, also if the operation fails. Expiry then deletes what is marked.
@@ -286,12 +252,7 @@ fn find_locations(
             erasure.groups.entry(group.clone()).or_default();
             regions.extend(state.groups.get(group).map(|group| &group.region));
         }
-        regions.extend(
-            catalog
-                .deleted
-                .iter()
-                .flat_map(|deleted| &deleted.profile.regions),
-        );
+        regions.extend(catalog.deleted.iter().flat_map(|deleted| &deleted.profile.regions));
         let stores = references(catalog).filter_map(|backup| state.backup_stores.get(&backup.store));
         regions.extend(stores.map(|store| &store.region));
     }
@@ -339,11 +300,7 @@ fn check(state: &State, tenant: &TenantId, ids: &BTreeSet<TenantId>) -> Result<(
 }
 
 fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
-    Refusal::WrongState {
-        tenant: confirmation(state, tenant),
-        state: "deleted".to_owned(),
-        next,
-    }
+    Refusal::WrongState { tenant: confirmation(state, tenant), state: "deleted".to_owned(), next }
 }
 
 /// One step for each group that has held the tenant and is not fenced, and for each that must erase a store. Those with
@@ -369,15 +326,9 @@ fn assign_steps(
     };
     let held = usable().filter(|group| has_held(group));
     let mut work: BTreeMap<Name, Vec<Name>> = held.map(|group| (group.name.clone(), Vec::new())).collect();
-    for store in erasure
-        .stores
-        .keys()
-        .filter_map(|name| state.backup_stores.get(name))
-    {
+    for store in erasure.stores.keys().filter_map(|name| state.backup_stores.get(name)) {
         let group = best(Some(store)).unwrap_or(any);
-        work.entry(group.name.clone())
-            .or_default()
-            .push(store.name.clone());
+        work.entry(group.name.clone()).or_default().push(store.name.clone());
     }
     if work.is_empty() {
         work.insert(any.name.clone(), Vec::new());
@@ -416,12 +367,8 @@ impl Workflow for Erase {
         for id in &self.ids {
             backup::edit(state, id, |catalog| {
                 catalog.kept.retain(|kept| kept.group != *group);
-                catalog
-                    .backups
-                    .retain(|backup| !stores.contains(&backup.at.store));
-                catalog
-                    .incomplete
-                    .retain(|backup| !stores.contains(&backup.store));
+                catalog.backups.retain(|backup| !stores.contains(&backup.at.store));
+                catalog.incomplete.retain(|backup| !stores.contains(&backup.store));
             });
         }
         Ok(())

@@ -37,11 +37,7 @@ pub enum Fate {
 }
 
 fn entry(subject: impl Into<String>, fate: Fate, detail: impl Into<String>) -> Entry {
-    Entry {
-        subject: subject.into(),
-        fate,
-        detail: detail.into(),
-    }
+    Entry { subject: subject.into(), fate, detail: detail.into() }
 }
 
 /// The entries of a receipt. `keep_ms` is for how long a scheduled backup of the registry is kept, if any are taken.
@@ -141,31 +137,17 @@ fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
 }
 
 fn unfinished(erasure: &Erasure) -> String {
-    format!(
-        "not erased yet; if operation {} has failed, {REPEAT}",
-        erasure.operation
-    )
+    format!("not erased yet; if operation {} has failed, {REPEAT}", erasure.operation)
 }
 
 fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let mut entries = Vec::new();
     for (name, verified) in &erasure.stores {
-        let (subject, store) = (
-            format!("backups and key in store {name}"),
-            state.backup_stores.get(name),
-        );
+        let (subject, store) = (format!("backups and key in store {name}"), state.backup_stores.get(name));
         entries.push(match (verified, store) {
-            (Some(_), _) => entry(
-                subject,
-                Fate::Gone(*verified),
-                "the store lists no object of the tenant",
-            ),
+            (Some(_), _) => entry(subject, Fate::Gone(*verified), "the store lists no object of the tenant"),
             (None, Some(_)) => entry(subject, Fate::Remains(None), unfinished(erasure)),
-            (None, None) => entry(
-                subject,
-                Fate::NotChecked,
-                "the store was removed from the registry",
-            ),
+            (None, None) => entry(subject, Fate::NotChecked, "the store was removed from the registry"),
         });
         if store.is_some_and(|store| store.s3.is_some()) {
             entries.push(entry(
@@ -196,23 +178,13 @@ fn copies(state: &State, erasure: &Erasure, family: &Family) -> Vec<Entry> {
     let remaining = remaining(state, erasure, family);
     let mut entries: Vec<Entry> = remaining.iter().map(|one| remaining_copy(state, one)).collect();
     let mut forgotten = Vec::new();
-    let others = family
-        .relatives
-        .iter()
-        .filter(|one| !one.is_earlier_id && !remaining.contains(one));
+    let others = family.relatives.iter().filter(|one| !one.is_earlier_id && !remaining.contains(one));
     for one in others {
         match state.erasures.get(&one.id).filter(|_| !one.hidden) {
             Some(own) => {
                 let verified = own.groups.values().chain(own.stores.values()).flatten().max();
-                let why = format!(
-                    "it was erased; `reeve tenant erasure {}` says what remains of it",
-                    one.id
-                );
-                entries.push(entry(
-                    format!("copy {}", one.name),
-                    Fate::Gone(verified.copied()),
-                    why,
-                ));
+                let why = format!("it was erased; `reeve tenant erasure {}` says what remains of it", one.id);
+                entries.push(entry(format!("copy {}", one.name), Fate::Gone(verified.copied()), why));
             }
             None => forgotten.push(one.name.as_str()),
         }
@@ -240,10 +212,7 @@ fn remaining_copy(state: &State, one: &Relative) -> Entry {
             format!("tenant {id} exists on group {}", tenant.placement.group),
             state.masks.copies.get(id).and_then(|copy| copy.expires),
         ),
-        None => (
-            format!("tenant {id} is deleted, and not yet erased"),
-            deleted::undelete_until(state, id),
-        ),
+        None => (format!("tenant {id} is deleted, and not yet erased"), deleted::undelete_until(state, id)),
     };
     let is_held = policy::is_held(state, id);
     let next = if one.masked {
@@ -281,10 +250,7 @@ fn outside_the_fleet(family: &Family) -> Vec<Entry> {
     for (name, sink) in &family.sinks {
         lines.push((
             format!("{}stream of {name}", prefix(sink.masked)),
-            format!(
-                "to {} in {}; Reeve cannot see what the sink has kept",
-                sink.url, sink.region
-            ),
+            format!("to {} in {}; Reeve cannot see what the sink has kept", sink.url, sink.region),
         ));
     }
     let imports = family.possible_imports();
@@ -305,10 +271,7 @@ fn outside_the_fleet(family: &Family) -> Vec<Entry> {
     }
     let incomplete = family.incomplete.clone();
     lines.extend(incomplete.map(|why| ("further copies, exports and streams".to_owned(), why)));
-    lines
-        .into_iter()
-        .map(|(subject, why)| entry(subject, Fate::NotChecked, why))
-        .collect()
+    lines.into_iter().map(|(subject, why)| entry(subject, Fate::NotChecked, why)).collect()
 }
 
 fn listed(names: &[&str]) -> String {
@@ -358,15 +321,9 @@ fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
 
 /// pgBackRest drops a full backup once a later one is as old as the window.
 fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
-    let group = state
-        .groups
-        .get(&archive.at.group)
-        .filter(|group| !group.fenced)?;
+    let group = state.groups.get(&archive.at.group).filter(|group| !group.fenced)?;
     let (since, days) = match wal_archive::is_written(state, group, &archive.at) {
-        true => (
-            cutoff,
-            archive.keep_days.min(FULL_EVERY_DAYS) + 1 + archive.keep_days,
-        ),
+        true => (cutoff, archive.keep_days.min(FULL_EVERY_DAYS) + 1 + archive.keep_days),
         false => (archive.reported, archive.keep_days),
     };
     Some(since.plus_millis(u64::from(days) * DAY_MS))
@@ -375,10 +332,9 @@ fn expiry(state: &State, archive: &Archive, cutoff: Stamp) -> Option<Stamp> {
 /// The entry for the registry's own backups. They do not hold the tenant's backup key, which is only in stores.
 fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entry {
     let (fate, why) = match keep_ms.map(|keep_ms| erasure.requested.plus_millis(keep_ms)) {
-        Some(until) if now < until => (
-            Fate::Remains(Some(until)),
-            "the date assumes that new ones keep succeeding",
-        ),
+        Some(until) if now < until => {
+            (Fate::Remains(Some(until)), "the date assumes that new ones keep succeeding")
+        }
         Some(_) => (Fate::NotChecked, "the scheduled ones should have expired"),
         None => (Fate::NotChecked, "this node schedules none"),
     };
@@ -389,18 +345,11 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
 /// The entries for saved copies of the tenant's keys, which the cluster's keys of that time can still decrypt.
 fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     let in_use = erase::root_keys(state);
-    let left: Vec<&str> = erasure
-        .root_keys
-        .intersection(&in_use)
-        .map(String::as_str)
-        .collect();
+    let left: Vec<&str> = erasure.root_keys.intersection(&in_use).map(String::as_str).collect();
     let copies = "in copies of a store, the Raft log, snapshots, the archive and registry backups";
     let (fate, why) = if !left.is_empty() {
         let next = "rotate and retire, then replace the provider's key and the recovery key";
-        (
-            Fate::Remains(None),
-            format!("key {} decrypts them or saved WAL; {next}", left.join(", ")),
-        )
+        (Fate::Remains(None), format!("key {} decrypts them or saved WAL; {next}", left.join(", ")))
     } else if !erasure.providers.is_disjoint(&erase::providers(state)) {
         let why = "the provider's key still opens earlier key rings; replace it with `reeve key provider`";
         (Fate::Remains(None), why.to_owned())

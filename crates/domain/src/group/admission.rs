@@ -31,15 +31,12 @@ pub struct TenantAdmission<'a> {
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
     let group = group.clone();
-    let arriving = state
-        .begun_operations()
-        .filter(move |o| move_target(o) == Some(&group) && has_rules_on_target(o));
-    placed
-        .chain(arriving.map(|operation| &operation.tenant))
-        .filter_map(|id| {
-            let tenant = state.tenants.get(id)?;
-            of_tenant(tenant, &state.operations)
-        })
+    let arriving =
+        state.begun_operations().filter(move |o| move_target(o) == Some(&group) && has_rules_on_target(o));
+    placed.chain(arriving.map(|operation| &operation.tenant)).filter_map(|id| {
+        let tenant = state.tenants.get(id)?;
+        of_tenant(tenant, &state.operations)
+    })
 }
 
 fn move_target(operation: &Operation) -> Option<&Name> {
@@ -78,10 +75,7 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
             matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
                 && matches!(step(Goal::CloseDoors), None | Some(StepState::Waiting))
         }
-        Kind::Offboard => matches!(
-            step(Goal::CloseDoors),
-            Some(StepState::Waiting | StepState::Undoing)
-        ),
+        Kind::Offboard => matches!(step(Goal::CloseDoors), Some(StepState::Waiting | StepState::Undoing)),
         _ => true,
     };
     if let Some(DesiredChange::Allowlist(wanted)) = &operation.wanted
@@ -100,9 +94,7 @@ pub fn version(state: &State, group: &Group) -> u64 {
 
 fn hash(state: &State, group: &Name) -> u64 {
     let hash = digest::of(&tenants(state, group).collect::<Vec<_>>());
-    hash.iter()
-        .take(8)
-        .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    hash.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
 fn with_fence(hash: u64, group: &Group) -> u64 {
@@ -131,19 +123,14 @@ impl VersionCache {
 
     fn forget_changed(&mut self, state: &State) {
         let tenants = self.tenants.diff(&state.tenants).map(|item| &changed(item).id);
-        for target in self
-            .operations
-            .diff(&state.operations)
-            .filter_map(|item| move_target(changed(item).as_ref()))
+        for target in
+            self.operations.diff(&state.operations).filter_map(|item| move_target(changed(item).as_ref()))
         {
             self.hashes.remove(target);
         }
         let operations = self.operations.diff(&state.operations);
         for id in tenants.chain(operations.map(|item| &changed(item).tenant)) {
-            let sides = [
-                (&self.tenants, &self.operations),
-                (&state.tenants, &state.operations),
-            ];
+            let sides = [(&self.tenants, &self.operations), (&state.tenants, &state.operations)];
             let [before, after] = sides.map(|(tenants, operations)| {
                 let tenant = tenants.get(id)?;
                 Some((&tenant.placement.group, of_tenant(tenant, operations)?))

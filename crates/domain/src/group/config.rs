@@ -174,13 +174,9 @@ pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Res
     let mut config = state.group_configs.get(name).cloned().unwrap_or_default();
     config.restart_revision = state.revision.next();
     if state.cluster.version >= version::RELEASE_0_2 {
-        let parts = ["group restart", reason]
-            .into_iter()
-            .filter(|part| !part.is_empty());
-        config.restart_requester = Some(Requester {
-            actor: actor.to_owned(),
-            reason: parts.collect::<Vec<_>>().join(": "),
-        });
+        let parts = ["group restart", reason].into_iter().filter(|part| !part.is_empty());
+        config.restart_requester =
+            Some(Requester { actor: actor.to_owned(), reason: parts.collect::<Vec<_>>().join(": ") });
     }
     state.group_configs.insert(name.clone(), config);
     Ok(Change::group(name))
@@ -188,10 +184,7 @@ pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Res
 
 /// Whether a member has yet to do the restart that a person asked for.
 pub(super) fn is_restart_requested(state: &State, group: &Group, member: &Member) -> bool {
-    let both = state
-        .group_configs
-        .get(&group.name)
-        .zip(member.facts.config.as_ref());
+    let both = state.group_configs.get(&group.name).zip(member.facts.config.as_ref());
     both.is_some_and(|(config, status)| status.restart_revision < config.restart_revision)
 }
 
@@ -216,10 +209,7 @@ pub(super) fn next_due<'a>(
     seen: &Observation,
     is_due: impl Fn(&Member) -> bool,
 ) -> Option<&'a Name> {
-    let primary = seen
-        .reports
-        .get(&group.primary)
-        .filter(|r| r.role == Role::Primary)?;
+    let primary = seen.reports.get(&group.primary).filter(|r| r.role == Role::Primary)?;
     let has_reported = |member: &Member| seen.reports.contains_key(&member.name);
     let knows_all = seen.leader_age_ms >= LEASE_EXPIRED_MS || group.members.iter().all(has_reported);
     if !state.is_steady(&group.name) || !knows_all {
@@ -231,9 +221,7 @@ pub(super) fn next_due<'a>(
         is_standby && primary.standbys.get(&m.name).is_some_and(|s| s.streaming)
     };
     let quorum = state.replication_of(group).wanted_quorum().standbys;
-    let present = group
-        .standbys()
-        .filter(|m| has_reported(m) || quorum.contains(&m.name));
+    let present = group.standbys().filter(|m| has_reported(m) || quorum.contains(&m.name));
     let (streaming, others): (Vec<&Member>, Vec<&Member>) = present.partition(streams);
     // Restarting a standby that does not stream takes nothing away, and may be what it needs.
     let next = match others.is_empty() {

@@ -235,10 +235,7 @@ pub(super) fn report(
 pub(super) fn store(state: &mut State, at: Stamp, mut group: Group, external: ExternalGroup) -> Change {
     let name = group.name.clone();
     let was_unusable = state.is_server_unusable(&name);
-    let has_new_epoch = state
-        .groups
-        .get(&name)
-        .is_some_and(|old| old.epoch != group.epoch);
+    let has_new_epoch = state.groups.get(&name).is_some_and(|old| old.epoch != group.epoch);
     group.modified = state.revision.next();
     state.groups.insert(name.clone(), group);
     state.external_groups.insert(name.clone(), external);
@@ -274,10 +271,7 @@ impl ExternalGroup {
 
     /// For an agent's record, which has no room for the CA.
     pub(crate) fn without_ca(&self) -> ExternalGroup {
-        ExternalGroup {
-            ca: None,
-            ..self.clone()
-        }
+        ExternalGroup { ca: None, ..self.clone() }
     }
 
     /// Completes a record with the CA that State has, if the record's acting agent trusts the same one.

@@ -20,10 +20,7 @@ const MEMBER_NAME_BYTES_MAX: usize = 56;
 /// Whether this agent may join an existing group as a standby.
 pub fn check_standby(state: &State, group: &Group, agent: &Name, region: &Name) -> Result<(), Refusal> {
     let names = [("name", agent), ("group", &group.primary)];
-    if let Some((field, long)) = names
-        .iter()
-        .find(|(_, name)| name.as_str().len() > MEMBER_NAME_BYTES_MAX)
-    {
+    if let Some((field, long)) = names.iter().find(|(_, name)| name.as_str().len() > MEMBER_NAME_BYTES_MAX) {
         let why = format!(
             "in a group with standbys an agent's name has at most {MEMBER_NAME_BYTES_MAX} characters, and {long} has more"
         );
@@ -88,12 +85,7 @@ fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
     let is_restart = has_shut_down
         && state.is_steady(&group.name)
         && config::is_restart_requested(state, group, group.primary_member()?);
-    state
-        .group_configs
-        .get(&group.name)?
-        .restart_requester
-        .clone()
-        .filter(|_| is_restart)
+    state.group_configs.get(&group.name)?.restart_requester.clone().filter(|_| is_restart)
 }
 
 /// Does nothing unless the group is changing its primary.
@@ -114,10 +106,7 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
         true => handover::manage(state, at, actor, order)?,
         false => commands::manage(state, at, actor, order)?,
     };
-    if matches!(
-        action,
-        Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)
-    ) {
+    if matches!(action, Action::Switchover { .. } | Action::Failover { .. } | Action::ForceDurability(_)) {
         let actor = actor.to_owned();
         set_requester(state, &name, Requester { actor, reason });
     }
@@ -128,9 +117,8 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
             access::revoke(state, &principal)?;
         }
         let tokens = state.tokens.clone().into_iter();
-        state.tokens = tokens
-            .filter(|(_, token)| token.role != Role::Agent || token.name != member)
-            .collect();
+        state.tokens =
+            tokens.filter(|(_, token)| token.role != Role::Agent || token.name != member).collect();
     }
     Ok(change)
 }
@@ -150,9 +138,7 @@ pub fn can_fail_over(
     };
     let standbys = group.standbys().filter(|member| is_up(&member.name));
     let primary_lost = Observation {
-        reports: standbys
-            .map(|m| (m.name.clone(), quiet_standby.clone()))
-            .collect(),
+        reports: standbys.map(|m| (m.name.clone(), quiet_standby.clone())).collect(),
         leader_age_ms: u64::MAX,
         lease_age_ms: u64::MAX,
     };

@@ -67,8 +67,7 @@ pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
 /// The table of a group. It is empty for an own group, and lacks what depends on capabilities until they are measured.
 pub fn of_group(state: &State, group: &Group) -> Vec<FeatureSupport> {
     let rows = Feature::ALL.into_iter();
-    rows.filter_map(|feature| row(state, &group.name, feature))
-        .collect()
+    rows.filter_map(|feature| row(state, &group.name, feature)).collect()
 }
 
 /// Whether a feature is known not to work on a group.
@@ -104,16 +103,9 @@ pub(crate) fn require_for(
 
 /// What the tenants of a channel need because of its options.
 pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + use<> {
-    let audits = channel
-        .options()
-        .is_some_and(|options| !options.audited_tables.is_empty());
-    let needs = [
-        (Feature::AuditedTables, audits),
-        (Feature::LargeObjects, channel.large_objects),
-    ];
-    needs
-        .into_iter()
-        .filter_map(|(feature, is_needed)| is_needed.then_some(feature))
+    let audits = channel.options().is_some_and(|options| !options.audited_tables.is_empty());
+    let needs = [(Feature::AuditedTables, audits), (Feature::LargeObjects, channel.large_objects)];
+    needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
 }
 
 /// An agent that cannot reach its server has measured nothing. That must not read as a lack of rights.
@@ -214,10 +206,9 @@ impl Feature {
                 Unavailable,
                 "the account may not let a login set session_replication_role, so triggers would fire twice",
             ),
-            Feature::PersonalLogins if !has("event_triggers") => (
-                Limited,
-                "without event triggers, only privileges keep a read-only login from writing",
-            ),
+            Feature::PersonalLogins if !has("event_triggers") => {
+                (Limited, "without event triggers, only privileges keep a read-only login from writing")
+            }
             Feature::StatementLogging if !has("log_settings") => (
                 Unavailable,
                 "the account may not set log_statement, log_min_error_statement and pgaudit.log",
@@ -244,18 +235,15 @@ impl Feature {
             | Feature::LargeObjects
             | Feature::UntrustedExtensions => (Works, ""),
             Feature::IsolationChecks => (Limited, "the server's HBA rules and files are not checked"),
-            Feature::Moves => (
-                Limited,
-                "an offline move away stops the tenant's reads as well as its writes",
-            ),
-            Feature::ChangeStreams => (
-                Limited,
-                "schema changes are found by polling, and the provider's failover may cause a gap",
-            ),
-            Feature::StatementLogging => (
-                Limited,
-                "their statements go to the provider's log, and not to Reeve's audit store",
-            ),
+            Feature::Moves => {
+                (Limited, "an offline move away stops the tenant's reads as well as its writes")
+            }
+            Feature::ChangeStreams => {
+                (Limited, "schema changes are found by polling, and the provider's failover may cause a gap")
+            }
+            Feature::StatementLogging => {
+                (Limited, "their statements go to the provider's log, and not to Reeve's audit store")
+            }
             Feature::Allowlists => (
                 Unavailable,
                 "they need pg_hba.conf; limit addresses with the provider's firewall, or use an own group",
@@ -271,25 +259,17 @@ impl Feature {
                 "the provider keeps the WAL; restore a backup, or import the tenant from the provider's \
                  point-in-time copy",
             ),
-            Feature::Settings => (
-                Providers,
-                "the provider configures, updates and restarts the server",
-            ),
+            Feature::Settings => (Providers, "the provider configures, updates and restarts the server"),
             Feature::Disks => (Providers, "the provider measures the server's disks"),
             Feature::EncryptionAtRest => (
                 Providers,
                 "the disks are the provider's; if they are encrypted, record that with `reeve encryption attest`",
             ),
-            Feature::IntegrityChecks => (
-                Providers,
-                "page checksums and amcheck are the provider's to verify",
-            ),
+            Feature::IntegrityChecks => {
+                (Providers, "page checksums and amcheck are the provider's to verify")
+            }
         };
-        FeatureSupport {
-            feature: self,
-            level,
-            reason: reason.to_owned(),
-        }
+        FeatureSupport { feature: self, level, reason: reason.to_owned() }
     }
 }
 

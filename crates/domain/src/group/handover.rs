@@ -53,10 +53,7 @@ pub fn plan(state: &State, group: &Group, roles: &Roles, now: Stamp) -> Option<T
     };
     let mut spares = able_spares(state, group, roles).into_iter();
     let to = spares.find(|name| is_silent || has_been(name, Role::Standby))?;
-    Some(Transition::HandOver {
-        to: to.clone(),
-        cause,
-    })
+    Some(Transition::HandOver { to: to.clone(), cause })
 }
 
 /// The spare agents that could take over now, the highest priority first.
@@ -120,19 +117,12 @@ pub fn switchover_target(
     if let Some(target) = able.find(|name| named.is_none_or(|named| named == *name)) {
         return Ok(target.clone());
     }
-    let reason = |spare: &Member| {
-        Some(format!(
-            "{} {}",
-            spare.name,
-            obstacle(state, group, spare, roles)?
-        ))
-    };
+    let reason = |spare: &Member| Some(format!("{} {}", spare.name, obstacle(state, group, spare, roles)?));
     let reasons: Vec<String> = candidates.into_iter().filter_map(reason).collect();
     let why = match reasons.is_empty() {
-        true => format!(
-            "group {} has no spare agent; invite a second agent for this group first",
-            group.name
-        ),
+        true => {
+            format!("group {} has no spare agent; invite a second agent for this group first", group.name)
+        }
         false => reasons.join("; "),
     };
     Err(Refusal::field("to", why))
@@ -146,10 +136,7 @@ pub(super) fn advance(
     to: &Name,
     cause: Cause,
 ) -> Result<Change, Refusal> {
-    let requester = Requester {
-        actor: AUTOMATIC.to_owned(),
-        reason: automatic_reason(cause).to_owned(),
-    };
+    let requester = Requester { actor: AUTOMATIC.to_owned(), reason: automatic_reason(cause).to_owned() };
     hand_over(state, at, group, to, cause, requester)
 }
 
@@ -165,10 +152,7 @@ pub(super) fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -
     let name = &order.group;
     match &order.action {
         Action::Switchover { target } => {
-            let requester = Requester {
-                actor: actor.to_owned(),
-                reason: order.reason.clone(),
-            };
+            let requester = Requester { actor: actor.to_owned(), reason: order.reason.clone() };
             hand_over(state, at, name, target, Cause::Switchover, requester)
         }
         Action::RemoveMember(member) => {

@@ -179,10 +179,7 @@ impl Group {
     pub(crate) fn check_primary(&self, state: &State, agent: &Name) -> Result<(), Refusal> {
         match state.is_primary(self, agent) {
             true => Ok(()),
-            false => Err(Refusal::Fenced(format!(
-                "agent {agent} is not the primary of group {}",
-                self.name
-            ))),
+            false => Err(Refusal::Fenced(format!("agent {agent} is not the primary of group {}", self.name))),
         }
     }
 
@@ -224,16 +221,9 @@ pub fn enrol(
         return Err(Refusal::RegionUnknown(region.clone()));
     }
     external::check_kind(state, group, is_external)?;
-    if let Some(home) = state
-        .groups
-        .values()
-        .find(|g| g.members.iter().any(|m| &m.name == agent))
-    {
+    if let Some(home) = state.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent)) {
         if &home.name != group {
-            return Err(Refusal::AlreadyExists(format!(
-                "agent {agent} in group {}",
-                home.name
-            )));
+            return Err(Refusal::AlreadyExists(format!("agent {agent} in group {}", home.name)));
         }
         encryption::joined(state, agent, false);
         return Ok(());
@@ -247,9 +237,9 @@ pub fn enrol(
     };
     let revision = state.revision.next();
     match state.groups.get(group) {
-        Some(_) if state.cluster.version < version::RELEASE_0_1 => Err(Refusal::AlreadyExists(format!(
-            "group {group} with its one member"
-        ))),
+        Some(_) if state.cluster.version < version::RELEASE_0_1 => {
+            Err(Refusal::AlreadyExists(format!("group {group} with its one member")))
+        }
         Some(known) if is_external => {
             external::check_spare(known, region)?;
             let mut next = known.clone();
@@ -298,10 +288,7 @@ pub struct ReportMember {
 /// Writes down a transition; saying the same again changes nothing.
 pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Change, Refusal> {
     if order.facts.endpoints.len() > ENDPOINTS_MAX {
-        return Err(Refusal::field(
-            "endpoints",
-            format!("at most {ENDPOINTS_MAX} are allowed"),
-        ));
+        return Err(Refusal::field("endpoints", format!("at most {ENDPOINTS_MAX} are allowed")));
     }
     let Some(group) = state.group_of_agent(&order.agent).cloned() else {
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));

@@ -77,15 +77,9 @@ pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> 
     let is_at = |group: &Name, site: &Site| {
         let mut members = state.groups.get(group).into_iter().flat_map(|g| &g.members);
         members.any(|member| access::agent_principal(state, &member.name) == principal)
-            || site
-                .services
-                .iter()
-                .any(|name| service_principal(state, name) == principal)
+            || site.services.iter().any(|name| service_principal(state, name) == principal)
     };
-    let sites = state
-        .offline_sites
-        .iter()
-        .filter(|(group, site)| is_at(group, site));
+    let sites = state.offline_sites.iter().filter(|(group, site)| is_at(group, site));
     sites.map(|(group, site)| (group, site.limit_ms)).collect()
 }
 

@@ -87,21 +87,14 @@ pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, R
         return Ok(Change::none());
     }
     // Watches and caches notice a new resolution by the revision of its group or tenant.
-    if opening
-        .group
-        .take_if(|revision| *revision <= order.revision)
-        .is_some()
-    {
+    if opening.group.take_if(|revision| *revision <= order.revision).is_some() {
         group.modified = state.revision.next();
         state.groups.insert(name.clone(), group);
     }
     for (id, revision) in std::mem::take(&mut opening.tenants) {
         if revision > order.revision {
             opening.tenants.insert(id, revision);
-        } else if state
-            .tenant(&id)
-            .is_ok_and(|tenant| tenant.placement.group == name)
-        {
+        } else if state.tenant(&id).is_ok_and(|tenant| tenant.placement.group == name) {
             state.edit_tenant(&id, at, |_| Ok(()))?;
         }
     }

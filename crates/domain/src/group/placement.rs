@@ -71,10 +71,8 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
             &group.name,
         )
     });
-    let best = best.ok_or_else(|| Refusal::NoCapacity {
-        region: region.clone(),
-        class: class.as_str().to_owned(),
-    })?;
+    let best =
+        best.ok_or_else(|| Refusal::NoCapacity { region: region.clone(), class: class.as_str().to_owned() })?;
     if let Some(why) = unencrypted(best) {
         let why = format!(
             "{why}, and no other group in {region} that can take this tenant is encrypted; see `reeve encryption status`"
@@ -134,11 +132,7 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     let quota = crate::usage::limits::quota_of(state, &tenant.id);
     let mut needs = channel_needs(state, &tenant.schema.channel)
         .chain((!tenant.allowlist.is_empty()).then_some(Feature::Allowlists))
-        .chain(
-            quota
-                .filter(|quota| quota.blocks_growth)
-                .map(|_| Feature::BlockingQuotas),
-        );
+        .chain(quota.filter(|quota| quota.blocks_growth).map(|_| Feature::BlockingQuotas));
     if let Some(why) = needs.find_map(|feature| features::obstacle(state, name, feature)) {
         return Err(why);
     }
@@ -153,11 +147,7 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
     {
         return Err(why);
     }
-    let members = state
-        .replication
-        .get(name)
-        .into_iter()
-        .flat_map(|r| r.regions.values());
+    let members = state.replication.get(name).into_iter().flat_map(|r| r.regions.values());
     let mut regions = std::iter::once(&group.region).chain(members);
     match regions.find(|region| !tenant.regions.contains(region)) {
         Some(region) => Err(format!(
@@ -169,10 +159,7 @@ pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), Str
 }
 
 fn channel_needs(state: &State, channel: &Name) -> impl Iterator<Item = Feature> + use<> {
-    let needs = state
-        .schemas
-        .get(channel)
-        .map(|pushed| features::needed_by(pushed));
+    let needs = state.schemas.get(channel).map(|pushed| features::needed_by(pushed));
     needs.into_iter().flatten()
 }
 
@@ -299,16 +286,14 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
         _ if state.cordoned.contains(&group.name) => Some(PlacementObstacle::Cordoned),
         _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
         _ if state.is_silent(&group.primary) => Some(PlacementObstacle::Silent),
-        _ if status != Some(MemberStatus::Ready) => Some(PlacementObstacle::NotReady(
-            status.unwrap_or(MemberStatus::Joining),
-        )),
+        _ if status != Some(MemberStatus::Ready) => {
+            Some(PlacementObstacle::NotReady(status.unwrap_or(MemberStatus::Joining)))
+        }
         Class::Shared if state.has_dedicated(&group.name) => Some(PlacementObstacle::Dedicated),
         Class::Shared if held >= group.capacity as usize => Some(PlacementObstacle::Full(group.capacity)),
         Class::Dedicated if held > 0 => Some(PlacementObstacle::NotEmpty),
-        Class::Shared | Class::Dedicated => state
-            .shortages
-            .get(&group.name)
-            .cloned()
-            .map(PlacementObstacle::Short),
+        Class::Shared | Class::Dedicated => {
+            state.shortages.get(&group.name).cloned().map(PlacementObstacle::Short)
+        }
     }
 }

@@ -93,10 +93,7 @@ pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
     let index = |name: &Name| {
         let found = before.members.iter().position(|member| member.name == *name);
         found.ok_or_else(|| {
-            Refusal::field(
-                "member",
-                format!("{name} is not a member of group {}", before.name),
-            )
+            Refusal::field("member", format!("{name} is not a member of group {}", before.name))
         })
     };
     for edit in order.edits {
@@ -143,9 +140,7 @@ impl Group {
     /// Higher is promoted first.
     pub fn priority_of(&self, name: &Name) -> u8 {
         let member = self.members.iter().find(|member| member.name == *name);
-        member
-            .and_then(|member| member.priority)
-            .unwrap_or(PRIORITY_DEFAULT)
+        member.and_then(|member| member.priority).unwrap_or(PRIORITY_DEFAULT)
     }
 
     pub fn is_promotable(&self, name: &Name) -> bool {
@@ -153,11 +148,7 @@ impl Group {
     }
 
     pub fn zone_of(&self, name: &Name) -> Option<&Name> {
-        self.members
-            .iter()
-            .find(|member| member.name == *name)?
-            .zone
-            .as_ref()
+        self.members.iter().find(|member| member.name == *name)?.zone.as_ref()
     }
 
     /// Whether its members are known to be in more than one zone.
@@ -186,9 +177,5 @@ pub fn only_zone<'a>(state: &State, group: &'a Group) -> Option<&'a Name> {
     let (zone, replication) = (group.zone_of(&group.primary)?, state.replication_of(group));
     let is_there =
         |name: &Name| group.zone_of(name) == Some(zone) && replication.share_region(name, &group.primary);
-    group
-        .members
-        .iter()
-        .all(|member| is_there(&member.name))
-        .then_some(zone)
+    group.members.iter().all(|member| is_there(&member.name)).then_some(zone)
 }

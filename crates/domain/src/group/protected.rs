@@ -33,10 +33,7 @@ const PROTECTED: [(&str, &str); 11] = [
         "the agent's configuration file sets where PostgreSQL listens",
         "listen_addresses port unix_socket_* bonjour*",
     ),
-    (
-        "Reeve manages PostgreSQL's files",
-        "data_directory *_file include* *_tablespace *_tablespaces",
-    ),
+    ("Reeve manages PostgreSQL's files", "data_directory *_file include* *_tablespace *_tablespaces"),
     (
         "it can run a command or load a library",
         "*_command *_library *_libraries *_library_path *_control_path jit_provider extension_destdir *.*",
@@ -62,10 +59,7 @@ const PROTECTED: [(&str, &str); 11] = [
          transform_null_equals default_transaction_read_only default_table_access_method transaction_* exit_on_error \
          event_triggers",
     ),
-    (
-        "a prepared transaction would block the deletion of its tenant",
-        "max_prepared_transactions",
-    ),
+    ("a prepared transaction would block the deletion of its tenant", "max_prepared_transactions"),
 ];
 
 /// Why a setting cannot be stored.
@@ -87,12 +81,8 @@ pub enum SettingError {
 pub fn setting_name(text: &str) -> Result<String, SettingError> {
     let is_valid = text.len() <= NAME_BYTES_MAX
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
-    is_valid
-        .then(|| text.to_ascii_lowercase())
-        .ok_or(SettingError::Name)
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
+    is_valid.then(|| text.to_ascii_lowercase()).ok_or(SettingError::Name)
 }
 
 /// Checks that an operator may give a setting this value. Whether the value is valid is for PostgreSQL to say.

@@ -93,10 +93,7 @@ impl State {
 impl Report {
     pub(crate) fn summary(&self) -> String {
         let began = self.began.iter().map(|name| format!("{name} is silent"));
-        let ended = self
-            .ended
-            .iter()
-            .map(|name| format!("{name} is no longer silent"));
+        let ended = self.ended.iter().map(|name| format!("{name} is no longer silent"));
         began.chain(ended).collect::<Vec<_>>().join(", ")
     }
 }

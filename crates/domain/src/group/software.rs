@@ -37,10 +37,8 @@ pub fn collation_mismatch(group: &Group) -> Option<String> {
         let versions = members.filter_map(|m| Some((&m.name, version_of(m.facts.software.as_ref()?))));
         let versions: Vec<_> = versions.filter(|(_, version)| !version.is_empty()).collect();
         let distinct: BTreeSet<&str> = versions.iter().map(|(_, version)| *version).collect();
-        let listed: Vec<String> = versions
-            .iter()
-            .map(|(name, version)| format!("{version} on {name}"))
-            .collect();
+        let listed: Vec<String> =
+            versions.iter().map(|(name, version)| format!("{version} on {name}")).collect();
         (distinct.len() > 1).then(|| format!("{library} {}", listed.join(", ")))
     });
     let differing: Vec<String> = differing.collect();

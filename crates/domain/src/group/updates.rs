@@ -18,11 +18,7 @@ pub enum Step<'a> {
 
 /// Whether a member runs other programs than those that are installed on its host.
 pub fn is_outdated(member: &Member) -> bool {
-    member
-        .facts
-        .config
-        .as_ref()
-        .is_some_and(|status| status.programs_replaced)
+    member.facts.config.as_ref().is_some_and(|status| status.programs_replaced)
 }
 
 /// Whether a member is restarted automatically for `wal_level = logical`. That needs a maintenance window, so that
@@ -37,10 +33,7 @@ pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool
 
 /// Why a group is not restarted automatically now. `None` if it is.
 pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
-    let maintenance = state
-        .group_configs
-        .get(&group.name)
-        .map(|config| &config.maintenance);
+    let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     if maintenance.is_some_and(|maintenance| maintenance.restarts_off) {
         return Some("automatic restarts are off".to_owned());
     }
@@ -53,12 +46,7 @@ pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
 
 /// A restart that a person asked for goes first, and makes this one unnecessary.
 pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp) -> Option<Step<'a>> {
-    let present = || {
-        group
-            .members
-            .iter()
-            .filter(|m| seen.reports.contains_key(&m.name))
-    };
+    let present = || group.members.iter().filter(|m| seen.reports.contains_key(&m.name));
     let is_due = |member: &Member| is_outdated(member) || is_due_for_streams(state, group, member);
     if !present().any(is_due)
         || present().any(|member| is_restart_requested(state, group, member))
@@ -76,9 +64,7 @@ pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp)
     }
     let is_caught_up = |target: &&Name| switchover_target(group, &replication, seen, Some(*target)).is_ok();
     let ready = successors.into_iter().filter(is_caught_up);
-    ready
-        .max_by_key(|target| group.priority_of(target))
-        .map(Step::SwitchOverTo)
+    ready.max_by_key(|target| group.priority_of(target)).map(Step::SwitchOverTo)
 }
 
 /// Each group with outdated members, and the text of its alert.

@@ -6,15 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Stamp;
 
-const DAYS: [&str; 7] = [
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-    "sunday",
-];
+const DAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const EVERY_DAY: u8 = 0x7f;
 const DAY_MINUTES: u16 = 24 * 60;
 /// 1 January 1970 was a Thursday.
@@ -50,19 +42,14 @@ impl Window {
         }
         let days = match days.trim() {
             "" => EVERY_DAY,
-            list => list
-                .split(',')
-                .try_fold(0_u8, |all, part| day_range(part).map(|days| all | days))?,
+            list => list.split(',').try_fold(0_u8, |all, part| day_range(part).map(|days| all | days))?,
         };
         Ok(Window { days, begins, ends })
     }
 
     pub fn contains(&self, now: Stamp) -> bool {
         let (all_minutes, day_minutes) = (now.0 / 60_000, u64::from(DAY_MINUTES));
-        let (day, minute) = (
-            all_minutes / day_minutes + FIRST_WEEKDAY,
-            (all_minutes % day_minutes) as u16,
-        );
+        let (day, minute) = (all_minutes / day_minutes + FIRST_WEEKDAY, (all_minutes % day_minutes) as u16);
         let begins_on = |day: u64| self.days & (1 << (day % 7)) != 0;
         match self.begins < self.ends {
             true => begins_on(day) && (self.begins..self.ends).contains(&minute),
@@ -96,9 +83,7 @@ fn minutes(text: &str) -> Result<u16, WindowError> {
 fn day_range(text: &str) -> Result<u8, WindowError> {
     let day = |name: &str| {
         let name = name.trim();
-        let found = DAYS
-            .iter()
-            .position(|day| name.len() >= 3 && day.starts_with(name));
+        let found = DAYS.iter().position(|day| name.len() >= 3 && day.starts_with(name));
         found.ok_or(WindowError)
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));

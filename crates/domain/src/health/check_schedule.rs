@@ -42,11 +42,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(
-            counts_for_ms(PROVED_MS, 1_000),
-            PROVED_MS,
-            "nobody waits longer before"
-        );
+        assert_eq!(counts_for_ms(PROVED_MS, 1_000), PROVED_MS, "nobody waits longer before");
         assert_eq!(due(1_000, 10_000, PROVED_MS), 84);
     }
 }

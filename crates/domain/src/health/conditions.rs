@@ -147,21 +147,14 @@ fn intact(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, 
                 true => (Grade::Bad, "primary"),
                 false => (Grade::Warning, "standby"),
             };
-            return tell(
-                grade,
-                format!("damaged on the {role} {}: {}", member.name, damage.detail),
-            );
+            return tell(grade, format!("damaged on the {role} {}: {}", member.name, damage.detail));
         }
     }
     let is_able = primary.is_some_and(|member| member.facts.steps.contains(integrity::CAPABILITY));
-    match stats
-        .and_then(|stats| stats.integrity_checked)
-        .filter(|_| is_able)
-    {
-        Some(checked) => tell(
-            Grade::Good,
-            format!("intact on the primary; checked {} ago", ago(now, checked)),
-        ),
+    match stats.and_then(|stats| stats.integrity_checked).filter(|_| is_able) {
+        Some(checked) => {
+            tell(Grade::Good, format!("intact on the primary; checked {} ago", ago(now, checked)))
+        }
         None => tell(Grade::Unknown, "not checked".to_owned()),
     }
 }
@@ -177,25 +170,19 @@ fn storage(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>,
 }
 
 fn condition(name: &'static str, grade: Grade, message: impl Into<String>) -> Condition {
-    Condition {
-        name,
-        grade,
-        message: message.into(),
-    }
+    Condition { name, grade, message: message.into() }
 }
 
 fn serving(state: &State, tenant: &Tenant) -> Condition {
     let resolution = resolve::of(state, tenant);
     let tell = |grade, message: String| condition("serving", grade, message);
     match tenant.status {
-        Status::Active if tenant.dispute.is_some() => tell(
-            Grade::Bad,
-            "fenced after a restore conflict; resume or delete it".to_owned(),
-        ),
-        Status::Active if resolution.serves() && state.is_on_silent_group(tenant) => tell(
-            Grade::Unknown,
-            format!("clients are sent to group {}, which is silent", resolution.group),
-        ),
+        Status::Active if tenant.dispute.is_some() => {
+            tell(Grade::Bad, "fenced after a restore conflict; resume or delete it".to_owned())
+        }
+        Status::Active if resolution.serves() && state.is_on_silent_group(tenant) => {
+            tell(Grade::Unknown, format!("clients are sent to group {}, which is silent", resolution.group))
+        }
         Status::Active if resolution.serves() => {
             if let Some((grade, why)) = writes::obstacle(state, tenant) {
                 return tell(grade, why);
@@ -206,18 +193,13 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
             );
             tell(Grade::Good, message)
         }
-        Status::Active if resolution.is_switching() => tell(
-            Grade::Good,
-            "it is switching to another group; clients hold new transactions".to_owned(),
-        ),
-        Status::Active if resolution.is_changing_primary() => tell(
-            Grade::Bad,
-            format!("group {} is changing its primary", resolution.group),
-        ),
-        Status::Active => tell(
-            Grade::Bad,
-            format!("group {} has no writable endpoint", resolution.group),
-        ),
+        Status::Active if resolution.is_switching() => {
+            tell(Grade::Good, "it is switching to another group; clients hold new transactions".to_owned())
+        }
+        Status::Active if resolution.is_changing_primary() => {
+            tell(Grade::Bad, format!("group {} is changing its primary", resolution.group))
+        }
+        Status::Active => tell(Grade::Bad, format!("group {} has no writable endpoint", resolution.group)),
         Status::Provisioning | Status::Suspended | Status::Deleting => {
             tell(Grade::Warning, format!("it is {}", tenant.status.as_str()))
         }
@@ -240,11 +222,7 @@ fn agent_condition(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now
         }
         Some(heartbeat) => {
             let silent = ago(now, heartbeat.seen);
-            condition(
-                "agent",
-                Grade::Bad,
-                format!("no heartbeat from {agent} for {silent}"),
-            )
+            condition("agent", Grade::Bad, format!("no heartbeat from {agent} for {silent}"))
         }
     }
 }
@@ -259,10 +237,7 @@ fn ready(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, n
         return tell(Grade::Unknown, "no recent login probe".to_owned());
     };
     let took = stats.and_then(|stats| stats.tried_ms).unwrap_or_default();
-    let message = format!(
-        "logged in as the tenant over TLS in {took} ms; checked {} ago",
-        ago(now, tried)
-    );
+    let message = format!("logged in as the tenant over TLS in {took} ms; checked {} ago", ago(now, tried));
     let counts_ms = counts_for_ms(PROVED_MS, state.databases_in(&tenant.placement.group));
     match now.millis_since(tried) > counts_ms {
         true => tell(Grade::Unknown, message),
@@ -279,12 +254,8 @@ fn isolated(
 ) -> Condition {
     let tell = |grade, message: String| condition("isolated", grade, message);
     if let Some(finding) = isolation::bar(state, &tenant.id) {
-        let message = format!(
-            "{} {}: {}",
-            finding.id,
-            finding.rule,
-            stored_text::finding_subject(&finding.subject)
-        );
+        let message =
+            format!("{} {}: {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
         return tell(Grade::Bad, message);
     }
     let of_it = state.findings.values();
@@ -342,11 +313,7 @@ fn credential(state: &State, tenant: &Tenant, terms: AgeLimits, now: Stamp) -> C
 
 fn schema(state: &State, tenant: &Tenant) -> Condition {
     let (schema, wanted) = (&tenant.schema, versions::wanted(state, tenant));
-    let pinned = if schema.target == schema.applied && schema.target != 0 {
-        ", pinned"
-    } else {
-        ""
-    };
+    let pinned = if schema.target == schema.applied && schema.target != 0 { ", pinned" } else { "" };
     let label = |version| crate::migration::names::label(state, &schema.channel, version);
     let at = format!("{} at {}{pinned}", schema.channel, label(schema.applied));
     let drift = state.migrations.drift(&tenant.id).filter(|last| last.has_drift());
@@ -359,10 +326,7 @@ fn schema(state: &State, tenant: &Tenant) -> Condition {
     } else if schema.applied < wanted {
         (Grade::Warning, format!("behind: the target is {}", label(wanted)))
     } else if versions::is_behind(state, tenant) {
-        (
-            Grade::Warning,
-            "behind: a repeatable migration has changed".to_owned(),
-        )
+        (Grade::Warning, "behind: a repeatable migration has changed".to_owned())
     } else if let Some(last) = drift {
         (Grade::Warning, format!("drifted in {} objects", last.found.count))
     } else {
@@ -375,11 +339,7 @@ fn operation(state: &State, tenant: &Tenant) -> Condition {
     match state.holder(&tenant.id) {
         None => condition("operation", Grade::Good, "none"),
         Some(operation) if operation.status == End::Stuck => {
-            let message = format!(
-                "{} is stuck: {}",
-                operation.id,
-                stored_text::message(&operation.detail)
-            );
+            let message = format!("{} is stuck: {}", operation.id, stored_text::message(&operation.detail));
             condition("operation", Grade::Bad, message)
         }
         Some(operation) => condition("operation", Grade::Good, format!("{} is running", operation.id)),
@@ -390,30 +350,18 @@ fn load(tenant: &Tenant, stats: Option<&DatabaseMeasurements>) -> Condition {
     let Some(stats) = stats else {
         return condition("load", Grade::Unknown, "no recent statistics");
     };
-    let DatabaseMeasurements {
-        connections,
-        slow_statements,
-        oldest_transaction_s,
-        ..
-    } = stats;
+    let DatabaseMeasurements { connections, slow_statements, oldest_transaction_s, .. } = stats;
     let connections_max = tenant.connections_max;
     let mut message = format!("{connections} of {connections_max} connections");
     if *slow_statements > 0 {
         message.push_str(&format!(", {slow_statements} statements over 5 s"));
     }
     if *oldest_transaction_s >= 60 {
-        message.push_str(&format!(
-            ", a transaction of {}",
-            long(oldest_transaction_s * 1_000)
-        ));
+        message.push_str(&format!(", a transaction of {}", long(oldest_transaction_s * 1_000)));
     }
     let is_near = u64::from(*connections) * 100 > u64::from(connections_max) * 85;
     let is_long = *oldest_transaction_s >= TRANSACTION_WARNING_S;
-    let grade = if is_near || is_long {
-        Grade::Warning
-    } else {
-        Grade::Good
-    };
+    let grade = if is_near || is_long { Grade::Warning } else { Grade::Good };
     condition("load", grade, message)
 }
 
@@ -424,9 +372,7 @@ fn upkeep(stats: Option<&DatabaseMeasurements>) -> Condition {
     let mut message = Vec::new();
     message.extend(stats.size_bytes.map(|bytes| format!("{} MiB", bytes >> 20)));
     message.extend(
-        stats
-            .hits_permille
-            .map(|permille| format!("{}.{} % cache hits", permille / 10, permille % 10)),
+        stats.hits_permille.map(|permille| format!("{}.{} % cache hits", permille / 10, permille % 10)),
     );
     message.push(format!("xid age {}", stats.xid_age));
     let mut grade = match stats.xid_age {

@@ -136,9 +136,7 @@ pub fn delta(
     held: Epoch,
     tried: Vec<(TenantId, ProbeOutcome)>,
 ) -> Option<ReportReadiness> {
-    let group = state
-        .group_of_agent(agent)
-        .filter(|group| state.is_primary(group, agent))?;
+    let group = state.group_of_agent(agent).filter(|group| state.is_primary(group, agent))?;
     let turned = tried.into_iter().filter_map(|(id, tried)| {
         let tenant = state.tenants.get(&id)?;
         let is_here = tenant.placement.group == group.name;
@@ -157,9 +155,8 @@ pub fn delta(
             }
             ProbeOutcome::In { schema_version } => {
                 // A migration commits before the registry learns of it.
-                let is_migrating = state
-                    .holder(&id)
-                    .is_some_and(|o| o.kind == crate::operation::Kind::Migrate);
+                let is_migrating =
+                    state.holder(&id).is_some_and(|o| o.kind == crate::operation::Kind::Migrate);
                 match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {
                     None => (None, String::new()),
                     Some(found) => {
@@ -174,19 +171,11 @@ pub fn delta(
             ProbeOutcome::Not(cause, detail) => (Some(cause), detail),
         };
         let known = tenant.unready.as_ref().map(|unready| unready.cause);
-        let turned = ReadinessChange {
-            tenant: id,
-            cause,
-            detail: clip(&detail),
-        };
+        let turned = ReadinessChange { tenant: id, cause, detail: clip(&detail) };
         (known != cause).then_some(turned)
     });
     let turned: Vec<ReadinessChange> = turned.take(TURNED_MAX).collect();
-    (!turned.is_empty()).then(|| ReportReadiness {
-        agent: agent.clone(),
-        epoch: group.epoch,
-        turned,
-    })
+    (!turned.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, turned })
 }
 
 /// Writes transitions down. What is said again, or of a tenant that is not there, changes nothing.
@@ -199,21 +188,14 @@ pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Ch
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));
     };
     if group.epoch != order.epoch {
-        return Err(Refusal::Fenced(format!(
-            "group {} is at epoch {}",
-            group.name, group.epoch
-        )));
+        return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
     }
     group.check_primary(state, &order.agent)?;
     let group = group.name.clone();
     let placed: BTreeSet<TenantId> = state.placed.get(&group).into_iter().flatten().cloned().collect();
     let mut change = Change::none();
     for turned in order.turned {
-        let Some(tenant) = state
-            .tenants
-            .get(&turned.tenant)
-            .filter(|t| placed.contains(&t.id))
-        else {
+        let Some(tenant) = state.tenants.get(&turned.tenant).filter(|t| placed.contains(&t.id)) else {
             continue;
         };
         if tenant.unready.as_ref().map(|unready| unready.cause) == turned.cause {
@@ -221,13 +203,8 @@ pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Ch
         }
         let since = tenant.unready.as_ref().map_or(at, |unready| unready.since);
         state.edit_tenant(&turned.tenant, at, |tenant| {
-            tenant.unready = turned.cause.map(|cause| {
-                Box::new(Unready {
-                    since,
-                    cause,
-                    detail: clip(&turned.detail),
-                })
-            });
+            tenant.unready =
+                turned.cause.map(|cause| Box::new(Unready { since, cause, detail: clip(&turned.detail) }));
             Ok(())
         })?;
         change = Change::group(&group);

@@ -47,19 +47,15 @@ pub(super) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)
             return Some((Grade::Warning, why));
         }
     }
-    let operation = state
-        .holder(&tenant.id)
-        .filter(|operation| has_frozen(operation))?;
+    let operation = state.holder(&tenant.id).filter(|operation| has_frozen(operation))?;
     let why = format!("its writes are refused during the move {}", operation.id);
     Some((Grade::Warning, why))
 }
 
 fn has_frozen(operation: &Operation) -> bool {
     let state_of = |goal| Some(operation.steps.iter().find(|step| step.goal == goal)?.state);
-    let has_begun = matches!(
-        state_of(Goal::FreezeWrites),
-        Some(StepState::Open | StepState::Done | StepState::Undoing)
-    );
+    let has_begun =
+        matches!(state_of(Goal::FreezeWrites), Some(StepState::Open | StepState::Done | StepState::Undoing));
     has_begun && state_of(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
@@ -77,10 +73,7 @@ pub(super) fn storage(state: &State, tenant: &Tenant, growth: Option<Growth>, no
     let (grade, text) = quota(state, tenant, growth);
     let group = state.groups.get(&tenant.placement.group);
     match group.and_then(|group| open_alert(state, Kind::DiskAlmostFull, &group.primary)) {
-        Some(disk) => (
-            Grade::Bad,
-            format!("on {}, {}; {text}", disk.subject, disk.detail),
-        ),
+        Some(disk) => (Grade::Bad, format!("on {}, {}; {text}", disk.subject, disk.detail)),
         None => (grade, text),
     }
 }
@@ -89,19 +82,13 @@ fn quota(state: &State, tenant: &Tenant, growth: Option<Growth>) -> (Grade, Stri
     let is_blocked = growth.is_some_and(|growth| growth.is_blocked);
     let Some(quota) = limits::quota_of(state, &tenant.id) else {
         return match is_blocked {
-            true => (
-                Grade::Bad,
-                "its former quota still refuses inserts and updates".to_owned(),
-            ),
+            true => (Grade::Bad, "its former quota still refuses inserts and updates".to_owned()),
             false => (Grade::Good, "no quota".to_owned()),
         };
     };
     let limit = size_text(quota.bytes);
     if is_blocked {
-        return (
-            Grade::Bad,
-            format!("its quota of {limit} refuses inserts and updates"),
-        );
+        return (Grade::Bad, format!("its quota of {limit} refuses inserts and updates"));
     }
     let Some(size) = growth.and_then(|growth| growth.size_bytes) else {
         return (Grade::Unknown, format!("its quota of {limit} was not checked"));
@@ -110,10 +97,7 @@ fn quota(state: &State, tenant: &Tenant, growth: Option<Growth>) -> (Grade, Stri
     if quota.is_reached(size) {
         (Grade::Warning, format!("{used} is over its quota of {limit}"))
     } else if quota.blocks_growth && quota.is_near(size) {
-        (
-            Grade::Warning,
-            format!("{used} is near its quota of {limit}, which will block growth"),
-        )
+        (Grade::Warning, format!("{used} is near its quota of {limit}, which will block growth"))
     } else {
         (Grade::Good, format!("{used} of its quota of {limit}"))
     }

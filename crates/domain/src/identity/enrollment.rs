@@ -82,16 +82,8 @@ impl Create {
             0 => "all".to_owned(),
             count => count.to_string(),
         };
-        let issuer = self
-            .oidc
-            .as_ref()
-            .map(|rule| format!(", OIDC issuer: {}", rule.issuer));
-        format!(
-            "{}, {}, tenants: {tenants}{}",
-            self.id,
-            self.role.as_str(),
-            issuer.unwrap_or_default()
-        )
+        let issuer = self.oidc.as_ref().map(|rule| format!(", OIDC issuer: {}", rule.issuer));
+        format!("{}, {}, tenants: {tenants}{}", self.id, self.role.as_str(), issuer.unwrap_or_default())
     }
 }
 
@@ -121,25 +113,19 @@ pub(crate) fn without_other_root(state: &State, rotation: &ca::Rotation) -> Vec<
 
 /// Whether replicas can enroll as this principal.
 pub(crate) fn has_token(state: &State, principal: &str) -> bool {
-    state
-        .identities
-        .enrollment_tokens
-        .values()
-        .any(|token| token.principal == principal)
+    state.identities.enrollment_tokens.values().any(|token| token.principal == principal)
 }
 
 /// Refuses other tenants for a principal that is in use, since its tokens and certificates would get them too.
 pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) -> Result<(), Refusal> {
     let is_same = match (state.principals.get(principal).map(|known| &known.scope), scope) {
-        (Some(Scope::Tenants(old)), Scope::Tenants(new)) => old
-            .symmetric_difference(new)
-            .all(|id| !state.tenants.contains_key(id)),
+        (Some(Scope::Tenants(old)), Scope::Tenants(new)) => {
+            old.symmetric_difference(new).all(|id| !state.tenants.contains_key(id))
+        }
         (old, new) => old == Some(new),
     };
     let why = || format!("differ from those of {principal}; name the same tenants, or choose another name");
-    is_same
-        .then_some(())
-        .ok_or_else(|| Refusal::field("tenants", why()))
+    is_same.then_some(()).ok_or_else(|| Refusal::field("tenants", why()))
 }
 
 pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Change, Refusal> {
@@ -162,10 +148,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
         Role::Operator => return Err(Refusal::field("tenants", "is for services only")),
         _ => return Err(Refusal::field("role", "must be service or operator")),
     };
-    order
-        .tenants
-        .iter()
-        .try_for_each(|id| state.tenant(id).map(drop))?;
+    order.tenants.iter().try_for_each(|id| state.tenant(id).map(drop))?;
     let principal = format!("spiffe://{}/{kind}/{}", state.cluster.name, order.name);
     let scope = match order.tenants.is_empty() {
         true => Scope::Fleet,
@@ -173,10 +156,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
     };
     match state.principals.get(&principal) {
         Some(known) if known.role != order.role => {
-            return Err(Refusal::AlreadyExists(format!(
-                "{principal} as {}",
-                known.role.as_str()
-            )));
+            return Err(Refusal::AlreadyExists(format!("{principal} as {}", known.role.as_str())));
         }
         Some(known) if !known.revoked => check_same_scope(state, &principal, &scope)?,
         _ => {
@@ -184,12 +164,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
             access::admit(state, at, &principal, order.role, scope);
         }
     }
-    state
-        .identities
-        .inviters
-        .entry(principal.clone())
-        .or_default()
-        .insert(actor.to_owned());
+    state.identities.inviters.entry(principal.clone()).or_default().insert(actor.to_owned());
     let token = EnrollmentToken {
         principal,
         secret_hash: order.secret_hash,
@@ -205,17 +180,9 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
 }
 
 pub(super) fn enroll(state: &mut State, at: Stamp, order: &Enroll) -> Result<Change, Refusal> {
-    let token = state
-        .identities
-        .enrollment_tokens
-        .get_mut(&order.id)
-        .ok_or(Refusal::TokenInvalid)?;
-    let is_met = |rule: &OidcRule| {
-        order
-            .subject
-            .as_ref()
-            .is_some_and(|subject| rule.subjects.contains(subject))
-    };
+    let token = state.identities.enrollment_tokens.get_mut(&order.id).ok_or(Refusal::TokenInvalid)?;
+    let is_met =
+        |rule: &OidcRule| order.subject.as_ref().is_some_and(|subject| rule.subjects.contains(subject));
     if token.secret_hash != order.secret_hash || !token.oidc.as_ref().is_none_or(is_met) {
         return Err(Refusal::TokenInvalid);
     }
@@ -226,9 +193,7 @@ pub(super) fn enroll(state: &mut State, at: Stamp, order: &Enroll) -> Result<Cha
 pub(super) fn revoke(state: &mut State, id: &TokenId) -> Result<Change, Refusal> {
     let token = state.identities.enrollment_tokens.remove(id);
     let unknown = || Refusal::PrincipalNotFound(format!("with the enrollment token {id}"));
-    token
-        .map(|_| Change::of(format!("token/{id}")))
-        .ok_or_else(unknown)
+    token.map(|_| Change::of(format!("token/{id}"))).ok_or_else(unknown)
 }
 
 /// For a principal that is being revoked, which must not be able to enroll again.

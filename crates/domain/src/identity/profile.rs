@@ -88,14 +88,10 @@ pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str)
     let uses_sso = |id: &str| state.identities.people.contains_key(id);
     // Most holders of an enrolled certificate also have an account at the provider.
     let may_be_one = is_person(person) && uses_sso(approver) != uses_sso(person);
-    let unknown = [approver, person]
-        .into_iter()
-        .find(|id| emails(state, id).is_empty());
+    let unknown = [approver, person].into_iter().find(|id| emails(state, id).is_empty());
     let pair = [approver, person];
-    let is_party = |id: &String| {
-        pair.iter()
-            .any(|party| id.as_str() == *party || is_same_person(state, id, party))
-    };
+    let is_party =
+        |id: &String| pair.iter().any(|party| id.as_str() == *party || is_same_person(state, id, party));
     let self_declared = pair.into_iter().find(|id| {
         let setters = state.identities.email_setters.get(*id);
         setters.is_some_and(|setters| setters.iter().all(is_party))
@@ -150,21 +146,14 @@ fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     if known.profiles.get(id).is_none_or(|before| before.email != *email) {
         known.email_setters.insert(id.clone(), BTreeSet::new());
     }
-    known
-        .email_setters
-        .get_mut(id)
-        .is_some_and(|setters| setters.insert(setter))
+    known.email_setters.get_mut(id).is_some_and(|setters| setters.insert(setter))
 }
 
 /// An empty field keeps its value.
 pub(super) fn store(state: &mut State, id: &str, given: Profile) -> Change {
     let before = state.identities.profiles.get(id).cloned().unwrap_or_default();
     let or = |given: String, before: &str| {
-        if given.is_empty() {
-            before.to_owned()
-        } else {
-            given
-        }
+        if given.is_empty() { before.to_owned() } else { given }
     };
     let profile = Profile {
         display_name: or(given.display_name, &before.display_name),

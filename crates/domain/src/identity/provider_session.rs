@@ -70,15 +70,11 @@ pub fn due(
     interval_ms: u64,
     now: Stamp,
 ) -> impl Iterator<Item = (&SessionId, &Session, &ProviderSession)> {
-    state
-        .identities
-        .provider_sessions
-        .iter()
-        .filter_map(move |(id, remote)| {
-            let own = state.identities.sessions.get(id)?;
-            let is_due = remote.refresh_token.is_some() && now.millis_since(remote.confirmed) >= interval_ms;
-            (is_due && session::is_open(state, own, now)).then_some((id, own, remote))
-        })
+    state.identities.provider_sessions.iter().filter_map(move |(id, remote)| {
+        let own = state.identities.sessions.get(id)?;
+        let is_due = remote.refresh_token.is_some() && now.millis_since(remote.confirmed) >= interval_ms;
+        (is_due && session::is_open(state, own, now)).then_some((id, own, remote))
+    })
 }
 
 impl Logout {
@@ -110,11 +106,7 @@ impl Logout {
 impl Withdraw {
     /// Ends every session that a person has in this State.
     pub fn all(state: &State, principal: &str, why: String, is_refused: bool) -> Withdraw {
-        let own = state
-            .identities
-            .sessions
-            .iter()
-            .filter(|(_, known)| known.principal == principal);
+        let own = state.identities.sessions.iter().filter(|(_, known)| known.principal == principal);
         Withdraw {
             principal: principal.to_owned(),
             sessions: own.map(|(id, _)| id.clone()).collect(),

@@ -89,11 +89,7 @@ pub struct RedeemLink {
 
 impl RedeemLink {
     pub(super) fn summary(&self) -> String {
-        format!(
-            "{} in a browser, by link {}",
-            id_of(&self.secret_hash),
-            id_of(&self.link_hash)
-        )
+        format!("{} in a browser, by link {}", id_of(&self.secret_hash), id_of(&self.link_hash))
     }
 }
 
@@ -170,10 +166,7 @@ pub(super) fn redeem_link(state: &mut State, at: Stamp, order: &RedeemLink) -> R
     let link = find(state, Kind::Link, &order.link_hash, at).cloned();
     let link = link.ok_or(Refusal::TokenInvalid)?;
     state.identities.sessions.remove(&id_of(&order.link_hash));
-    let parent = link
-        .parent
-        .as_ref()
-        .and_then(|id| state.identities.sessions.get(id));
+    let parent = link.parent.as_ref().and_then(|id| state.identities.sessions.get(id));
     let expires = at.plus_millis(order.limits.lifetime_ms);
     let session = Session {
         kind: Kind::Browser,
@@ -211,10 +204,7 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
         end(state, id);
     }
     let change = Change::of(format!("principal/{}", session.principal));
-    state
-        .identities
-        .sessions
-        .insert(id_of(&session.secret_hash), session);
+    state.identities.sessions.insert(id_of(&session.secret_hash), session);
     change
 }
 

@@ -58,14 +58,8 @@ impl SignIn {
         };
         let groups = summarize(self.person.groups.iter().cloned());
         let (id, role) = (session::id_of(&self.secret_hash), self.role.as_str());
-        let name = self
-            .details
-            .as_ref()
-            .map(|details| format!(", name: {}", details.profile));
-        format!(
-            "{id} in {place}, by single sign-on, as {role}, groups: {groups}{}",
-            name.unwrap_or_default()
-        )
+        let name = self.details.as_ref().map(|details| format!(", name: {}", details.profile));
+        format!("{id} in {place}, by single sign-on, as {role}, groups: {groups}{}", name.unwrap_or_default())
     }
 }
 
@@ -80,16 +74,9 @@ pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     if let Some(known) = known_principal(state, subject) {
         return known.clone();
     }
-    let local = user_name
-        .split('@')
-        .next()
-        .unwrap_or_default()
-        .to_ascii_lowercase();
+    let local = user_name.split('@').next().unwrap_or_default().to_ascii_lowercase();
     let words = local.split(|c: char| !c.is_ascii_alphanumeric());
-    let mut name = words
-        .filter(|word| !word.is_empty())
-        .collect::<Vec<_>>()
-        .join("-");
+    let mut name = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
     name.truncate(NAME_BYTES_MAX);
     let name = match name.trim_end_matches('-') {
         "" => "user",
@@ -102,9 +89,7 @@ pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
 /// The principal of a subject that has signed in before.
 pub fn known_principal<'a>(state: &'a State, subject: &Hash) -> Option<&'a String> {
     let mut people = state.identities.people.iter();
-    people
-        .find(|(_, person)| person.subject == *subject)
-        .map(|(id, _)| id)
+    people.find(|(_, person)| person.subject == *subject).map(|(id, _)| id)
 }
 
 pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Change, Refusal> {
@@ -142,10 +127,7 @@ pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Cha
         }
         profile::store(state, &id, details.profile);
         let session_id = session::id_of(&order.secret_hash);
-        state
-            .identities
-            .provider_sessions
-            .insert(session_id, details.session);
+        state.identities.provider_sessions.insert(session_id, details.session);
     }
     let session = Session {
         principal_rev: state.principals.get(&id).map_or(0, |known| known.rev),

@@ -109,10 +109,7 @@ fn check(state: &State, order: &Create) -> Result<(), Refusal> {
         return Err(Refusal::field("ttl", "must be between 1 second and 365 days"));
     }
     if matches!(order.role, Role::Node | Role::Agent) {
-        return Err(Refusal::field(
-            "role",
-            "must be service, operator, auditor or admin",
-        ));
+        return Err(Refusal::field("role", "must be service, operator, auditor or admin"));
     }
     if order.role == Role::Admin && !order.tenants.is_empty() {
         let why = "cannot limit an admin, who manages the whole fleet; use the role operator";

@@ -86,16 +86,11 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
             ))
         }
         // A damaged primary is better than none.
-        Action::Failover {
-            target,
-            accept_data_loss: false,
-        } if has_role(primary, Role::Primary) => {
+        Action::Failover { target, accept_data_loss: false } if has_role(primary, Role::Primary) => {
             let candidates = standbys().filter(|name| target.as_ref().is_none_or(|target| target == *name));
             let faults = candidates.map(|name| Some((name, standby_fault(state, group, name)?)));
             let (name, database) = *faults.collect::<Option<Vec<_>>>()?.first()?;
-            Some(format!(
-                "{database} is damaged on {name}, and not on the primary {primary}"
-            ))
+            Some(format!("{database} is damaged on {name}, and not on the primary {primary}"))
         }
         _ => None,
     }

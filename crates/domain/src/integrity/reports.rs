@@ -80,9 +80,7 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<ReportDamage> {
             ended: ended.map(|(database, _)| database.clone()).collect(),
         }
     });
-    changes
-        .filter(|change| !change.found.is_empty() || !change.ended.is_empty())
-        .collect()
+    changes.filter(|change| !change.found.is_empty() || !change.ended.is_empty()).collect()
 }
 
 fn is_hosted(state: &State, member: &Name, database: &str) -> bool {
@@ -96,9 +94,7 @@ fn is_hosted(state: &State, member: &Name, database: &str) -> bool {
 /// Adds the alerts about damage and overdue checks to an evaluation.
 pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
     for (member, damaged) in &state.damage {
-        let details = damaged
-            .iter()
-            .map(|(database, damage)| format!("{database}: {}", damage.detail));
+        let details = damaged.iter().map(|(database, damage)| format!("{database}: {}", damage.detail));
         evaluation.say_all(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
     }
     let groups = state.groups.values();
@@ -110,9 +106,8 @@ pub fn alerts(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports
             evaluation.cannot_tell(Kind::IntegrityCheckOverdue, name.as_str());
             continue;
         };
-        let overdue = report
-            .iter()
-            .filter(|(database, check)| check.is_overdue && is_hosted(state, name, database));
+        let overdue =
+            report.iter().filter(|(database, check)| check.is_overdue && is_hosted(state, name, database));
         let details: Vec<String> = overdue
             .map(|(database, check)| {
                 let why = check.error.as_deref().unwrap_or("its check has not finished");

@@ -64,25 +64,13 @@ mod tests {
         let extension = |of: &TenantId| inside(of, "extension dblink");
         assert!(closes(Rule::Grant, &one, "CONNECT") && closes(Rule::Grant, &two, "CONNECT"));
         assert!(closes(Rule::Object, &one, &extension(&one)));
-        assert!(
-            !closes(Rule::Object, &two, &extension(&two)),
-            "nobody looked into it"
-        );
+        assert!(!closes(Rule::Object, &two, &extension(&two)), "nobody looked into it");
         assert!(!closes(Rule::Leak, &one, "open") && closes(Rule::Leak, &two, "open"));
-        assert!(
-            scope.closes(Rule::Leak, Some(&one), "open", false),
-            "who left has none"
-        );
+        assert!(scope.closes(Rule::Leak, Some(&one), "open", false), "who left has none");
         assert!(scope.closes(Rule::Hba, None, "open", true));
-        let half = CheckCoverage {
-            half_done: [two.clone()].into(),
-            ..scope.clone()
-        };
+        let half = CheckCoverage { half_done: [two.clone()].into(), ..scope.clone() };
         assert!(!half.closes(Rule::Grant, Some(&two), "CONNECT", true));
-        let cut = CheckCoverage {
-            truncated: true,
-            ..scope
-        };
+        let cut = CheckCoverage { truncated: true, ..scope };
         assert!(
             !cut.closes(Rule::Grant, Some(&one), "CONNECT", true) && !cut.closes(Rule::Hba, None, "x", true)
         );

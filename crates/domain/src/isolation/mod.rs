@@ -73,13 +73,8 @@ pub const DETAIL_BYTES_MAX: usize = 240;
 impl ObservedFinding {
     /// The id that it has on an agent's instance, whenever it is found there.
     pub fn id(&self, agent: &Name) -> FindingId {
-        let parts = [
-            agent.as_str().as_bytes(),
-            b"\0",
-            self.rule.code().as_bytes(),
-            b"\0",
-            self.subject.as_bytes(),
-        ];
+        let parts =
+            [agent.as_str().as_bytes(), b"\0", self.rule.code().as_bytes(), b"\0", self.subject.as_bytes()];
         let hash = digest::of_bytes(&parts);
         let mut first = [0; 8];
         first.copy_from_slice(&hash[..8]);

@@ -29,11 +29,7 @@ const NEEDS: [(Rule, Need, &str); 4] = [
         Need::Capability("read_verifiers"),
         "the account cannot read passwords (read_verifiers); login probes find a wrong one",
     ),
-    (
-        Rule::Setting,
-        Need::Host,
-        "the server's settings are the provider's",
-    ),
+    (Rule::Setting, Need::Host, "the server's settings are the provider's"),
 ];
 
 /// A rule that is not checked, and why.
@@ -55,9 +51,7 @@ pub fn not_checked_with(has: impl Fn(&str) -> bool) -> Vec<NotChecked> {
         Need::Host => true,
         Need::Capability(name) => !has(name),
     });
-    unmet
-        .map(|&(rule, _, reason)| NotChecked { rule, reason })
-        .collect()
+    unmet.map(|&(rule, _, reason)| NotChecked { rule, reason }).collect()
 }
 
 /// The rules that are not checked in a group. An own group has none.

@@ -44,10 +44,7 @@ pub fn delta(
     found: Vec<ObservedFinding>,
     scope: &CheckCoverage,
 ) -> Option<ReportFindings> {
-    if state
-        .group_of_agent(agent)
-        .is_some_and(|group| !state.is_primary(group, agent))
-    {
+    if state.group_of_agent(agent).is_some_and(|group| !state.is_primary(group, agent)) {
         return None;
     }
     let found: BTreeMap<FindingId, ObservedFinding> = found
@@ -68,11 +65,7 @@ pub fn delta(
         .filter(|(id, _)| !state.findings.get(id).is_some_and(Finding::is_open))
         .map(|(_, found)| found)
         .collect();
-    let order = ReportFindings {
-        agent: agent.clone(),
-        opened,
-        closed,
-    };
+    let order = ReportFindings { agent: agent.clone(), opened, closed };
     (!order.opened.is_empty() || !order.closed.is_empty()).then_some(order)
 }
 
@@ -125,13 +118,9 @@ pub fn report(state: &mut State, at: Stamp, order: ReportFindings) -> Result<Cha
 }
 
 fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
-    let open = open_of(state, &order.agent)
-        .filter(|open| !order.closed.contains(&open.id))
-        .count();
-    let bounds = [
-        ("opened", order.opened.len() + open, 2 * OPEN_MAX),
-        ("closed", order.closed.len(), 2 * OPEN_MAX),
-    ];
+    let open = open_of(state, &order.agent).filter(|open| !order.closed.contains(&open.id)).count();
+    let bounds =
+        [("opened", order.opened.len() + open, 2 * OPEN_MAX), ("closed", order.closed.len(), 2 * OPEN_MAX)];
     for (field, got, max) in bounds {
         if got > max {
             let why = format!("makes {got}; at most {max} are allowed");
@@ -145,20 +134,16 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
         ];
         for (field, got, max) in texts {
             if got > max {
-                return Err(Refusal::field(
-                    field,
-                    format!("has {got} bytes; at most {max} are allowed"),
-                ));
+                return Err(Refusal::field(field, format!("has {got} bytes; at most {max} are allowed")));
             }
         }
     }
     let theirs = order.closed.iter().filter_map(|id| state.findings.get(id));
     let group = state.group_of_agent(&order.agent).map(|group| &group.name);
     match theirs.into_iter().find(|finding| Some(&finding.group) != group) {
-        Some(finding) => Err(Refusal::Fenced(format!(
-            "finding {} is of agent {}",
-            finding.id, finding.agent
-        ))),
+        Some(finding) => {
+            Err(Refusal::Fenced(format!("finding {} is of agent {}", finding.id, finding.agent)))
+        }
         None => Ok(()),
     }
 }

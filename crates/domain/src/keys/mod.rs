@@ -159,8 +159,7 @@ impl Keys {
     pub fn wal_key_of(&self, store: &Store) -> u64 {
         let Some(ring) = &self.ring else { return 0 };
         let held = self.report_of(store).map(|report| report.wal_key);
-        held.filter(|held| ring.wal_keys().any(|number| number == *held))
-            .unwrap_or_else(|| ring.wal_key())
+        held.filter(|held| ring.wal_keys().any(|number| number == *held)).unwrap_or_else(|| ring.wal_key())
     }
 
     fn is_leaving(&self, id: &str) -> bool {
@@ -192,13 +191,9 @@ impl Order {
                 state.keys.nodes.insert(node, report);
             }
             Order::ReportNode { node, .. } => return Err(Refusal::NodeNotFound(node.0)),
-            Order::ReportStore {
-                agent,
-                store,
-                generation,
-                unreadable,
-                error,
-            } => report_store(state, &agent, &store, generation, unreadable, error),
+            Order::ReportStore { agent, store, generation, unreadable, error } => {
+                report_store(state, &agent, &store, generation, unreadable, error)
+            }
             Order::SetSchedule { every_ms } => set_schedule(state, at, every_ms)?,
         }
         Ok(change_if(state.keys != before))
@@ -311,9 +306,7 @@ fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
         return refused("the keys changed since this request was made; send it again".to_owned());
     }
     if ring.keys.len() > KEYS_MAX {
-        return refused(format!(
-            "the ring holds {KEYS_MAX} keys; retire some with `reeve key retire`"
-        ));
+        return refused(format!("the ring holds {KEYS_MAX} keys; retire some with `reeve key retire`"));
     }
     let (provider, had_recovery) = match &state.keys.ring {
         Some(old) => (old.provider.clone(), old.recovery.is_some()),
@@ -413,13 +406,7 @@ fn report_store(
         true => (generation, ring.wal_key()),
         false => (state.keys.generation_of(store), state.keys.wal_key_of(store)),
     };
-    let report = StoreReport {
-        store_revision: store.revision,
-        generation,
-        wal_key,
-        unreadable,
-        error,
-    };
+    let report = StoreReport { store_revision: store.revision, generation, wal_key, unreadable, error };
     state.keys.stores.insert(name.clone(), report);
 }
 

@@ -36,16 +36,9 @@ pub fn secrets(state: &State) -> BTreeMap<String, u64> {
 
 /// Like [`secrets`], without serializing every tenant. It is for showing progress, and never decides on retiring a key.
 pub fn secrets_quickly(state: &State) -> BTreeMap<String, u64> {
-    let mut counts = secrets(&State {
-        tenants: Default::default(),
-        placed: Default::default(),
-        ..state.clone()
-    });
-    for sealed in state
-        .tenants
-        .values()
-        .flat_map(|tenant| super::rewrap::of_tenant(tenant))
-    {
+    let mut counts =
+        secrets(&State { tenants: Default::default(), placed: Default::default(), ..state.clone() });
+    for sealed in state.tenants.values().flat_map(|tenant| super::rewrap::of_tenant(tenant)) {
         let id = sealed.parts().kid;
         match counts.get_mut(id) {
             Some(count) => *count += 1,
@@ -82,11 +75,7 @@ fn of(
         (Some(successor), kind) => {
             let active = |id: &NodeId| state.keys.nodes.get(id).map_or(0, |report| report.active);
             let nodes = state.nodes.keys().filter(|id| active(id) < successor.generation);
-            needs.extend(
-                nodes
-                    .filter(|_| kind == Kind::Root)
-                    .map(|id| format!("node {id}")),
-            );
+            needs.extend(nodes.filter(|_| kind == Kind::Root).map(|id| format!("node {id}")));
             let stores = state.backup_stores.values();
             let stores = stores.filter(|store| state.keys.generation_of(store) < successor.generation);
             needs.extend(stores.map(|store| format!("tenants' keys in store {}", store.name)));
@@ -129,16 +118,11 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
     let Some(ring) = &state.keys.ring else {
         return Vec::new();
     };
-    let nodes = state
-        .nodes
-        .keys()
-        .filter(|id| report(**id).active != ring.generation);
+    let nodes = state.nodes.keys().filter(|id| report(**id).active != ring.generation);
     let nodes = nodes.map(|id| because(format!("node {id} to use the new ring"), &report(*id).error));
     let mut waits: Vec<String> = nodes.collect();
     let current = ring.current(Kind::Root).map(|key| &key.id);
-    let old = secrets
-        .iter()
-        .filter(|(id, _)| Some(*id) != current && ring.key(id).is_some());
+    let old = secrets.iter().filter(|(id, _)| Some(*id) != current && ring.key(id).is_some());
     let old: u64 = old.map(|(_, count)| count).sum();
     if old > 0 {
         waits.push(format!("{old} secrets to be encrypted again"));
@@ -149,10 +133,7 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
                 Some(_) => state.keys.report_of(store).map_or("", |report| &report.error),
                 None => "its region has no primary with a current agent",
             };
-            waits.push(because(
-                format!("store {} to get the new ring", store.name),
-                error,
-            ));
+            waits.push(because(format!("store {} to get the new ring", store.name), error));
         }
     }
     waits
@@ -160,16 +141,12 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
 
 /// The files with keys in plain text that an operator must remove from nodes.
 pub fn key_files(state: &State) -> Vec<String> {
-    reported_files(state)
-        .filter(|file| !file.ends_with(STILL_NEEDED))
-        .collect()
+    reported_files(state).filter(|file| !file.ends_with(STILL_NEEDED)).collect()
 }
 
 /// The recovery keys on nodes that have no other way to open the ring.
 pub fn needed_files(state: &State) -> Vec<String> {
-    reported_files(state)
-        .filter(|file| file.ends_with(STILL_NEEDED))
-        .collect()
+    reported_files(state).filter(|file| file.ends_with(STILL_NEEDED)).collect()
 }
 
 fn reported_files(state: &State) -> impl Iterator<Item = String> + '_ {

@@ -6,13 +6,8 @@ use crate::state::State;
 
 /// Each node that failed its last check, and why.
 pub fn failures(state: &State) -> Vec<String> {
-    let current = state
-        .key_failures
-        .iter()
-        .filter(|(id, _)| state.nodes.contains_key(*id));
-    current
-        .map(|(id, why)| format!("node {id} cannot open the key ring: {why}"))
-        .collect()
+    let current = state.key_failures.iter().filter(|(id, _)| state.nodes.contains_key(*id));
+    current.map(|(id, why)| format!("node {id} cannot open the key ring: {why}")).collect()
 }
 
 /// Returns whether anything changed.
@@ -21,12 +16,7 @@ pub(super) fn report(state: &mut State, node: NodeId, error: String) -> Result<b
         return Err(Refusal::NodeNotFound(node.0));
     }
     let before = state.key_failures.clone();
-    let others = before
-        .clone()
-        .into_iter()
-        .filter(|(id, _)| *id != node && state.nodes.contains_key(id));
-    state.key_failures = others
-        .chain((!error.is_empty()).then_some((node, error)))
-        .collect();
+    let others = before.clone().into_iter().filter(|(id, _)| *id != node && state.nodes.contains_key(id));
+    state.key_failures = others.chain((!error.is_empty()).then_some((node, error))).collect();
     Ok(state.key_failures != before)
 }

@@ -41,22 +41,14 @@ pub struct Rewrapped {
 fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
-    state
-        .checkpoints
-        .key
-        .iter_mut()
-        .for_each(|key| visit(&mut key.seed));
+    state.checkpoints.key.iter_mut().for_each(|key| visit(&mut key.seed));
     state.ca.root_key.iter_mut().for_each(&mut *visit);
     if let Some(rotation) = &mut state.ca.rotation {
         rotation.other.root_key.iter_mut().for_each(&mut *visit);
         visit(&mut rotation.other.issuing_key);
     }
     each(&mut state.backup_stores, |store| {
-        store
-            .s3
-            .iter_mut()
-            .flat_map(|s3| &mut s3.keys)
-            .for_each(&mut *visit);
+        store.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
     });
     each(&mut state.webhooks.hooks, |hook| {
         visit(&mut hook.spec.url);
@@ -80,12 +72,7 @@ fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     });
     each(&mut state.cdc.ended, |ended| visit(&mut ended.secrets));
     each(&mut state.store_checks, |check| {
-        check
-            .store
-            .s3
-            .iter_mut()
-            .flat_map(|s3| &mut s3.keys)
-            .for_each(&mut *visit);
+        check.store.s3.iter_mut().flat_map(|s3| &mut s3.keys).for_each(&mut *visit);
     });
     each(&mut state.operations, |operation| {
         if matches!(operation.wanted, Some(DesiredChange::Credential(_)))
@@ -151,12 +138,7 @@ pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
     let by_place: BTreeMap<(Vec<u8>, String), &Sealed> = order
         .secrets
         .iter()
-        .map(|new| {
-            (
-                (new.nonce.clone(), new.sealed.parts().aad.to_owned()),
-                &new.sealed,
-            )
-        })
+        .map(|new| ((new.nonce.clone(), new.sealed.parts().aad.to_owned()), &new.sealed))
         .collect();
     let replace = |old: &mut Sealed| {
         let new = by_place.get(&(old.parts().nonce.to_vec(), old.parts().aad.to_owned()));

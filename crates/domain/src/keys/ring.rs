@@ -142,12 +142,7 @@ pub fn wal_key_number(first: &str, id: &str) -> Option<u64> {
 impl KeyInfo {
     /// The key that a cluster was created with.
     pub fn first(id: &str) -> KeyInfo {
-        KeyInfo {
-            id: id.to_owned(),
-            kind: Kind::Root,
-            generation: 0,
-            created: Stamp(0),
-        }
+        KeyInfo { id: id.to_owned(), kind: Kind::Root, generation: 0, created: Stamp(0) }
     }
 
     /// Its number, if passphrases are derived from it.
@@ -213,10 +208,7 @@ impl Provider {
 
     /// The file that `keys.path` names, with the cluster's first key.
     pub fn first_file(id: &str) -> Provider {
-        Provider {
-            key: id.to_owned(),
-            ..Provider::default()
-        }
+        Provider { key: id.to_owned(), ..Provider::default() }
     }
 }
 

@@ -117,12 +117,7 @@ impl Start {
 impl Manage {
     fn describe(&self, audit_name: &'static str) -> Description<'_> {
         let requirement = Requirement::Action(ChangeTenant, self.only_tenant.as_ref());
-        Description::new(
-            RELEASE_0_3,
-            audit_name,
-            requirement,
-            Effect::Maintenance(&self.id),
-        )
+        Description::new(RELEASE_0_3, audit_name, requirement, Effect::Maintenance(&self.id))
     }
 }
 
@@ -147,10 +142,7 @@ pub(super) fn check_in_use(state: &State, tenant: &TenantId) -> Result<(), Refus
 fn check_capacity(state: &State) -> Result<(), Refusal> {
     match open(state).count() < OPEN_MAX {
         true => Ok(()),
-        false => Err(Refusal::QueueFull {
-            of: "maintenance".to_owned(),
-            max: OPEN_MAX,
-        }),
+        false => Err(Refusal::QueueFull { of: "maintenance".to_owned(), max: OPEN_MAX }),
     }
 }
 
@@ -159,10 +151,7 @@ fn not_started(refusal: &Refusal) -> TenantResult {
 }
 
 fn changed(id: &MaintenanceId, only_tenant: Option<&TenantId>) -> Change {
-    Change {
-        tenant: only_tenant.cloned(),
-        ..Change::of(format!("{RESOURCE_PREFIX}{id}"))
-    }
+    Change { tenant: only_tenant.cloned(), ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
 }
 
 /// A tenant that cannot be maintained fails at once. If that is every tenant, the run is refused.
@@ -210,11 +199,7 @@ fn cancel(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusa
     edit(state, at, &order.id, Run::stop);
     for operation in operations {
         // Cancelling one frees a slot, which can end another that was queued.
-        if state
-            .operations
-            .get(&operation)
-            .is_some_and(|known| !known.has_ended())
-        {
+        if state.operations.get(&operation).is_some_and(|known| !known.has_ended()) {
             let reason = format!("maintenance run {} was cancelled", order.id);
             operation::cancel(state, at, Cancel { operation, reason })?;
         }
@@ -249,11 +234,7 @@ fn retry(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusal
 }
 
 fn begin(state: &mut State, at: Stamp, order: Begin) -> Result<Change, Refusal> {
-    let Begin {
-        id,
-        tenant,
-        operation,
-    } = order;
+    let Begin { id, tenant, operation } = order;
     let run = get(state, &id)?;
     if !run.waiting.contains(&tenant) {
         return Ok(Change::none());

@@ -124,11 +124,7 @@ impl Job {
 
     /// The job in the CLI's words, such as `vacuum --freeze`.
     pub fn summary(&self) -> String {
-        let flags = [
-            (self.freeze, "--freeze"),
-            (self.full, "--full"),
-            (self.analyze, "--analyze"),
-        ];
+        let flags = [(self.freeze, "--freeze"), (self.full, "--full"), (self.analyze, "--analyze")];
         let mut words = vec![self.kind.as_str()];
         words.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag));
         words.extend(self.tables.iter().flat_map(|table| ["--table", table.as_str()]));
@@ -138,12 +134,7 @@ impl Job {
 
 impl TenantResult {
     pub fn new(outcome: Outcome, code: &str, detail: &str) -> TenantResult {
-        TenantResult {
-            outcome,
-            operation: None,
-            code: code.to_owned(),
-            detail: clip(detail),
-        }
+        TenantResult { outcome, operation: None, code: code.to_owned(), detail: clip(detail) }
     }
 
     fn cancelled() -> TenantResult {
@@ -222,9 +213,7 @@ fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&m
     let is_over = run.waiting.is_empty() && run.running.is_empty();
     run.ended = is_over.then(|| run.ended.unwrap_or(at));
     let ended = state.maintenance.values();
-    let mut ended: Vec<_> = ended
-        .filter_map(|run| Some((run.ended?, run.id.clone())))
-        .collect();
+    let mut ended: Vec<_> = ended.filter_map(|run| Some((run.ended?, run.id.clone()))).collect();
     ended.sort();
     for (_, oldest) in ended.iter().rev().skip(ENDED_MAX) {
         state.maintenance.remove(oldest);

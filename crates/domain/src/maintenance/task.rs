@@ -47,10 +47,7 @@ impl Maintain {
                 has_only_listed: false,
             }),
             steps: vec![(Goal::Maintain, Executor::Primary)],
-            turn: SchedulingOptions {
-                queue: true,
-                priority: Priority::Background,
-            },
+            turn: SchedulingOptions { queue: true, priority: Priority::Background },
         };
         task::start(state, at, &run.actor, new)
     }

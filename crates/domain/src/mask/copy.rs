@@ -57,11 +57,7 @@ pub struct ExpireCopy {
 
 impl MakeCopy {
     pub(crate) fn plain(clone: CloneTenant) -> MakeCopy {
-        MakeCopy {
-            clone,
-            mask: None,
-            lifetime_ms: None,
-        }
+        MakeCopy { clone, mask: None, lifetime_ms: None }
     }
 
     /// The detail of its audit record.
@@ -85,9 +81,7 @@ pub(crate) fn make(state: &mut State, at: Stamp, actor: &str, order: MakeCopy) -
         masked: order.mask.is_some(),
         expires: order.lifetime_ms.map(|lifetime_ms| at.plus_millis(lifetime_ms)),
     };
-    let masking = order
-        .mask
-        .map(|mask| mask.accept(state, &order.clone.identity.operation));
+    let masking = order.mask.map(|mask| mask.accept(state, &order.clone.identity.operation));
     let change = restore::clone_tenant(state, at, actor, order.clone, masking)?;
     if state.cluster.version >= version::RELEASE_0_2 {
         state.masks.copies.insert(id, copy);
@@ -115,10 +109,7 @@ pub(crate) fn set_expiry(state: &mut State, at: Stamp, order: &SetExpiry) -> Res
 
 fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> Result<Change, Refusal> {
     if order.lifetime_ms.is_some() {
-        return Err(Refusal::field(
-            "expire_after",
-            "cannot be set for a copy that goes live",
-        ));
+        return Err(Refusal::field("expire_after", "cannot be set for a copy that goes live"));
     }
     tenant.check_has_database()?;
     if state.cdc.copies.remove(&tenant.id).is_none() {
@@ -136,25 +127,13 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
 /// For a restored registry: a person may have decided to keep a copy after the registry's backup was made.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
-    let kept = copies.map(|(id, copy)| {
-        (
-            id,
-            TenantCopy {
-                expires: None,
-                ..copy
-            },
-        )
-    });
+    let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));
     state.masks.copies = kept.collect();
 }
 
 /// Whether a tenant is a copy that will be deleted. It then gets no scheduled backups, which would outlive it.
 pub fn expires(state: &State, tenant: &TenantId) -> bool {
-    state
-        .masks
-        .copies
-        .get(tenant)
-        .is_some_and(|copy| copy.expires.is_some())
+    state.masks.copies.get(tenant).is_some_and(|copy| copy.expires.is_some())
 }
 
 /// The copies to delete now.

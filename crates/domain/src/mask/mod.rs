@@ -57,14 +57,8 @@ impl Request {
     /// Stores the key for an operation that is about to be opened.
     pub(crate) fn accept(self, state: &mut State, operation: &OperationId) -> Box<Masking> {
         let has_key = self.key.is_some();
-        state
-            .masks
-            .keys
-            .extend(self.key.map(|key| (operation.clone(), key)));
-        Box::new(Masking {
-            rules: self.rules,
-            has_key,
-        })
+        state.masks.keys.extend(self.key.map(|key| (operation.clone(), key)));
+        Box::new(Masking { rules: self.rules, has_key })
     }
 }
 
@@ -79,10 +73,7 @@ pub(crate) fn check_supported(state: &State, tenant: &TenantId) -> Result<(), Re
     let primary = group.primary_member();
     match primary.is_some_and(|member| member.facts.steps.contains(CAPABILITY)) {
         true => Ok(()),
-        false => Err(Refusal::AgentTooOld {
-            agent: group.primary.clone(),
-            step: CAPABILITY.to_owned(),
-        }),
+        false => Err(Refusal::AgentTooOld { agent: group.primary.clone(), step: CAPABILITY.to_owned() }),
     }
 }
 

@@ -90,20 +90,12 @@ impl Rule {
             "constant" if value.contains('\0') => return Err("a constant cannot hold a NUL".to_owned()),
             "constant" => Rule::Constant(value.to_owned()),
             "fake" => Rule::Fake(Fake::parse(value)?),
-            "shift" if (1..=SHIFT_DAYS_MAX).contains(&days) => Rule::Shift {
-                days,
-                by: subject,
-                bounded: value == BOUNDED,
-            },
+            "shift" if (1..=SHIFT_DAYS_MAX).contains(&days) => {
+                Rule::Shift { days, by: subject, bounded: value == BOUNDED }
+            }
             "shift" => return Err(format!("shift takes 1 to {SHIFT_DAYS_MAX} days")),
-            "noise" => Rule::Noise {
-                noise: Noise::parse(value)?,
-                by: subject,
-            },
-            "json" => Rule::Json {
-                paths: paths::parse(value)?,
-                by: subject,
-            },
+            "noise" => Rule::Noise { noise: Noise::parse(value)?, by: subject },
+            "json" => Rule::Json { paths: paths::parse(value)?, by: subject },
             _ => {
                 let why = "the rule must be keep, null, constant, hash, fake, shift, noise or json";
                 return Err(why.to_owned());

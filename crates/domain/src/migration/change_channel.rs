@@ -77,19 +77,8 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
     })?;
     crate::cdc::follow_channel(&mut after, &order.tenant);
     let task = Migrate::new(version, version, LockLimits::default());
-    let at_once = SchedulingOptions {
-        queue: false,
-        ..SchedulingOptions::default()
-    };
-    let change = migrate::start(
-        &mut after,
-        at,
-        actor,
-        order.operation,
-        order.tenant,
-        task,
-        at_once,
-    )?;
+    let at_once = SchedulingOptions { queue: false, ..SchedulingOptions::default() };
+    let change = migrate::start(&mut after, at, actor, order.operation, order.tenant, task, at_once)?;
     *state = after;
     Ok(change)
 }

@@ -56,14 +56,8 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
     let (tenants, change): (Vec<TenantId>, Change) = match order {
         Request::Channel(name) => {
             versions::pushed(state, name)?;
-            let tenants = state
-                .tenants
-                .values()
-                .filter(|t| t.schema.channel == *name && is_in_use(t));
-            (
-                tenants.map(|t| t.id.clone()).collect(),
-                Change::of(format!("schema/{name}")),
-            )
+            let tenants = state.tenants.values().filter(|t| t.schema.channel == *name && is_in_use(t));
+            (tenants.map(|t| t.id.clone()).collect(), Change::of(format!("schema/{name}")))
         }
         Request::Tenant(id) => {
             CheckDrift::default().check(state, id)?;
@@ -97,10 +91,7 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         tenant: order.tenant.clone(),
         task: Task::CheckDrift(CheckDrift::default()),
         steps: vec![(Goal::CheckDrift, Executor::Primary)],
-        turn: SchedulingOptions {
-            queue: true,
-            priority: Priority::Background,
-        },
+        turn: SchedulingOptions { queue: true, priority: Priority::Background },
     };
     let mut started = state.clone();
     match task::start(&mut started, at, actor, new) {
@@ -167,14 +158,7 @@ fn record(state: &mut State, at: Stamp, tenant: &TenantId, result: Result<Checke
         }
         Err(error) => {
             let before = schema.drift.take().map(|last| last.found);
-            (
-                before.unwrap_or_default(),
-                if error.is_empty() {
-                    "it was cancelled"
-                } else {
-                    error
-                },
-            )
+            (before.unwrap_or_default(), if error.is_empty() { "it was cancelled" } else { error })
         }
     };
     let error = clip(error, LINE_BYTES_MAX);

@@ -34,10 +34,7 @@ pub struct LockLimits {
 impl Default for LockLimits {
     /// Below PostgreSQL's `deadlock_timeout`, so that in a deadlock the migration gives way and not the tenant.
     fn default() -> LockLimits {
-        LockLimits {
-            timeout_ms: 500,
-            retry_for_ms: 600_000,
-        }
+        LockLimits { timeout_ms: 500, retry_for_ms: 600_000 }
     }
 }
 
@@ -67,21 +64,15 @@ impl Request {
     pub fn target(&self, state: &State, tenant: &Tenant) -> Result<u32, Refusal> {
         let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
         let channel = versions::pushed(state, name)?;
-        Ok(
-            match (
-                self.version.as_str(),
-                self.repair,
-                state.migrations.half_applied(&tenant.id),
-            ) {
-                ("", Some(Repair::Retry | Repair::MarkApplied), Some(half)) => {
-                    half.version - u32::from(half.down)
-                }
-                ("", Some(_), _) => applied,
-                // Only an explicit version runs down scripts.
-                ("", None, _) => versions::wanted(state, tenant).max(applied),
-                (text, ..) => names::resolve(state, name, channel, text)?,
-            },
-        )
+        Ok(match (self.version.as_str(), self.repair, state.migrations.half_applied(&tenant.id)) {
+            ("", Some(Repair::Retry | Repair::MarkApplied), Some(half)) => {
+                half.version - u32::from(half.down)
+            }
+            ("", Some(_), _) => applied,
+            // Only an explicit version runs down scripts.
+            ("", None, _) => versions::wanted(state, tenant).max(applied),
+            (text, ..) => names::resolve(state, name, channel, text)?,
+        })
     }
 
     pub(super) fn summary(&self) -> String {
@@ -121,19 +112,8 @@ pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request)
     let tenant = state.tenant(&order.tenant)?;
     templates::refuse_exec(state, &tenant.schema.channel)?;
     let (applied, target) = (tenant.schema.applied, order.target(state, tenant)?);
-    let migrate = Migrate {
-        repair: order.repair,
-        ..Migrate::new(applied, target, order.locks)
-    };
-    start(
-        state,
-        at,
-        actor,
-        order.operation,
-        order.tenant,
-        migrate,
-        order.turn,
-    )
+    let migrate = Migrate { repair: order.repair, ..Migrate::new(applied, target, order.locks) };
+    start(state, at, actor, order.operation, order.tenant, migrate, order.turn)
 }
 
 pub(super) fn start(
@@ -167,15 +147,7 @@ pub(super) fn goal(state: &State, channel: &Name) -> Goal {
 
 impl Migrate {
     pub(super) fn new(from: u32, target: u32, locks: LockLimits) -> Migrate {
-        Migrate {
-            from,
-            target,
-            locks,
-            repair: None,
-            rollout: None,
-            repeatables: None,
-            is_complete: false,
-        }
+        Migrate { from, target, locks, repair: None, rollout: None, repeatables: None, is_complete: false }
     }
 
     /// The task of an operation, if it is a migration.
@@ -208,10 +180,7 @@ impl Workflow for Migrate {
         };
         match (state.migrations.half_applied(&tenant.id), self.repair) {
             (Some(half), None) => {
-                return refuse(
-                    "between two versions".to_owned(),
-                    half_applied_advice(tenant, half),
-                );
+                return refuse("between two versions".to_owned(), half_applied_advice(tenant, half));
             }
             (None, Some(_)) => {
                 let next =
@@ -222,27 +191,20 @@ impl Workflow for Migrate {
         }
         let pinned = tenant.schema.target;
         if pinned != 0 && self.target != pinned && self.target != applied {
-            let next = format!(
-                "run `reeve tenant unpin {slug}` first, or pin it at version {}",
-                label(self.target)
-            );
+            let next =
+                format!("run `reeve tenant unpin {slug}` first, or pin it at version {}", label(self.target));
             return refuse(format!("pinned at version {}", label(pinned)), next);
         }
         if self.target < applied && !self.is_down() {
-            let next = format!(
-                "it has passed version {} while this migration was queued",
-                label(self.target)
-            );
+            let next =
+                format!("it has passed version {} while this migration was queued", label(self.target));
             return refuse(format!("at version {}", label(applied)), next);
         }
         versions::check_way_back(state, tenant, self.target)
     }
 
     fn begin(&mut self, state: &State, tenant: &TenantId) {
-        let channel = state
-            .tenants
-            .get(tenant)
-            .and_then(|tenant| state.schemas.get(&tenant.schema.channel));
+        let channel = state.tenants.get(tenant).and_then(|tenant| state.schemas.get(&tenant.schema.channel));
         self.repeatables = channel.and_then(|channel| channel.repeatables_changed);
     }
 
@@ -255,19 +217,11 @@ impl Workflow for Migrate {
     ) -> Result<(), Refusal> {
         let Some(StepResult::SchemaChanged(changed)) = result else {
             // An undo that could not look into the database leaves the last report standing.
-            return if operation.status == Status::Undoing {
-                Ok(())
-            } else {
-                Err(task::missing_result())
-            };
+            return if operation.status == Status::Undoing { Ok(()) } else { Err(task::missing_result()) };
         };
         let id = &operation.tenant;
         let before = state.tenant(id)?.schema.applied;
-        let repeatables = state
-            .migrations
-            .tenants
-            .get(id)
-            .and_then(|known| known.repeatables);
+        let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
         // Closing a gap takes the version past those that the tenant had already, and perhaps past the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
         if has_jumped {
@@ -282,22 +236,12 @@ impl Workflow for Migrate {
         self.is_complete = changed.is_complete;
 
         let schema = state.migrations.edit(id);
-        schema.repeatables = if self.is_complete && !self.is_down() {
-            self.repeatables
-        } else {
-            repeatables
-        };
+        schema.repeatables = if self.is_complete && !self.is_down() { self.repeatables } else { repeatables };
         schema.half_applied = changed
             .half_applied
             .filter(|half| half.version > 0)
-            .map(|half| HalfApplied {
-                path: clip(&half.path, PATH_BYTES_MAX),
-                ..half
-            });
-        if let Some(started) = changed
-            .started
-            .filter(|_| changed.version > before && !has_jumped)
-        {
+            .map(|half| HalfApplied { path: clip(&half.path, PATH_BYTES_MAX), ..half });
+        if let Some(started) = changed.started.filter(|_| changed.version > before && !has_jumped) {
             schema.restore_points.insert(changed.version, started);
         }
         while schema.restore_points.len() > RESTORE_POINTS_MAX {
@@ -353,14 +297,9 @@ pub(super) fn pin(state: &mut State, at: Stamp, order: &Pin) -> Result<Change, R
         text => names::resolve(state, name, versions::pushed(state, name)?, text)?,
     };
     if version == 0 && !order.unpin {
-        return Err(Refusal::field(
-            "version",
-            "a tenant can be pinned at version 1 or later",
-        ));
+        return Err(Refusal::field("version", "a tenant can be pinned at version 1 or later"));
     }
-    let migration = state
-        .holder(&tenant.id)
-        .filter(|holder| holder.kind == Kind::Migrate);
+    let migration = state.holder(&tenant.id).filter(|holder| holder.kind == Kind::Migrate);
     if let Some(migration) = migration.filter(|_| !order.unpin) {
         return Err(Refusal::OperationInProgress {
             tenant: tenant.id.clone(),

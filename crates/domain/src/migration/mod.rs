@@ -156,18 +156,14 @@ pub(crate) fn apply(
 ) -> Result<(Change, Answer), Refusal> {
     match order {
         Order::Migrate(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.tenant.clone(),
-            };
+            let answer =
+                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
             Ok((migrate::request(state, at, actor, order)?, answer))
         }
         Order::Pin(order) => Ok((migrate::pin(state, at, &order)?, Answer::Tenant(order.tenant))),
         Order::ChangeChannel(order) => {
-            let answer = Answer::Operation {
-                operation: order.operation.clone(),
-                tenant: order.tenant.clone(),
-            };
+            let answer =
+                Answer::Operation { operation: order.operation.clone(), tenant: order.tenant.clone() };
             Ok((change_channel::request(state, at, actor, order)?, answer))
         }
         Order::RequestDriftChecks(order) => Ok((drift::request(state, &order)?, Answer::Done)),
@@ -196,20 +192,14 @@ pub(crate) fn apply(
         }
         Order::ManageRollout(order) => {
             let id = rollout::find(state, &order.rollout)?.id.clone();
-            Ok((
-                rollout::manage(state, at, actor, &id, order.action)?,
-                Answer::Rollout(id),
-            ))
+            Ok((rollout::manage(state, at, actor, &id, order.action)?, Answer::Rollout(id)))
         }
         Order::AdvanceRollout(order) => Ok((rollout::advance(state, at, order)?, Answer::Done)),
     }
 }
 
 fn onboarding_of(create: &crate::tenant::Create) -> Answer {
-    Answer::Operation {
-        operation: create.operation.clone(),
-        tenant: create.id.clone(),
-    }
+    Answer::Operation { operation: create.operation.clone(), tenant: create.id.clone() }
 }
 
 impl Migrations {

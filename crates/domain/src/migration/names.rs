@@ -27,11 +27,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
     let (text, newest) = (text.trim(), versions.len() as u32);
     let matching = |test: &dyn Fn(&str) -> bool| -> Vec<u32> {
         let fits = |(name, path): &Version<'_>| test(name) || test(path) || test(file_name(path));
-        (1..)
-            .zip(versions)
-            .filter(|(_, one)| fits(one))
-            .map(|(number, _)| number)
-            .collect()
+        (1..).zip(versions).filter(|(_, one)| fits(one)).map(|(number, _)| number).collect()
     };
     let wanted = leading_number(text).filter(|(_, rest)| rest.is_empty());
     let wanted = wanted.map(|(parts, _)| parts);
@@ -47,37 +43,20 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
         return Ok(Found {
             number,
             is_by_place: true,
-            other: by_number
-                .first()
-                .copied()
-                .filter(|_| !by_number.contains(&number)),
+            other: by_number.first().copied().filter(|_| !by_number.contains(&number)),
         });
     }
     let exact = (1..).zip(versions).find(|(_, (name, _))| *name == text);
-    let is_newest = ["newest", "latest"]
-        .iter()
-        .any(|word| text.eq_ignore_ascii_case(word));
+    let is_newest = ["newest", "latest"].iter().any(|word| text.eq_ignore_ascii_case(word));
     let candidates = [
         exact.map(|(number, _)| number).into_iter().collect::<Vec<u32>>(),
         is_newest.then_some(newest).into_iter().collect(),
         by_number,
         matching(&|name| name.eq_ignore_ascii_case(text.trim_end_matches('/'))),
     ];
-    let name = |number: u32| {
-        versions
-            .get((number as usize).wrapping_sub(1))
-            .map_or("0", |one| one.0)
-    };
-    match candidates
-        .iter()
-        .find(|found| !found.is_empty())
-        .map(Vec::as_slice)
-    {
-        Some(&[number]) => Ok(Found {
-            number,
-            is_by_place: false,
-            other: None,
-        }),
+    let name = |number: u32| versions.get((number as usize).wrapping_sub(1)).map_or("0", |one| one.0);
+    match candidates.iter().find(|found| !found.is_empty()).map(Vec::as_slice) {
+        Some(&[number]) => Ok(Found { number, is_by_place: false, other: None }),
         Some(&[first, second, ..]) => Err(format!(
             "{text} could be {} or {} of channel {channel}; give the whole name",
             name(first),
@@ -96,9 +75,8 @@ pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Res
         return super::versions::parse(name, channel, text);
     }
     let versions = channel.versions.iter();
-    let versions: Vec<Version<'_>> = versions
-        .map(|one| (one.name.as_str(), one.file.path.as_str()))
-        .collect();
+    let versions: Vec<Version<'_>> =
+        versions.map(|one| (one.name.as_str(), one.file.path.as_str())).collect();
     let found = find(name.as_str(), &versions, text).map_err(|why| Refusal::field("version", why))?;
     Ok(found.number)
 }
@@ -155,11 +133,7 @@ mod tests {
         let paths: Vec<String> = names.split(' ').map(|name| format!("sql/{name}.sql")).collect();
         let versions: Vec<Version<'_>> = names.split(' ').zip(paths.iter().map(String::as_str)).collect();
         match find("app", &versions, text) {
-            Ok(Found {
-                number,
-                other: Some(other),
-                ..
-            }) => format!("place {number}, or {other}"),
+            Ok(Found { number, other: Some(other), .. }) => format!("place {number}, or {other}"),
             Ok(found) if found.is_by_place => format!("place {}", found.number),
             Ok(found) => found.number.to_string(),
             Err(why) => why,

@@ -79,10 +79,7 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
 
 /// The home region, then all others: a standby may be anywhere.
 pub(super) fn regions(state: &State, create: &Create, channel: &Name) -> Result<Vec<Name>, Refusal> {
-    let anywhere = Create {
-        regions: state.regions.keys().cloned().collect(),
-        ..create.clone()
-    };
+    let anywhere = Create { regions: state.regions.keys().cloned().collect(), ..create.clone() };
     let all = &anywhere.regions;
     let is_used = |region: &&Name| {
         let mut tenants = state.tenants.values();

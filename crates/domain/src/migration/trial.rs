@@ -21,13 +21,8 @@ use crate::values::Name;
 pub const PREFIX: &str = "trial-";
 
 const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
-const AFTER: [Goal; 5] = [
-    Goal::CloseDoors,
-    Goal::DropDatabase,
-    Goal::DropRoles,
-    Goal::ProveAbsence,
-    Goal::Release,
-];
+const AFTER: [Goal; 5] =
+    [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
 
 /// An order to run a push's files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,20 +61,12 @@ pub enum Trial {
 }
 
 pub(super) fn try_push(state: &mut State, at: Stamp, actor: &str, order: TryPush) -> Result<Change, Refusal> {
-    let TryPush {
-        mut create,
-        push,
-        without_baseline,
-    } = order;
+    let TryPush { mut create, push, without_baseline } = order;
     if state.schemas.contains_key(&create.channel) {
         return Err(Refusal::AlreadyExists(format!("channel {}", create.channel)));
     }
     schema::push_copy(state, at, &push, &create.channel)?;
-    if let Some(copy) = state
-        .schemas
-        .get_mut(&create.channel)
-        .filter(|_| without_baseline)
-    {
+    if let Some(copy) = state.schemas.get_mut(&create.channel).filter(|_| without_baseline) {
         Arc::make_mut(copy).baseline = None;
     }
     create.regions = template::regions(state, &create, &push.channel)?;
@@ -125,10 +112,7 @@ impl Workflow for Trial {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        let mut others = state
-            .tenants
-            .values()
-            .filter(|tenant| tenant.id != operation.tenant);
+        let mut others = state.tenants.values().filter(|tenant| tenant.id != operation.tenant);
         if let Trial::Push(copy) = self
             && others.all(|tenant| tenant.schema.channel != *copy)
         {

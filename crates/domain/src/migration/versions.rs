@@ -25,21 +25,9 @@ pub fn pushed<'a>(state: &'a State, name: &Name) -> Result<&'a Channel, Refusal>
 pub fn parse(name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal> {
     let newest = channel.versions.len() as u32;
     let text = text.trim();
-    let number = text
-        .trim_start_matches(['v', 'V'])
-        .parse()
-        .ok()
-        .filter(|number| *number <= newest);
-    let named = || {
-        channel
-            .versions
-            .iter()
-            .position(|one| one.name == text)
-            .map(|at| at as u32 + 1)
-    };
-    let is_newest = ["newest", "latest"]
-        .iter()
-        .any(|keyword| text.eq_ignore_ascii_case(keyword));
+    let number = text.trim_start_matches(['v', 'V']).parse().ok().filter(|number| *number <= newest);
+    let named = || channel.versions.iter().position(|one| one.name == text).map(|at| at as u32 + 1);
+    let is_newest = ["newest", "latest"].iter().any(|keyword| text.eq_ignore_ascii_case(keyword));
     number.or_else(named).or(is_newest.then_some(newest)).ok_or_else(|| {
         let why = format!(
             "channel {name} has no version {text}, its newest is {newest}; `reeve schema show {name}` lists them"
@@ -82,9 +70,7 @@ pub fn highest(state: &State, tenant: &Tenant) -> u32 {
 pub fn current(state: &State, name: &Name) -> u32 {
     let open = rollout::open(state, name).filter(|open| open.selection.is_everything());
     let chosen = || state.schemas.get(name)?.current;
-    open.map(rollout::Rollout::version)
-        .or_else(chosen)
-        .unwrap_or_else(|| newest(state, name))
+    open.map(rollout::Rollout::version).or_else(chosen).unwrap_or_else(|| newest(state, name))
 }
 
 /// What one tenant should have.
@@ -112,10 +98,7 @@ pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
 
 /// The version that a channel's new tenants get, unless they are pinned or an open rollout selects them.
 pub fn for_new_tenants(state: &State, name: &Name) -> u32 {
-    let limit = state
-        .schemas
-        .get(name)
-        .and_then(|channel| channel.new_tenant_limit);
+    let limit = state.schemas.get(name).and_then(|channel| channel.new_tenant_limit);
     schema::templates::base(state, name)
         .unwrap_or_else(|| current(state, name).min(limit.unwrap_or(u32::MAX)))
 }
@@ -130,11 +113,7 @@ pub fn is_behind(state: &State, tenant: &Tenant) -> bool {
 pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
     let channel = state.schemas.get(&tenant.schema.channel);
     let changed = channel.and_then(|channel| channel.repeatables_changed);
-    let applied = state
-        .migrations
-        .tenants
-        .get(&tenant.id)
-        .and_then(|known| known.repeatables);
+    let applied = state.migrations.tenants.get(&tenant.id).and_then(|known| known.repeatables);
     changed.is_some_and(|changed| changed >= tenant.created && applied != Some(changed))
 }
 
@@ -157,9 +136,7 @@ pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Res
         false => "",
     };
     let versions = (1..).zip(&pushed(state, name)?.versions);
-    let mut undone = versions
-        .take(tenant.schema.applied as usize)
-        .skip(target as usize);
+    let mut undone = versions.take(tenant.schema.applied as usize).skip(target as usize);
     let Some((number, version)) = undone.find(|(_, version): &(u32, _)| !version.has_down) else {
         return Ok(());
     };

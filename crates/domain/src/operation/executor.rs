@@ -75,10 +75,7 @@ pub fn check_supported(state: &State, agent: &Name, goal: Goal) -> Result<(), Re
     if !goal.must_be_announced() || members.any(|m| m.name == *agent && supports(m, goal)) {
         return Ok(());
     }
-    Err(Refusal::AgentTooOld {
-        agent: agent.clone(),
-        step: goal.as_str().to_owned(),
-    })
+    Err(Refusal::AgentTooOld { agent: agent.clone(), step: goal.as_str().to_owned() })
 }
 
 /// Whether a member's agent can run a step.

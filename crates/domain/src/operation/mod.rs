@@ -254,8 +254,7 @@ impl Operation {
     /// The group on which the step at its cursor runs.
     pub fn group<'a>(&self, state: &'a State) -> Result<&'a Group, Refusal> {
         let step = self.steps.get(self.cursor);
-        step.map_or(&Executor::Primary, |step| &step.executor)
-            .group(state, &self.tenant)
+        step.map_or(&Executor::Primary, |step| &step.executor).group(state, &self.tenant)
     }
 
     /// The backups that it reads, writes or deletes.
@@ -349,15 +348,7 @@ pub(crate) fn release_at_once(
     let mut operation = Operation {
         status: Status::Running,
         steps: vec![step],
-        ..Operation::queued(
-            state,
-            at,
-            actor,
-            id,
-            Kind::Offboard,
-            tenant.id.clone(),
-            tenant.slug.clone(),
-        )
+        ..Operation::queued(state, at, actor, id, Kind::Offboard, tenant.id.clone(), tenant.slug.clone())
     };
     state.remove_tenant(&tenant.id, at);
     report::advance(state, at, &mut operation)?;
@@ -366,20 +357,15 @@ pub(crate) fn release_at_once(
 
 /// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.
 pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
-    let Some(primary) = state
-        .groups
-        .get(group)
-        .map(|g| StepAssignee::Agent(g.primary.clone()))
-    else {
+    let Some(primary) = state.groups.get(group).map(|g| StepAssignee::Agent(g.primary.clone())) else {
         return;
     };
     let runs_here = |state: &State, step: &Step, tenant: &TenantId| {
         step.addressee != StepAssignee::Registry
             && step.executor.group(state, tenant).is_ok_and(|g| g.name == *group)
     };
-    let here = state
-        .open_operations()
-        .filter(|o| o.steps.iter().any(|step| runs_here(state, step, &o.tenant)));
+    let here =
+        state.open_operations().filter(|o| o.steps.iter().any(|step| runs_here(state, step, &o.tenant)));
     for mut operation in here.cloned().collect::<Vec<_>>() {
         let direction = operation.open_step().map(|(_, direction)| direction);
         let steps = operation.steps.iter_mut().enumerate();

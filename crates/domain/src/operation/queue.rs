@@ -70,10 +70,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits {
-            per_server: 8,
-            per_region: 64,
-        }
+        Limits { per_server: 8, per_region: 64 }
     }
 }
 
@@ -106,14 +103,10 @@ pub struct SetLimits {
 
 /// Sets the limits, and begins what has room now. What is at work goes on.
 pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Change, Refusal> {
-    let Limits {
-        per_server,
-        per_region,
-    } = order.limits;
-    for (field, got, may_be) in [
-        ("per_server", per_server, Limits::PER_SERVER),
-        ("per_region", per_region, Limits::PER_REGION),
-    ] {
+    let Limits { per_server, per_region } = order.limits;
+    for (field, got, may_be) in
+        [("per_server", per_server, Limits::PER_SERVER), ("per_region", per_region, Limits::PER_REGION)]
+    {
         if !may_be.contains(&got) {
             let why = format!("is {got}; {} to {} are allowed", may_be.start(), may_be.end());
             return Err(Refusal::field(field, why));
@@ -142,18 +135,12 @@ pub struct StartOperation {
 /// Begins it if it has its tenant and its server has room, whatever else is at work in its region.
 pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result<Change, Refusal> {
     let known = state.operations.get(&order.operation);
-    let Some(operation) = known
-        .filter(|o| o.status == Status::Queued)
-        .map(|o| Operation::clone(o))
-    else {
+    let Some(operation) = known.filter(|o| o.status == Status::Queued).map(|o| Operation::clone(o)) else {
         return Ok(Change::none());
     };
     let load = Load::of(state, |_| true);
     if waits_for_tenant(state, &operation)
-        || !matches!(
-            load.full(state, &operation),
-            None | Some(ExhaustedLimit::Region(_))
-        )
+        || !matches!(load.full(state, &operation), None | Some(ExhaustedLimit::Region(_)))
     {
         return Err(Refusal::Fenced("its turn has not come".to_owned()));
     }
@@ -172,10 +159,7 @@ pub(crate) fn is_free(
         return Ok(true);
     };
     if !scheduling.queue {
-        return Err(Refusal::OperationInProgress {
-            tenant: tenant.id.clone(),
-            operation: holder,
-        });
+        return Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: holder });
     }
     check_queue_capacity(state, &tenant.id).map(|()| false)
 }
@@ -183,10 +167,7 @@ pub(crate) fn is_free(
 /// Refuses one more queued operation of a tenant that has as many as it may.
 pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     if queued_of(state, tenant).count() >= QUEUED_PER_TENANT_MAX {
-        return Err(Refusal::QueueFull {
-            of: format!("tenant {tenant}"),
-            max: QUEUED_PER_TENANT_MAX,
-        });
+        return Err(Refusal::QueueFull { of: format!("tenant {tenant}"), max: QUEUED_PER_TENANT_MAX });
     }
     Ok(())
 }
@@ -206,10 +187,7 @@ pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Resul
         Priority::Normal | Priority::Background => 0,
     };
     if state.queued.len() >= QUEUED_MAX + beside {
-        return Err(Refusal::QueueFull {
-            of: "the fleet".to_owned(),
-            max: QUEUED_MAX,
-        });
+        return Err(Refusal::QueueFull { of: "the fleet".to_owned(), max: QUEUED_MAX });
     }
     let (id, preempted) = (operation.id.clone(), gives_way(state, &operation));
     state.store_operation(operation);
@@ -221,9 +199,8 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     if to.priority == Priority::Background || !to.kind.locks_database() {
         return None;
     }
-    let mut shared = state
-        .begun_operations()
-        .filter(|o| o.tenant == to.tenant && o.kind.lock() == Lock::Shared);
+    let mut shared =
+        state.begun_operations().filter(|o| o.tenant == to.tenant && o.kind.lock() == Lock::Shared);
     let found = shared.find(|o| o.priority == Priority::Background && o.status == Status::Running);
     found.map(|operation| operation.id.clone())
 }
@@ -232,10 +209,7 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
 fn pass_on(state: &mut State, behind: &Operation) {
     let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
     if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
-        state.store_operation(Operation {
-            priority: behind.priority,
-            ..slower
-        });
+        state.store_operation(Operation { priority: behind.priority, ..slower });
     }
 }
 
@@ -399,18 +373,14 @@ impl<'a> Load<'a> {
 
     fn lock_database(&mut self, operation: &Operation) {
         if operation.kind.locks_database() && !neighbours::shares_database(operation) {
-            self.databases
-                .insert(operation.tenant.clone(), operation.id.clone());
+            self.databases.insert(operation.tenant.clone(), operation.id.clone());
         }
     }
 
     /// What an operation that holds its tenant has to wait for; none: nothing.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
         let lock = operation.kind.lock();
-        if let Some(user) = self
-            .databases
-            .get(&operation.tenant)
-            .filter(|_| operation.kind.locks_database())
+        if let Some(user) = self.databases.get(&operation.tenant).filter(|_| operation.kind.locks_database())
         {
             return Some(ExhaustedLimit::Database(user.clone()));
         }
@@ -425,10 +395,7 @@ impl<'a> Load<'a> {
         {
             return Some(ExhaustedLimit::Database(holder.id.clone()));
         }
-        let is_full = self
-            .shared
-            .get(server)
-            .is_some_and(|count| *count >= SHARED_PER_SERVER);
+        let is_full = self.shared.get(server).is_some_and(|count| *count >= SHARED_PER_SERVER);
         is_full.then(|| ExhaustedLimit::Server(server.clone()))
     }
 
@@ -460,14 +427,8 @@ pub enum ExhaustedLimit {
 
 /// Whether the operation that holds a tenant is begun.
 pub(crate) fn is_begun(state: &State, tenant: &TenantId) -> bool {
-    let is_held = state
-        .tenants
-        .get(tenant)
-        .is_some_and(|tenant| tenant.operation.is_some());
-    is_held
-        && state
-            .holder(tenant)
-            .is_none_or(|holder| holder.status != Status::Queued)
+    let is_held = state.tenants.get(tenant).is_some_and(|tenant| tenant.operation.is_some());
+    is_held && state.holder(tenant).is_none_or(|holder| holder.status != Status::Queued)
 }
 
 /// Whether it has its tenant.

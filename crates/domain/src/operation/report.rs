@@ -83,10 +83,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
         return Err(Refusal::OperationEnded(operation.id));
     };
     if step.addressee != StepAssignee::Agent(report.agent.clone()) {
-        return Err(Refusal::Fenced(format!(
-            "step {} is not this agent's",
-            report.step
-        )));
+        return Err(Refusal::Fenced(format!("step {} is not this agent's", report.step)));
     }
     if (operation.cursor, step.attempt, direction) != (report.step as usize, report.attempt, report.direction)
     {
@@ -97,10 +94,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     }
     let group = operation.group(state)?;
     if report.epoch != group.epoch {
-        return Err(Refusal::Fenced(format!(
-            "group {} is at epoch {}",
-            group.name, group.epoch
-        )));
+        return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
     }
     // A switchover or an external server's outage interrupts steps, which is not their failure.
     let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
@@ -114,10 +108,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     if !(on_standby || state.is_primary(group, &report.agent))
         || !(is_success || state.is_steady(&group.name))
     {
-        return Err(Refusal::Fenced(format!(
-            "group {} is changing its primary",
-            group.name
-        )));
+        return Err(Refusal::Fenced(format!("group {} is changing its primary", group.name)));
     }
 
     operation.wait = None;
@@ -136,21 +127,13 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     match report.outcome {
         Outcome::Done | Outcome::AlreadyTrue => {
             if direction == Direction::Forward && step.goal == Goal::Migrate {
-                state.set_schema(
-                    &operation.tenant,
-                    at,
-                    report.schema_version,
-                    &report.schema_checksum,
-                )?;
+                state.set_schema(&operation.tenant, at, report.schema_version, &report.schema_checksum)?;
             }
             if direction == Direction::Forward && step.goal == Goal::RetireLogin {
                 rotate::retired(state, &operation.tenant)?;
             }
             task::step_done(state, at, &mut operation, report.result)?;
-            let repeats = operation
-                .task
-                .as_ref()
-                .is_some_and(|task| task.workflow().repeats_step());
+            let repeats = operation.task.as_ref().is_some_and(|task| task.workflow().repeats_step());
             match direction {
                 Direction::Forward if repeats => operation.steps[index].reopen(at),
                 Direction::Forward => go_forward(state, at, &mut operation)?,
@@ -169,10 +152,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
 
 /// Continues after a step's success as the operation's workflow decides.
 fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
-    let next = operation
-        .task
-        .as_ref()
-        .map(|task| task.workflow().next(state, operation));
+    let next = operation.task.as_ref().map(|task| task.workflow().next(state, operation));
     match next {
         None | Some(Next::Advance) => {}
         Some(Next::Replace(steps)) => task::replace_steps(state, operation, steps)?,
@@ -197,9 +177,7 @@ pub struct Timeout {
 /// Counts the try as one that may work another time.
 pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, Refusal> {
     let mut operation = find(state, &order.operation)?;
-    let here = operation
-        .open_step()
-        .map(|(step, direction)| (operation.cursor, step.attempt, direction));
+    let here = operation.open_step().map(|(step, direction)| (operation.cursor, step.attempt, direction));
     if here != Some((order.step as usize, order.attempt, order.direction)) {
         return Ok(Change::none());
     }
@@ -238,10 +216,8 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
 fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
     if supervise::is_finish_late(&operation, at) {
         let index = operation.cursor;
-        operation.steps[index].error = format!(
-            "the target showed no progress for {} s during the pause",
-            supervise::FINISH_MS / 1000
-        );
+        operation.steps[index].error =
+            format!("the target showed no progress for {} s during the pause", supervise::FINISH_MS / 1000);
         give_up(state, at, &mut operation, switch::SWITCH_FAILED)?;
     } else if !supervise::expire_hold(&mut operation, at) {
         return Ok(Change::none());
@@ -378,10 +354,7 @@ pub(crate) fn store(state: &mut State, at: Stamp, mut operation: Operation) -> C
 /// A report is said again when its answer was lost: the second one changes nothing.
 fn already_counted(operation: &Operation, report: &Report) -> Result<Option<Change>, Refusal> {
     let Some(step) = operation.steps.get(report.step as usize) else {
-        return Err(Refusal::Fenced(format!(
-            "operation {} has no step {}",
-            operation.id, report.step
-        )));
+        return Err(Refusal::Fenced(format!("operation {} has no step {}", operation.id, report.step)));
     };
     let behind = match (report.direction, operation.status) {
         (Direction::Forward, Status::Running | Status::Done) => (report.step as usize) < operation.cursor,
@@ -455,14 +428,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     // 250 ms, 500 ms, 1 s … 8 s: short enough for a waiting person, long enough for a restart.
     let pause_ms = 250u64 << step.tries().saturating_sub(1).min(5);
     let begin = at.plus_millis(pause_ms);
-    step.open_again(
-        begin,
-        if undoing {
-            Direction::Undo
-        } else {
-            Direction::Forward
-        },
-    );
+    step.open_again(begin, if undoing { Direction::Undo } else { Direction::Forward });
     operation.wait = Some(Wait::Until(begin));
     Ok(())
 }
@@ -508,11 +474,7 @@ fn give_up(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) 
     let step = &mut operation.steps[operation.cursor];
     step.state = StepState::Failed;
     operation.detail = format!("{}: {}", step.goal.as_str(), step.error);
-    operation.reason = if code.is_empty() {
-        "STEP_FAILED".to_owned()
-    } else {
-        clip(code)
-    };
+    operation.reason = if code.is_empty() { "STEP_FAILED".to_owned() } else { clip(code) };
     begin_undo(state, at, operation)
 }
 
@@ -536,10 +498,7 @@ fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usiz
     }
     for index in (0..from).rev() {
         let step = &mut operation.steps[index];
-        let is_skipped = operation
-            .task
-            .as_ref()
-            .is_some_and(|task| task.workflow().skips_undo(step.goal));
+        let is_skipped = operation.task.as_ref().is_some_and(|task| task.workflow().skips_undo(step.goal));
         if step.goal.leaves_something() && !is_skipped {
             step.open_undo(at);
             operation.cursor = index;

@@ -64,15 +64,10 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     let tenant = state.tenant(&order.tenant)?;
     let wanted = Some(DesiredChange::Credential(order.next));
     if operation::is_free(state, tenant, order.turn)? {
-        state.edit_tenant(&order.tenant, at, |tenant| {
-            hold(tenant, &order.operation, wanted.as_ref())
-        })?;
+        state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation, wanted.as_ref()))?;
     } else if let Some(before) = unpublished(state, &order.tenant) {
         // What was drawn for the same version could never be published behind it.
-        return Err(Refusal::OperationInProgress {
-            tenant: order.tenant,
-            operation: before,
-        });
+        return Err(Refusal::OperationInProgress { tenant: order.tenant, operation: before });
     }
     let opening = NewOperation {
         id: order.operation.clone(),
@@ -170,10 +165,7 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
         return Ok(());
     };
     stuck.reason = queue::IMPOSSIBLE.to_owned();
-    stuck.detail = format!(
-        "the credential has leaked: {} changes it instead",
-        order.operation
-    );
+    stuck.detail = format!("the credential has leaked: {} changes it instead", order.operation);
     report::end(state, at, &mut stuck, operation::Status::Undone);
     stuck.modified = state.revision.next();
     state.store_operation(stuck);
@@ -192,11 +184,8 @@ pub(super) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
     let drains = operation.steps.iter().any(|s| s.goal == Goal::DrainClients);
     operation.wait = (drains && !unknown).then(|| Wait::Acknowledged(state.revision.next()));
     let index = operation.cursor;
-    operation.steps[index].proof = vec![format!(
-        "credential: v{} is in force, on login {}",
-        next.version,
-        next.slot.letter()
-    )];
+    operation.steps[index].proof =
+        vec![format!("credential: v{} is in force, on login {}", next.version, next.slot.letter())];
     let activated = state.edit_tenant(&operation.tenant, at, |tenant| {
         if tenant.credential.version < next.version {
             tenant.credential.activate(at, next);

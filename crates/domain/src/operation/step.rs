@@ -386,26 +386,14 @@ pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
             Goal::Audit,
             Goal::Activate,
         ],
-        Kind::Offboard => &[
-            Goal::CloseDoors,
-            Goal::DropDatabase,
-            Goal::DropRoles,
-            Goal::ProveAbsence,
-            Goal::Release,
-        ],
+        Kind::Offboard => {
+            &[Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release]
+        }
         Kind::Scan => &[Goal::Audit, Goal::Probe],
         Kind::Allow => &[Goal::ChangeDoors, Goal::KeepDoors],
-        Kind::Rotate => &[
-            Goal::PrepareLogin,
-            Goal::PublishCredential,
-            Goal::DrainClients,
-            Goal::RetireLogin,
-        ],
+        Kind::Rotate => &[Goal::PrepareLogin, Goal::PublishCredential, Goal::DrainClients, Goal::RetireLogin],
         // The others choose their steps when they start.
         _ => &[],
     };
-    goals
-        .iter()
-        .map(|goal| Step::new(*goal, goal.assignee(agent)))
-        .collect()
+    goals.iter().map(|goal| Step::new(*goal, goal.assignee(agent))).collect()
 }

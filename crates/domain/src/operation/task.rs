@@ -220,10 +220,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
 }
 
 fn new_step(goal: Goal, executor: Executor, group: &Group) -> Step {
-    Step {
-        executor,
-        ..Step::new(goal, goal.assignee(&group.primary))
-    }
+    Step { executor, ..Step::new(goal, goal.assignee(&group.primary)) }
 }
 
 /// Replaces the steps after the cursor.

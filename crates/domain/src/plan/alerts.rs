@@ -193,10 +193,8 @@ fn instances<'a>(
     now: Stamp,
 ) -> BTreeSet<&'a Name> {
     let mut explained = BTreeSet::new();
-    for (group, member) in state
-        .groups
-        .values()
-        .flat_map(|group| group.members.iter().map(move |member| (group, member)))
+    for (group, member) in
+        state.groups.values().flat_map(|group| group.members.iter().map(move |member| (group, member)))
     {
         let agent = member.name.as_str();
         if is_dismissed(state, group, &member.name) {
@@ -239,11 +237,7 @@ fn instances<'a>(
         }
         let audited = heartbeat.and_then(|heartbeat| heartbeat.audited);
         if audited.is_none_or(|audited| now.millis_since(audited) > PROVED_MS) {
-            evaluation.say(
-                Kind::IsolationAuditStale,
-                agent,
-                format!("of group {}", group.name),
-            );
+            evaluation.say(Kind::IsolationAuditStale, agent, format!("of group {}", group.name));
         }
     }
     explained
@@ -266,14 +260,8 @@ fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, 
 
 /// Why an external group's agent cannot use the server.
 fn problem(member: &Member) -> &str {
-    let reported = member
-        .facts
-        .external
-        .as_ref()
-        .map(|server| server.problem.as_str());
-    reported
-        .filter(|problem| !problem.is_empty())
-        .unwrap_or("the server does not answer")
+    let reported = member.facts.external.as_ref().map(|server| server.problem.as_str());
+    reported.filter(|problem| !problem.is_empty()).unwrap_or("the server does not answer")
 }
 
 /// Groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
@@ -296,19 +284,13 @@ fn replication<'a>(
             continue;
         }
         let is_up = |standby: &Name| {
-            let is_ready = group
-                .standbys()
-                .any(|m| m.name == *standby && m.status == MemberStatus::Ready);
+            let is_ready = group.standbys().any(|m| m.name == *standby && m.status == MemberStatus::Ready);
             is_ready && seen.liveness.hears(standby, now)
         };
         if failover::is_expected(group, replication, now)
             && !failover::can_fail_over(group, replication, is_up, now)
         {
-            evaluation.say(
-                Kind::NoSafeStandby,
-                name.as_str(),
-                format!("its primary is {}", group.primary),
-            );
+            evaluation.say(Kind::NoSafeStandby, name.as_str(), format!("its primary is {}", group.primary));
         }
     }
     without_primary
@@ -317,10 +299,7 @@ fn replication<'a>(
 /// Nobody waits for an agent whose rights were taken away and that has nothing to look after.
 fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
     let id = access::agent_principal(state, agent);
-    let is_revoked = state
-        .principals
-        .get(&id)
-        .is_some_and(|principal| principal.revoked);
+    let is_revoked = state.principals.get(&id).is_some_and(|principal| principal.revoked);
     is_revoked && state.databases_in(&group.name) == 0
 }
 
@@ -328,12 +307,8 @@ fn findings(evaluation: &mut AlertEvaluation, state: &State) {
     type DetailsAndTenants = (Vec<String>, Vec<TenantId>);
     let mut open: BTreeMap<(&Name, Severity), DetailsAndTenants> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
-        let detail = format!(
-            "{} {} {}",
-            finding.id,
-            finding.rule,
-            stored_text::finding_subject(&finding.subject)
-        );
+        let detail =
+            format!("{} {} {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
         let (details, tenants) = open.entry((&finding.agent, finding.rule.severity())).or_default();
         details.push(detail);
         tenants.extend(finding.tenant.clone());
@@ -371,10 +346,7 @@ fn not_ready(
 
 fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertInputs<'_>, now: Stamp) {
     let is_lately = |stats: &DatabaseMeasurements| now.millis_since(stats.at) <= MEASURED_MS;
-    let old = seen
-        .stats
-        .iter()
-        .filter(|(_, stats)| stats.xid_age >= XID_WARNING && is_lately(stats));
+    let old = seen.stats.iter().filter(|(_, stats)| stats.xid_age >= XID_WARNING && is_lately(stats));
     let mut oldest: BTreeMap<&Name, (u64, &TenantId)> = BTreeMap::new();
     for (id, stats) in old {
         let Some(tenant) = state.tenants.get(id) else {
@@ -409,10 +381,7 @@ fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertI
 
 fn stuck(evaluation: &mut AlertEvaluation, state: &State) {
     let mut stuck: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
-    for operation in state
-        .begun_operations()
-        .filter(|operation| operation.status == End::Stuck)
-    {
+    for operation in state.begun_operations().filter(|operation| operation.status == End::Stuck) {
         let Some(tenant) = state.tenants.get(&operation.tenant) else {
             continue;
         };
@@ -435,10 +404,7 @@ fn overdue(
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for tenant in rotation::overdue(state, census, now, late) {
-        overdue
-            .entry(&tenant.placement.group)
-            .or_default()
-            .push(tenant.id.to_string());
+        overdue.entry(&tenant.placement.group).or_default().push(tenant.id.to_string());
     }
     for (group, details) in overdue {
         evaluation.say_all(Kind::CredentialOverdue, group.as_str(), &details);
@@ -452,9 +418,7 @@ pub fn delta(
     memory: &mut AlertHistory,
     now: Stamp,
 ) -> Option<ReportAlerts> {
-    memory
-        .wrong_since
-        .retain(|id, _| evaluation.wrong.contains_key(id));
+    memory.wrong_since.retain(|id, _| evaluation.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
     let lists_tenants = state.cluster.version >= RELEASE_0_3;
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
@@ -503,12 +467,7 @@ pub fn delta(
         let since = *memory.over_since.entry((*id).clone()).or_insert(now);
         now.millis_since(since) >= OVER_MS
     };
-    let resolved: Vec<AlertId> = over
-        .into_iter()
-        .filter(is_over_long)
-        .take(REPORT_MAX)
-        .cloned()
-        .collect();
+    let resolved: Vec<AlertId> = over.into_iter().filter(is_over_long).take(REPORT_MAX).cloned().collect();
 
     raised.sort_by_key(|(_, raised)| (raised.kind.severity(), raised.kind, &raised.subject));
     let known = state.alerts.values().filter(|alert| alert.is_open()).count();
@@ -525,10 +484,8 @@ pub fn delta(
     }
     let is_reported = |id: &AlertId| evaluation.wrong.contains_key(id) || open(id).is_some();
     memory.last_reported.retain(|id, _| is_reported(id));
-    let mut order = ReportAlerts {
-        raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(),
-        resolved,
-    };
+    let mut order =
+        ReportAlerts { raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(), resolved };
     if !lists_tenants {
         order.raised.iter_mut().for_each(|raised| raised.tenants.clear());
     }

@@ -30,13 +30,7 @@ pub enum Reason {
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |nodes: &[NodeId]| {
-            nodes
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
+        let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match self {
             Reason::Silent(nodes) => write!(f, "nodes {} have not reported their versions", list(nodes)),
             Reason::Behind(nodes) => write!(f, "nodes {} are not upgraded", list(nodes)),
@@ -54,25 +48,12 @@ impl fmt::Display for Reason {
 /// applies what is committed, too.
 pub fn plan(state: &State, lately: &BTreeMap<NodeId, Versions>) -> VersionDecision {
     let is = state.cluster.version;
-    let known: BTreeMap<NodeId, Versions> = state
-        .nodes
-        .keys()
-        .filter_map(|id| Some((*id, *lately.get(id)?)))
-        .collect();
-    let Some(newest) = known
-        .values()
-        .map(|known| known.max)
-        .max()
-        .filter(|newest| *newest > is)
-    else {
+    let known: BTreeMap<NodeId, Versions> =
+        state.nodes.keys().filter_map(|id| Some((*id, *lately.get(id)?))).collect();
+    let Some(newest) = known.values().map(|known| known.max).max().filter(|newest| *newest > is) else {
         return VersionDecision::Current;
     };
-    let silent: Vec<NodeId> = state
-        .nodes
-        .keys()
-        .filter(|id| !known.contains_key(id))
-        .copied()
-        .collect();
+    let silent: Vec<NodeId> = state.nodes.keys().filter(|id| !known.contains_key(id)).copied().collect();
     if !silent.is_empty() {
         return VersionDecision::Wait(Reason::Silent(silent));
     }

@@ -49,15 +49,11 @@ impl fmt::Display for Reason {
                 write!(f, "waiting for operation {operation} of tenant {tenant}")
             }
             Reason::Unreachable { tenant, group } => {
-                write!(
-                    f,
-                    "waiting for the primary of group {group}, which has tenant {tenant}"
-                )
+                write!(f, "waiting for the primary of group {group}, which has tenant {tenant}")
             }
-            Reason::Disputed { tenant } => write!(
-                f,
-                "waiting for tenant {tenant}, which a registry restore has fenced"
-            ),
+            Reason::Disputed { tenant } => {
+                write!(f, "waiting for tenant {tenant}, which a registry restore has fenced")
+            }
         }
     }
 }
@@ -81,9 +77,7 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
         return Decision::Wait(Reason::Soak { left_ms });
     }
     let is_idle = running.is_empty();
-    let free_jobs = rollout
-        .jobs
-        .map(|jobs| jobs.saturating_sub(running.values().sum()));
+    let free_jobs = rollout.jobs.map(|jobs| jobs.saturating_sub(running.values().sum()));
     let (mut start, mut blocked) = (Vec::new(), None);
     for tenant in waiting {
         let load = running.entry(&tenant.placement.group).or_default();
@@ -108,37 +102,25 @@ pub fn plan(state: &State, rollout: &Rollout, liveness: &AgentLiveness, now: Sta
 fn obstacle(state: &State, tenant: &Tenant, liveness: &AgentLiveness, now: Stamp) -> Option<Reason> {
     let slug = || tenant.slug.clone();
     if let Some(operation) = tenant.operation.clone() {
-        return Some(Reason::Busy {
-            tenant: slug(),
-            operation,
-        });
+        return Some(Reason::Busy { tenant: slug(), operation });
     }
     if tenant.dispute.is_some() {
         return Some(Reason::Disputed { tenant: slug() });
     }
-    (!liveness.answers_for(state, &tenant.id, now)).then(|| Reason::Unreachable {
-        tenant: slug(),
-        group: tenant.placement.group.clone(),
-    })
+    (!liveness.answers_for(state, &tenant.id, now))
+        .then(|| Reason::Unreachable { tenant: slug(), group: tenant.placement.group.clone() })
 }
 
 /// The queued drift checks to start now.
 pub fn drift_checks(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<TenantId> {
-    let checks = state
-        .open_operations()
-        .filter(|open| open.kind == Kind::CheckDrift);
+    let checks = state.open_operations().filter(|open| open.kind == Kind::CheckDrift);
     let checking: BTreeSet<&TenantId> = checks.map(|open| &open.tenant).collect();
     let mut load: BTreeMap<&Name, usize> = BTreeMap::new();
     for tenant in checking.iter().filter_map(|id| state.tenants.get(*id)) {
         *load.entry(&tenant.placement.group).or_default() += 1;
     }
     let mut start = Vec::new();
-    for tenant in state
-        .migrations
-        .drift_requests
-        .iter()
-        .filter_map(|id| state.tenants.get(id))
-    {
+    for tenant in state.migrations.drift_requests.iter().filter_map(|id| state.tenants.get(id)) {
         let load = load.entry(&tenant.placement.group).or_default();
         let is_changing = || {
             state
@@ -160,10 +142,7 @@ pub fn drift_checks(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<
 /// Tenants that were not checked for a day, and whose agent can do it.
 pub fn overdue_drift_checks(state: &State, now: Stamp) -> Vec<TenantId> {
     let is_due = |tenant: &&Tenant| {
-        let last = state
-            .migrations
-            .drift(&tenant.id)
-            .map_or(tenant.created, |last| last.at);
+        let last = state.migrations.drift(&tenant.id).map_or(tenant.created, |last| last.at);
         let group = || state.groups.get(&tenant.placement.group);
         now.millis_since(last) >= CHECK_EVERY_MS
             && is_in_use(tenant)
@@ -186,29 +165,16 @@ pub(super) fn alerts(state: &State, now: Stamp) -> BTreeMap<(AlertKind, &Name), 
             Status::Running if now.millis_since(rollout.progressed) >= STUCK_MS => "no progress for an hour",
             _ => continue,
         };
-        alerts.insert(
-            (AlertKind::RolloutStuck, &rollout.channel),
-            vec![format!("{}: {why}", rollout.id)],
-        );
+        alerts.insert((AlertKind::RolloutStuck, &rollout.channel), vec![format!("{}: {why}", rollout.id)]);
     }
     for (id, schema) in &state.migrations.tenants {
-        let first = schema
-            .drift
-            .as_ref()
-            .and_then(|last| last.found.differences.first());
-        let why = first
-            .map(String::as_str)
-            .or(schema.half_applied.as_ref().map(|_| "a file is half-applied"));
+        let first = schema.drift.as_ref().and_then(|last| last.found.differences.first());
+        let why =
+            first.map(String::as_str).or(schema.half_applied.as_ref().map(|_| "a file is half-applied"));
         if let Some((why, tenant)) = why.and_then(|why| Some((why, state.tenants.get(id)?))) {
-            let causes = alerts
-                .entry((AlertKind::SchemaDrift, &tenant.schema.channel))
-                .or_default();
+            let causes = alerts.entry((AlertKind::SchemaDrift, &tenant.schema.channel)).or_default();
             // A half-applied file is worse than drift, so it comes first.
-            let position = if schema.half_applied.is_some() {
-                0
-            } else {
-                causes.len()
-            };
+            let position = if schema.half_applied.is_some() { 0 } else { causes.len() };
             causes.insert(position, format!("{id}: {why}"));
         }
     }

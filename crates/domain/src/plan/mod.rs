@@ -57,11 +57,7 @@ impl AgentLiveness {
         let StepAssignee::Agent(agent) = &operation.open_step()?.0.addressee else {
             return None;
         };
-        self.agents
-            .get(agent)?
-            .progress
-            .iter()
-            .find(|p| p.is_of(operation))
+        self.agents.get(agent)?.progress.iter().find(|p| p.is_of(operation))
     }
 }
 

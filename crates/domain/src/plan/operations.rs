@@ -82,16 +82,10 @@ pub enum Reason {
 impl std::fmt::Display for Reason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Reason::AgentSilent {
-                agent,
-                silent_ms: Some(ms),
-            } => {
+            Reason::AgentSilent { agent, silent_ms: Some(ms) } => {
                 write!(f, "agent {agent}, no heartbeat for {:.1} s", *ms as f64 / 1000.0)
             }
-            Reason::AgentSilent {
-                agent,
-                silent_ms: None,
-            } => write!(f, "agent {agent}, no heartbeat yet"),
+            Reason::AgentSilent { agent, silent_ms: None } => write!(f, "agent {agent}, no heartbeat yet"),
             Reason::NoPrimary(group) => write!(f, "group {group}, which is changing its primary"),
             Reason::ServerUnusable { group, problem } if problem.is_empty() => {
                 write!(f, "the external server of group {group}")
@@ -103,23 +97,14 @@ impl std::fmt::Display for Reason {
             Reason::Person => write!(f, "an operator"),
             Reason::Approval(of) => write!(f, "approval: {of}"),
             Reason::Acknowledged { behind: 0, .. } => {
-                write!(
-                    f,
-                    "the grace period: it is not known which clients hold the old credential"
-                )
+                write!(f, "the grace period: it is not known which clients hold the old credential")
             }
             Reason::Tenant { holder } => write!(f, "the queue: {holder} is running on its tenant"),
             Reason::Room(ExhaustedLimit::Server(server)) => {
-                write!(
-                    f,
-                    "the queue: server {server} is at its limit of running operations"
-                )
+                write!(f, "the queue: server {server} is at its limit of running operations")
             }
             Reason::Room(ExhaustedLimit::Region(region)) => {
-                write!(
-                    f,
-                    "the queue: region {region} is at its limit of running operations"
-                )
+                write!(f, "the queue: region {region} is at its limit of running operations")
             }
             Reason::Room(ExhaustedLimit::Database(user)) => {
                 write!(f, "operation {user}, which is using the tenant's database")
@@ -137,10 +122,7 @@ impl std::fmt::Display for Reason {
 
 /// The orders that are open for one agent, at most one for each operation.
 pub fn orders_for(state: &State, agent: &Name) -> Vec<Order> {
-    state
-        .begun_operations()
-        .filter_map(|operation| order(state, operation, agent))
-        .collect()
+    state.begun_operations().filter_map(|operation| order(state, operation, agent)).collect()
 }
 
 fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
@@ -168,10 +150,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         timeout_ms: step.timeout_ms,
         not_before,
         // Going back is going to what the tenant still says.
-        wanted: operation
-            .wanted
-            .clone()
-            .filter(|_| direction == Direction::Forward),
+        wanted: operation.wanted.clone().filter(|_| direction == Direction::Forward),
         leaked: is_leaked(operation),
         ends_all: operation.ends_all,
     })
@@ -207,17 +186,11 @@ pub fn decide_next(
         if is_drained(state, operation) || now.millis_since(started) >= step.timeout_ms {
             return overdue();
         }
-        let version = state
-            .tenants
-            .get(&operation.tenant)
-            .map_or(0, |t| t.credential.version);
+        let version = state.tenants.get(&operation.tenant).map_or(0, |t| t.credential.version);
         let behind = || credential::behind(state, &operation.tenant, version);
         return Some(OperationDecision::Wait(Reason::Acknowledged {
             behind: behind().count(),
-            named: behind()
-                .take(CLIENTS_NAMED_MAX)
-                .map(ToString::to_string)
-                .collect(),
+            named: behind().take(CLIENTS_NAMED_MAX).map(ToString::to_string).collect(),
         }));
     }
     match &operation.wait {
@@ -250,10 +223,7 @@ pub fn decide_next(
     let silent_ms = liveness.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
         // An agent that is away is not slow: its step keeps its try until it is back.
-        return Some(OperationDecision::Wait(Reason::AgentSilent {
-            agent: agent.clone(),
-            silent_ms,
-        }));
+        return Some(OperationDecision::Wait(Reason::AgentSilent { agent: agent.clone(), silent_ms }));
     }
     // The agent itself gives up on an attempt that it lists and that makes no progress.
     if now.millis_since(started) > step.timeout_ms && liveness.progress_of(operation).is_none() {
@@ -264,9 +234,7 @@ pub fn decide_next(
 
 /// What the pilot should propose now.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<Timeout> {
-    let verdicts = state
-        .begun_operations()
-        .filter_map(|o| decide_next(state, o, liveness, now));
+    let verdicts = state.begun_operations().filter_map(|o| decide_next(state, o, liveness, now));
     verdicts
         .filter_map(|verdict| match verdict {
             OperationDecision::Timeout(timeout) => Some(timeout),

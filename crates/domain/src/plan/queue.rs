@@ -31,15 +31,11 @@ pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOpe
     let mut begin = Vec::new();
     for operation in state.queued_operations() {
         let may_begin = !waits_for_tenant(state, operation)
-            && operation
-                .group(state)
-                .is_ok_and(|group| liveness.hears_primary(state, group, now))
+            && operation.group(state).is_ok_and(|group| liveness.hears_primary(state, group, now))
             && load.full(state, operation).is_none();
         if may_begin {
             load.add(state, operation, hears);
-            begin.push(StartOperation {
-                operation: operation.id.clone(),
-            });
+            begin.push(StartOperation { operation: operation.id.clone() });
         }
         if begin.len() == AT_ONCE_MAX {
             break;

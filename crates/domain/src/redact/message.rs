@@ -34,10 +34,7 @@ impl Allowlist {
             if !is_safe {
                 shown.push_str(WITHHELD);
                 // A value may hold quotes itself, so the wording is sure to resume only after the last one.
-                match rest
-                    .rfind('"')
-                    .filter(|last| first == '"' && *last > 0 && !is_value)
-                {
+                match rest.rfind('"').filter(|last| first == '"' && *last > 0 && !is_value) {
                     Some(last) => rest = &rest[last + 1..],
                     None => break,
                 }
@@ -104,48 +101,24 @@ mod tests {
             ("42P01", r#"relation "public.ward" does not exist"#, None),
             ("42P07", r#"relation "my table" already exists"#, None),
             ("2BP01", "view v depends on table ward", None),
-            (
-                "2BP01",
-                "Use DROP ... CASCADE to drop the dependent objects too.",
-                None,
-            ),
+            ("2BP01", "Use DROP ... CASCADE to drop the dependent objects too.", None),
             ("42883", "operator does not exist: text = integer", None),
             ("22001", "value too long for type character varying(5)", None),
-            (
-                "42P01",
-                r#"relation "Long" does not exist"#,
-                Some("relation # does not exist"),
-            ),
-            (
-                "42P01",
-                r#"relation "a" long "b" does not exist"#,
-                Some("relation # does not exist"),
-            ),
-            (
-                "42601",
-                r#"syntax error in tsquery: "Lan Vu""#,
-                Some("syntax error in tsquery: #"),
-            ),
+            ("42P01", r#"relation "Long" does not exist"#, Some("relation # does not exist")),
+            ("42P01", r#"relation "a" long "b" does not exist"#, Some("relation # does not exist")),
+            ("42601", r#"syntax error in tsquery: "Lan Vu""#, Some("syntax error in tsquery: #")),
             (
                 "22P02",
                 r#"invalid input value for enum "Shift": "ward""#,
                 Some(r#"invalid input value for enum "Shift": #"#),
             ),
-            (
-                "22008",
-                "date field value out of range: 1984-13-02",
-                Some("date field value out of range: #"),
-            ),
+            ("22008", "date field value out of range: 1984-13-02", Some("date field value out of range: #")),
             (
                 "22003",
                 r#"value "70000" is out of range for type smallint"#,
                 Some("value # is out of range for type smallint"),
             ),
-            (
-                "54000",
-                "index row size 2712 exceeds maximum",
-                Some("index row size ? exceeds maximum"),
-            ),
+            ("54000", "index row size 2712 exceeds maximum", Some("index row size ? exceeds maximum")),
             ("XX000", "unknown token Long in positive", Some("unknown token #")),
             ("XX000", "invalid name \"cut off positive", Some("invalid name #")),
             ("XX000", "could not read: positive", Some("could not read: #")),

@@ -47,20 +47,14 @@ impl Allowlist {
         for word in words {
             self.add_names([word.to_ascii_lowercase(), word.to_owned()]);
         }
-        self.add_names(
-            sql.split('"')
-                .filter(|part| part.len() < 64 && !part.contains('\'')),
-        );
+        self.add_names(sql.split('"').filter(|part| part.len() < 64 && !part.contains('\'')));
         let marks: BTreeSet<char> = sql.chars().filter(char::is_ascii_punctuation).collect();
         self.add_names(marks);
     }
 
     /// Adds a name that PostgreSQL made of known ones for a constraint or an index, such as `ward_name_key`.
     pub fn add_generated(&mut self, name: &str) {
-        let parts: Vec<&str> = name
-            .trim_end_matches(|c: char| c.is_ascii_digit())
-            .split('_')
-            .collect();
+        let parts: Vec<&str> = name.trim_end_matches(|c: char| c.is_ascii_digit()).split('_').collect();
         // The counts of parts from the start that are known names.
         let mut ends = vec![0];
         for end in 1..=parts.len() {

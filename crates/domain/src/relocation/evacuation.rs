@@ -198,10 +198,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     if let Plan::Recover(recovery) = &order.plan {
         state.group(&recovery.to)?;
         if !group.fenced {
-            let why = format!(
-                "is not fenced; if it is lost, run `reeve group fence {}`",
-                group.name
-            );
+            let why = format!("is not fenced; if it is lost, run `reeve group fence {}`", group.name);
             return Err(Refusal::field("group", why));
         }
         whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
@@ -210,9 +207,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         state.cordoned.insert(order.group.clone());
     }
     evacuation.ended = evacuation.tenants.is_empty().then_some(at);
-    state
-        .evacuations
-        .insert(order.group.clone(), Arc::new(evacuation));
+    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
     Ok(changed(&order.group))
 }
 
@@ -238,9 +233,7 @@ pub fn due(state: &State) -> Vec<Name> {
                 || e.tenants.iter().any(|entry| e.outcome(state, entry).is_some()))
     };
     let all = state.evacuations.iter();
-    all.filter(|(_, e)| is_due(e))
-        .map(|(group, _)| group.clone())
-        .collect()
+    all.filter(|(_, e)| is_due(e)).map(|(group, _)| group.clone()).collect()
 }
 
 pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<Change, Refusal> {
@@ -258,9 +251,7 @@ pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
         evacuation.review_upgrade();
     }
     evacuation.ended = evacuation.is_finished().then_some(at);
-    state
-        .evacuations
-        .insert(order.group.clone(), Arc::new(evacuation));
+    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
     Ok(started.unwrap_or_else(|| changed(&order.group)))
 }
 
@@ -271,10 +262,7 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
     }
     let mut change = changed(&order.group);
     if evacuation.awaits_server() {
-        let running = evacuation
-            .tenants
-            .iter()
-            .find(|e| e.progress == Progress::Running);
+        let running = evacuation.tenants.iter().find(|e| e.progress == Progress::Running);
         let running = running.and_then(|entry| state.operations.get(entry.operation.as_ref()?));
         if let Some(operation) = running.filter(|o| !o.has_ended()).map(|o| o.id.clone()) {
             let reason = "its group's recovery was cancelled".to_owned();
@@ -286,9 +274,7 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
         return Err(Refusal::field("group", why));
     }
     evacuation.stopped = Some("it was cancelled".to_owned());
-    state
-        .evacuations
-        .insert(order.group.clone(), Arc::new(evacuation));
+    state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
     Ok(change)
 }
 
@@ -299,10 +285,7 @@ pub fn preview(state: &State, at: Stamp, group: &Name) -> Result<Evacuation, Ref
     for index in 0..evacuation.tenants.len() {
         if evacuation.tenants[index].progress == Progress::Waiting {
             let operation = OperationId::from_random(u64::MAX - index as u64);
-            if evacuation
-                .start_tenant(&mut state, at, group, index, operation)
-                .is_some()
-            {
+            if evacuation.start_tenant(&mut state, at, group, index, operation).is_some() {
                 let entry = &mut evacuation.tenants[index];
                 (entry.progress, entry.operation) = (Progress::Waiting, None);
             }
@@ -320,9 +303,7 @@ pub fn get<'a>(state: &'a State, group: &Name) -> Result<&'a Evacuation, Refusal
 
 /// A group's evacuation, if it has not ended.
 pub(super) fn open<'a>(state: &'a State, group: &Name) -> Option<&'a Evacuation> {
-    get(state, group)
-        .ok()
-        .filter(|evacuation| evacuation.ended.is_none())
+    get(state, group).ok().filter(|evacuation| evacuation.ended.is_none())
 }
 
 fn remove_from_state(state: &mut State, group: &Name) -> Result<Evacuation, Refusal> {
@@ -337,9 +318,7 @@ fn changed(group: &Name) -> Change {
 
 /// The evacuation that an audit record's resource names.
 pub(crate) fn of_resource<'a>(state: &'a State, resource: &str) -> Option<&'a Evacuation> {
-    let group = resource
-        .strip_prefix(RESOURCE_PREFIX)?
-        .strip_prefix("evacuation/")?;
+    let group = resource.strip_prefix(RESOURCE_PREFIX)?.strip_prefix("evacuation/")?;
     get(state, &Name::parse(group).ok()?).ok()
 }
 
@@ -390,9 +369,7 @@ impl Entry {
 impl Evacuation {
     /// Whether the target's server is still to be replaced. Until then only the operation that does it runs.
     pub fn awaits_server(&self) -> bool {
-        self.server
-            .as_ref()
-            .is_some_and(|server| server.data_time.is_none())
+        self.server.as_ref().is_some_and(|server| server.data_time.is_none())
     }
 
     /// The group that takes the tenants of a lost or an upgraded group.
@@ -450,21 +427,14 @@ impl Evacuation {
 
     /// How a running tenant's operation has ended, if it has. A stuck one holds up the others only if they need its server.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
-        let id = entry
-            .operation
-            .as_ref()
-            .filter(|_| entry.progress == Progress::Running)?;
+        let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {
             is_undone,
             reason: reason.to_owned(),
             detail: operation::clip(detail),
         };
         let Some(operation) = state.operations.get(id) else {
-            return Some(failed(
-                false,
-                "",
-                "its outcome was not recorded; see `reeve op get`",
-            ));
+            return Some(failed(false, "", "its outcome was not recorded; see `reeve op get`"));
         };
         match operation.status {
             Status::Done => Some(Progress::Done),
@@ -563,10 +533,7 @@ impl Evacuation {
                         _ => self.target().cloned(),
                     },
                     accept_differences: self.accept_differences,
-                    turn: SchedulingOptions {
-                        queue: true,
-                        ..SchedulingOptions::default()
-                    },
+                    turn: SchedulingOptions { queue: true, ..SchedulingOptions::default() },
                     options: self.options,
                     measured_bytes: entry.measured_bytes,
                 };

@@ -46,10 +46,7 @@ pub struct MoveBack {
 
 /// The database that a tenant's last move left behind, while it is kept, and that move's backup.
 pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDatabase, &'a Backup)> {
-    let (catalog, here) = (
-        state.backups.get(tenant)?,
-        &state.tenants.get(tenant)?.placement.group,
-    );
+    let (catalog, here) = (state.backups.get(tenant)?, &state.tenants.get(tenant)?.placement.group);
     let arrived = window::arrival(state, tenant)?;
     let is_source = |kept: &&KeptDatabase| kept.replaced == arrived && kept.group != *here && !kept.dropping;
     let kept = catalog.kept.iter().rfind(is_source)?;
@@ -175,10 +172,7 @@ impl Workflow for MoveBack {
 
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let has_switched = operation.step(Goal::SwitchGroup)?.state == StepState::Done;
-        has_switched.then_some((
-            "being moved back",
-            "its clients use the former group already; wait",
-        ))
+        has_switched.then_some(("being moved back", "its clients use the former group already; wait"))
     }
 
     fn backups(&self) -> &[BackupRef] {

@@ -106,9 +106,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 impl Move {
     /// The backup that its steps take or load at present.
     pub fn current_take(&self) -> &Take {
-        self.first()
-            .filter(|_| !self.has_switched_online())
-            .unwrap_or(&self.take)
+        self.first().filter(|_| !self.has_switched_online()).unwrap_or(&self.take)
     }
 
     /// The first backup of an online move.
@@ -117,9 +115,7 @@ impl Move {
     }
 
     fn has_switched_online(&self) -> bool {
-        self.online
-            .as_ref()
-            .is_some_and(|online| online.switched.is_some())
+        self.online.as_ref().is_some_and(|online| online.switched.is_some())
     }
 
     fn offline_steps(&self, state: &State) -> Vec<(Goal, Executor)> {
@@ -141,10 +137,7 @@ impl Move {
             (Goal::DropRoles, source),
             (Goal::DropSideDatabase, target),
         ]);
-        if !state
-            .group(source)
-            .is_ok_and(|group| can_confirm_freeze(state, group))
-        {
+        if !state.group(source).is_ok_and(|group| can_confirm_freeze(state, group)) {
             steps.retain(|(goal, _)| *goal != Goal::ConfirmFreeze);
         }
         steps
@@ -209,8 +202,7 @@ impl Move {
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
-                        self.take
-                            .step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
+                        self.take.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
                         backup::edit(state, tenant, |catalog| catalog.replaced = replaced);
                     }
                 }
@@ -254,28 +246,18 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
 pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
-        return check_target(state, tenant, group)
-            .map(|()| group.name.clone())
-            .map_err(refuse);
+        return check_target(state, tenant, group).map(|()| group.name.clone()).map_err(refuse);
     }
     let region = to.unwrap_or(&state.group(&tenant.placement.group)?.region);
     if !state.regions.contains_key(region) {
-        return Err(refuse(format!(
-            "no group or region {region}; `reeve group ls` lists them"
-        )));
+        return Err(refuse(format!("no group or region {region}; `reeve group ls` lists them")));
     }
     if !tenant.regions.contains(region) {
         let allowed: Vec<_> = tenant.regions.iter().map(Name::as_str).collect();
         let allowed = allowed.join(", ");
-        return Err(refuse(format!(
-            "tenant {} does not allow region {region}, only {allowed}",
-            tenant.slug
-        )));
+        return Err(refuse(format!("tenant {} does not allow region {region}, only {allowed}", tenant.slug)));
     }
-    let others = state
-        .groups
-        .values()
-        .filter(|g| g.region == *region && g.name != tenant.placement.group);
+    let others = state.groups.values().filter(|g| g.region == *region && g.name != tenant.placement.group);
     let mut others: Vec<&Group> = others.collect();
     others.sort_by_key(|group| state.databases_in(&group.name) + arrivals(state, &group.name));
     let mut obstacles = Vec::new();
@@ -286,26 +268,14 @@ pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -
         }
     }
     obstacles.truncate(3);
-    obstacles.insert(
-        0,
-        format!(
-            "region {region} has no other group that can take tenant {}",
-            tenant.slug
-        ),
-    );
+    obstacles.insert(0, format!("region {region} has no other group that can take tenant {}", tenant.slug));
     Err(refuse(obstacles.join("; ")))
 }
 
 /// Checks that the tenant fits the target, and that the target's PostgreSQL is not older than the source's.
 pub(super) fn check_target(state: &State, tenant: &Tenant, target: &Group) -> Result<(), String> {
     group::check_fits(state, tenant, &target.name)?;
-    match (
-        state
-            .groups
-            .get(&tenant.placement.group)
-            .and_then(Group::major_version),
-        target.major_version(),
-    ) {
+    match (state.groups.get(&tenant.placement.group).and_then(Group::major_version), target.major_version()) {
         (Some(from), Some(to)) if to < from => Err(format!(
             "group {} runs PostgreSQL {to}, which cannot load a dump of version {from}",
             target.name
@@ -322,9 +292,7 @@ fn arrivals(state: &State, group: &Name) -> usize {
 
 /// Whether a tenant is moving from or to a group, and so may have a database there without being placed there.
 pub fn involves(state: &State, tenant: &TenantId, group: &Name) -> bool {
-    let task = state
-        .holder(tenant)
-        .and_then(|operation| operation.task.as_deref());
+    let task = state.holder(tenant).and_then(|operation| operation.task.as_deref());
     match task {
         Some(Task::Move(task)) => [&task.from, &task.to].contains(&group),
         Some(Task::MoveBack(task)) => [&task.from, &task.to].contains(&group),
@@ -356,9 +324,7 @@ impl Workflow for Move {
     ) -> Result<(), Refusal> {
         let tenant = &operation.tenant;
         let result = match online::is_online_move(operation) {
-            true => self
-                .online_step_done(state, at, operation, result)
-                .map(|()| None)?,
+            true => self.online_step_done(state, at, operation, result).map(|()| None)?,
             false => result,
         };
         if operation.is_running(Goal::SwitchGroup) {
@@ -410,9 +376,7 @@ impl Workflow for Move {
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         // A move with a plan that ends before its first backup has no failed backup to record.
-        let has_begun = operation
-            .step(Goal::TakeBackup)
-            .is_some_and(|step| step.attempt > 0);
+        let has_begun = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
         if has_begun || operation.step(Goal::PlanMove).is_none() {
             self.current_take().ended(state, at, operation);
         }
@@ -425,10 +389,8 @@ impl Workflow for Move {
 
     fn stays_forward(&self, operation: &Operation) -> Option<(&'static str, &'static str)> {
         let has_switched = operation.step(Goal::SwitchGroup)?.state == StepState::Done;
-        has_switched.then_some((
-            "being moved",
-            "its clients use the new group already; wait, then move it back",
-        ))
+        has_switched
+            .then_some(("being moved", "its clients use the new group already; wait, then move it back"))
     }
 
     fn backups(&self) -> &[BackupRef] {

@@ -38,11 +38,7 @@ pub struct Check {
 
 impl Check {
     fn new(name: &str, is_warning: bool, detail: String) -> Check {
-        Check {
-            name: name.to_owned(),
-            is_warning,
-            detail,
-        }
+        Check { name: name.to_owned(), is_warning, detail }
     }
 }
 
@@ -50,16 +46,11 @@ impl Upgrade {
     /// Compares the two groups, and refuses problems that affect every tenant. The trial loads find the others.
     pub(super) fn check(&self, state: &State, source: &Group) -> Result<Vec<Check>, Refusal> {
         if !(1..=WAVE_SIZE_MAX).contains(&self.wave_size) {
-            return Err(Refusal::field(
-                "wave_size",
-                format!("must be 1 to {WAVE_SIZE_MAX}"),
-            ));
+            return Err(Refusal::field("wave_size", format!("must be 1 to {WAVE_SIZE_MAX}")));
         }
         let target = state.group(&self.to)?;
         if target.name == source.name {
-            return Err(refuse(
-                "is the group itself; name one that runs the newer PostgreSQL".to_owned(),
-            ));
+            return Err(refuse("is the group itself; name one that runs the newer PostgreSQL".to_owned()));
         }
         if source.fenced {
             let why = "is fenced; unfence it, or use `reeve group recover` if it is lost";
@@ -88,14 +79,10 @@ impl Upgrade {
         let is_waiting = |entry: &Entry| entry.progress == Progress::Waiting;
         if tenants.iter().any(|entry| entry.method == Method::Trial) {
             let running = tenants.iter().filter(|entry| entry.progress == Progress::Running);
-            let waiting = tenants
-                .iter()
-                .position(|e| e.method == Method::Trial && is_waiting(e));
+            let waiting = tenants.iter().position(|e| e.method == Method::Trial && is_waiting(e));
             return waiting.filter(|_| running.count() < self.wave_size as usize);
         }
-        let unfinished = tenants
-            .iter()
-            .position(|entry| entry.progress != Progress::Done)?;
+        let unfinished = tenants.iter().position(|entry| entry.progress != Progress::Done)?;
         let waiting = tenants.iter().position(is_waiting)?;
         (self.wave(waiting) == self.wave(unfinished)).then_some(waiting)
     }
@@ -130,19 +117,12 @@ fn with_external(state: &State, source: &Group, target: &Group) -> Result<Vec<Ch
         Some(why) => Check::new("pgbackrest", true, why),
         None => pgbackrest(state, target, &members_software(target)?)?,
     };
-    Ok(vec![
-        version(source, target)?,
-        not_checked("extensions"),
-        not_checked("collations"),
-        archive,
-    ])
+    Ok(vec![version(source, target)?, not_checked("extensions"), not_checked("collations"), archive])
 }
 
 fn members_software(group: &Group) -> Result<Vec<(&Name, &Software)>, Refusal> {
     let members = group.members.iter();
-    members
-        .map(|member| Ok((&member.name, reported_software(member)?)))
-        .collect()
+    members.map(|member| Ok((&member.name, reported_software(member)?))).collect()
 }
 
 fn primary_software(group: &Group) -> Result<&Software, Refusal> {
@@ -176,9 +156,7 @@ fn version(source: &Group, target: &Group) -> Result<Check, Refusal> {
 fn extensions(old: &Software, new: &Software, members: &[(&Name, &Software)]) -> Check {
     let (mut missing, mut changed) = (Vec::new(), Vec::new());
     for (name, version) in &old.extensions {
-        let lacking = members
-            .iter()
-            .filter(|(_, has)| !has.extensions.contains_key(name));
+        let lacking = members.iter().filter(|(_, has)| !has.extensions.contains_key(name));
         let lacking: Vec<&str> = lacking.map(|(member, _)| member.as_str()).collect();
         if !lacking.is_empty() {
             missing.push(format!("{name} on {}", lacking.join(" and ")));
@@ -187,10 +165,7 @@ fn extensions(old: &Software, new: &Software, members: &[(&Name, &Software)]) ->
         }
     }
     let mut detail = match missing.is_empty() {
-        true => format!(
-            "the target has all {} that the source allows",
-            old.extensions.len()
-        ),
+        true => format!("the target has all {} that the source allows", old.extensions.len()),
         false => format!("not installed or not allowed: {}", missing.join(", ")),
     };
     if !changed.is_empty() {
@@ -216,11 +191,7 @@ fn collations(old: &Software, new: &Software, target: &Group) -> Result<Check, R
             false => format!("{library} {old} to {new}"),
         });
     }
-    let consequence = if differs {
-        "; indexes are built anew, and text may sort differently"
-    } else {
-        ""
-    };
+    let consequence = if differs { "; indexes are built anew, and text may sort differently" } else { "" };
     Ok(Check::new("collations", differs, parts.join(", ") + consequence))
 }
 
@@ -231,14 +202,9 @@ fn pgbackrest(state: &State, target: &Group, members: &[(&Name, &Software)]) -> 
     let (is_warning, detail) = match unable {
         None => (false, "can archive every member of the target".to_owned()),
         Some(why) if archives => {
-            return Err(refuse(format!(
-                "tenants would have no point-in-time recovery there: {why}"
-            )));
+            return Err(refuse(format!("tenants would have no point-in-time recovery there: {why}")));
         }
-        Some(why) => (
-            true,
-            format!("not needed while region {} archives no WAL; {why}", target.region),
-        ),
+        Some(why) => (true, format!("not needed while region {} archives no WAL; {why}", target.region)),
     };
     Ok(Check::new("pgbackrest", is_warning, detail))
 }

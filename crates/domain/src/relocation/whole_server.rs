@@ -37,13 +37,7 @@ impl ServerRestore {
     /// The steps of one tenant's recovery.
     pub(crate) fn goals(&self) -> Vec<Goal> {
         let first = [Goal::RestoreServer, Goal::ReplaceServer].into_iter();
-        let each = [
-            Goal::AdoptDatabase,
-            Goal::OpenDoors,
-            Goal::Probe,
-            Goal::Audit,
-            Goal::Activate,
-        ];
+        let each = [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Probe, Goal::Audit, Goal::Activate];
         first.filter(|_| self.data_time.is_none()).chain(each).collect()
     }
 
@@ -69,10 +63,7 @@ pub(super) fn choose(
             features::require(state, name, Feature::PointInTimeRestore, "time")?;
         }
         if recovery.method == Method::Backup {
-            return Err(Refusal::field(
-                "time",
-                "needs the WAL archive; backups have times of their own",
-            ));
+            return Err(Refusal::field("time", "needs the WAL archive; backups have times of their own"));
         }
         if stamp(micros) > now {
             return Err(Refusal::field("time", "is in the future"));
@@ -88,14 +79,8 @@ pub(super) fn choose(
                 entry.method = Method::Server;
             }
             // The others are loaded into the restored server.
-            evacuation
-                .tenants
-                .sort_by_key(|entry| entry.method != Method::Server);
-            evacuation.server = Some(ServerRestore {
-                archive,
-                micros: recovery.micros,
-                data_time: None,
-            });
+            evacuation.tenants.sort_by_key(|entry| entry.method != Method::Server);
+            evacuation.server = Some(ServerRestore { archive, micros: recovery.micros, data_time: None });
         }
         Err(why) => evacuation.why_not_server = Some(why),
     }
@@ -122,29 +107,20 @@ fn check(
         return Err(format!("group {to} has standbys"));
     }
     operation::check_supported(state, &target.primary, Goal::RestoreServer).map_err(|r| r.to_string())?;
-    let tenants: Vec<&Tenant> = entries
-        .iter()
-        .filter_map(|e| state.tenant(&e.tenant).ok())
-        .collect();
+    let tenants: Vec<&Tenant> = entries.iter().filter_map(|e| state.tenant(&e.tenant).ok()).collect();
     let chosen = tenants.iter().filter(|tenant| tenant.placement.group == *group);
     if chosen.count() < state.databases_in(group) {
         return Err(format!("only some tenants of group {group} were named"));
     }
     let mut found: Option<(ArchiveRef, Vec<TenantId>)> = None;
-    for tenant in tenants
-        .iter()
-        .filter(|t| t.has_database() && t.placement.group == *group)
-    {
+    for tenant in tenants.iter().filter(|t| t.has_database() && t.placement.group == *group) {
         group::check_fits(state, tenant, to)?;
         let archive = match recovery.micros {
             Some(micros) => tenants_archive_at(state, tenant, micros).ok(),
             None => window::archive_to_end(state, tenant, group),
         };
         if let Some(archive) = archive {
-            found
-                .get_or_insert((archive, Vec::new()))
-                .1
-                .push(tenant.id.clone());
+            found.get_or_insert((archive, Vec::new())).1.push(tenant.id.clone());
         }
     }
     let (archive, held) =
@@ -175,9 +151,7 @@ pub(crate) fn is_reserved(state: &State, group: &Name) -> bool {
 
 /// The tenants of a lost group whose databases stay in its restored server.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a TenantId> + use<'a> {
-    let entries = evacuation::open(state, group)
-        .into_iter()
-        .flat_map(|e| &e.tenants);
+    let entries = evacuation::open(state, group).into_iter().flat_map(|e| &e.tenants);
     entries
         .filter(|e| e.method == Method::Server && matches!(e.progress, Progress::Waiting | Progress::Running))
         .map(|entry| &entry.tenant)

@@ -70,10 +70,8 @@ impl Manage {
         self.reason.starts_with(Manage::ACCEPTING_DATA_LOSS)
             || matches!(
                 self.action,
-                Action::Failover {
-                    accept_data_loss: true,
-                    ..
-                } | Action::ForceDurability(_)
+                Action::Failover { accept_data_loss: true, .. }
+                    | Action::ForceDurability(_)
                     | Action::SetDurability(Some(Durability::Async))
             )
     }
@@ -150,21 +148,12 @@ impl Replication {
                     );
                     return Err(Refusal::field("to", why));
                 }
-                self.phase = Phase::Switchover {
-                    target: target.clone(),
-                };
+                self.phase = Phase::Switchover { target: target.clone() };
             }
-            Action::Failover {
-                target,
-                accept_data_loss,
-            } => {
+            Action::Failover { target, accept_data_loss } => {
                 self.check_failover(group, target.as_ref(), *accept_data_loss)?;
                 let election = Election {
-                    cause: if *accept_data_loss {
-                        Cause::Forced
-                    } else {
-                        Cause::Manual
-                    },
+                    cause: if *accept_data_loss { Cause::Forced } else { Cause::Manual },
                     target: target.clone(),
                     shutdown_lsn: None,
                     began: at,
@@ -188,12 +177,7 @@ impl Replication {
             Action::SetDurability(durability) => self.durability = *durability,
             Action::ForceDurability(durability) => {
                 self.durability = *durability;
-                let election = Election {
-                    cause: Cause::Forced,
-                    target: None,
-                    shutdown_lsn: None,
-                    began: at,
-                };
+                let election = Election { cause: Cause::Forced, target: None, shutdown_lsn: None, began: at };
                 // The group may have resumed since the leader reviewed this.
                 if self.is_restored() {
                     self.apply(group, Transition::Elect(election), at, revision);
@@ -253,10 +237,7 @@ impl Replication {
         match target {
             Some(target) => self.check_target(group, target)?,
             None if !self.has_local_standby(&group.primary) => {
-                let why = format!(
-                    "group {} has no standby in {}; name a member",
-                    group.name, group.region
-                );
+                let why = format!("group {} has no standby in {}; name a member", group.name, group.region);
                 return Err(Refusal::field("to", why));
             }
             None => {}
@@ -294,10 +275,7 @@ impl Replication {
     fn check_steady(&self, group: &Group) -> Result<(), Refusal> {
         match self.phase {
             Phase::Steady => Ok(()),
-            _ => Err(Refusal::Fenced(format!(
-                "group {} is changing its primary",
-                group.name
-            ))),
+            _ => Err(Refusal::Fenced(format!("group {} is changing its primary", group.name))),
         }
     }
 }
@@ -314,10 +292,7 @@ pub fn switchover_target(
     }
     let report = seen.reports.get(&group.primary);
     let Some(report) = report.filter(|report| report.role == Role::Primary) else {
-        let why = format!(
-            "the primary {} is not running; use a failover instead",
-            group.primary
-        );
+        let why = format!("the primary {} is not running; use a failover instead", group.primary);
         return Err(Refusal::field("group", why));
     };
     let is_eligible =
@@ -333,22 +308,14 @@ pub fn switchover_target(
     let ready =
         standbys.filter(|(_, status)| status.streaming && status.replay_lag_bytes < SWITCHOVER_LAG_BYTES);
     let best = ready.min_by_key(|(name, status)| {
-        (
-            !is_current(status),
-            Reverse(group.priority_of(name)),
-            status.replay_lag_bytes,
-            *name,
-        )
+        (!is_current(status), Reverse(group.priority_of(name)), status.replay_lag_bytes, *name)
     });
     best.map(|(name, _)| name.clone()).ok_or_else(|| {
-        let who = named.map_or(
-            "no local standby streams, of those that may be promoted,".to_owned(),
-            |name| format!("{name} does not stream"),
-        );
-        Refusal::field(
-            "to",
-            format!("{who} with less than {} MiB of lag", SWITCHOVER_LAG_BYTES >> 20),
-        )
+        let who = named
+            .map_or("no local standby streams, of those that may be promoted,".to_owned(), |name| {
+                format!("{name} does not stream")
+            });
+        Refusal::field("to", format!("{who} with less than {} MiB of lag", SWITCHOVER_LAG_BYTES >> 20))
     })
 }
 
@@ -359,10 +326,7 @@ pub fn check_new_member(state: &State, group: &Group, region: &Name) -> Result<(
         let why = format!("group {name} already has {MEMBERS_MAX} members; remove one first");
         return Err(Refusal::field("group", why));
     }
-    if !group
-        .primary_member()
-        .is_some_and(|primary| primary.facts.replication)
-    {
+    if !group.primary_member().is_some_and(|primary| primary.facts.replication) {
         let why = format!(
             "agent {} of group {name} has not reported that it supports standbys; start or upgrade it first",
             group.primary
@@ -373,10 +337,7 @@ pub fn check_new_member(state: &State, group: &Group, region: &Name) -> Result<(
     let mut tenants = tenants.filter_map(|id| state.tenants.get(id));
     match tenants.find(|tenant| !tenant.regions.contains(region)) {
         Some(tenant) => {
-            let why = format!(
-                "tenant {} of group {name} does not allow region {region}",
-                tenant.slug
-            );
+            let why = format!("tenant {} of group {name} does not allow region {region}", tenant.slug);
             Err(Refusal::field("region", why))
         }
         None => Ok(()),

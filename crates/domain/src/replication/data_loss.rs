@@ -65,10 +65,7 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
                 && name != primary
                 && (group.has_member(name) || replication.is_forgotten(name)) =>
         {
-            let is_ahead = seen
-                .reports
-                .get(name)
-                .is_some_and(|r| r.epoch > replication.epoch);
+            let is_ahead = seen.reports.get(name).is_some_and(|r| r.epoch > replication.epoch);
             let is_in_quorum = replication.quorums.iter().any(|q| q.standbys.contains(name));
             if is_undecided || is_ahead {
                 Some(format!(

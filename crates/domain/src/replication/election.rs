@@ -60,11 +60,7 @@ impl<'a> Planner<'a> {
             (Ok(standby), Some(old)) => {
                 let loses_commits = !is_forced && !self.replication.is_synchronous() && standby.1 < old.1;
                 let keeps_failing = self.failures(standby.0) > self.failures(old.0);
-                Ok(if loses_commits || keeps_failing {
-                    old
-                } else {
-                    standby
-                })
+                Ok(if loses_commits || keeps_failing { old } else { standby })
             }
             (Ok(standby), None) => Ok(standby),
             (Err(Blocker::LeaseValid), _) => Err(Blocker::LeaseValid),
@@ -105,9 +101,7 @@ impl<'a> Planner<'a> {
 
         let is_detached = |name: &Name| self.position(name).is_some() || self.is_superseded(name);
         self.check_quorums(is_detached)?;
-        let is_cut_off = self
-            .check_quorums(|name| is_detached(name) && self.is_quiet(name))
-            .is_ok();
+        let is_cut_off = self.check_quorums(|name| is_detached(name) && self.is_quiet(name)).is_ok();
         if !(self.is_fenced() || (self.is_lease_expired() && is_cut_off)) {
             return Err(Blocker::LeaseValid);
         }
@@ -180,10 +174,7 @@ impl<'a> Planner<'a> {
     /// A switchover needs only its target's report. But a primary that is promoted without a quorum must finish a
     /// checkpoint to take one up, and that delays its opening by more than this wait does.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
-        let others = || {
-            self.standbys()
-                .filter(|name| *name != candidate && self.is_in_quorum(name))
-        };
+        let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
             && self.replication.is_synchronous()
             && self.waited_ms(election) < FOLLOWER_WAIT_MS
@@ -194,17 +185,12 @@ impl<'a> Planner<'a> {
     /// Since the election began, or since its last promotion was abandoned.
     fn waited_ms(&self, election: &Election) -> u64 {
         let retried = self.attempts().next().map(|attempt| attempt.ended);
-        self.now
-            .millis_since(election.began.max(retried.unwrap_or_default()))
+        self.now.millis_since(election.began.max(retried.unwrap_or_default()))
     }
 
     /// A member that missed the last promotion has, or will take, a timeline number that is already in use.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
-        let last = self
-            .replication
-            .history
-            .iter()
-            .rfind(|promotion| promotion.timeline.is_some())?;
+        let last = self.replication.history.iter().rfind(|promotion| promotion.timeline.is_some())?;
         let wal_epoch = self.position(candidate)?.wal_epoch;
         let is_behind = Some(self.report(candidate)?.timeline) < last.timeline || wal_epoch < last.epoch;
         let is_known = self.replication.abandoned >= Some(last.epoch);
@@ -221,10 +207,7 @@ impl<'a> Planner<'a> {
         Transition::Promote {
             candidate: candidate.clone(),
             position,
-            quorum: Quorum {
-                synchronous: !is_async && !standbys.is_empty(),
-                standbys,
-            },
+            quorum: Quorum { synchronous: !is_async && !standbys.is_empty(), standbys },
         }
     }
 
@@ -241,8 +224,7 @@ impl<'a> Planner<'a> {
 
     /// Whether the old primary has reported, in this election, that it has stopped.
     fn is_fenced(&self) -> bool {
-        self.report(&self.group.primary)
-            .is_some_and(|report| report.role != Role::Primary)
+        self.report(&self.group.primary).is_some_and(|report| report.role != Role::Primary)
     }
 
     pub(super) fn is_lease_expired(&self) -> bool {
@@ -251,10 +233,7 @@ impl<'a> Planner<'a> {
 
     /// Whether it last reported as a standby, in any epoch.
     fn is_standby(&self, name: &Name) -> bool {
-        self.seen
-            .reports
-            .get(name)
-            .is_some_and(|report| report.role == Role::Standby)
+        self.seen.reports.get(name).is_some_and(|report| report.role == Role::Standby)
     }
 
     fn is_in_quorum(&self, name: &Name) -> bool {
@@ -269,8 +248,7 @@ impl<'a> Planner<'a> {
     }
 
     fn positions(&self) -> impl Iterator<Item = (&'a Name, Position)> {
-        self.standbys()
-            .filter_map(|name| Some((name, self.position(name)?)))
+        self.standbys().filter_map(|name| Some((name, self.position(name)?)))
     }
 
     pub(super) fn position(&self, name: &Name) -> Option<Position> {

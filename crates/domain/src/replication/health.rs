@@ -14,10 +14,7 @@ impl Planner<'_> {
     /// begins only if it can end with a better one.
     pub(super) fn should_replace(&self, primary: &Report) -> bool {
         let quorum = self.replication.wanted_quorum().standbys;
-        let is_standby = |name: &Name| {
-            self.report(name)
-                .is_some_and(|report| report.role == Role::Standby)
-        };
+        let is_standby = |name: &Name| self.report(name).is_some_and(|report| report.role == Role::Standby);
         (primary.is_unhealthy || self.is_cut_off(primary))
             && !self.replication.is_paused(self.now)
             && self.check_quorums(is_standby).is_ok()
@@ -72,18 +69,12 @@ impl Planner<'_> {
 
     /// Whether a standby has left the primary's history, and a candidate has all WAL that it acknowledged before.
     pub(super) fn is_superseded(&self, name: &Name) -> bool {
-        let members = self
-            .replication
-            .quorums
-            .iter()
-            .flat_map(|quorum| &quorum.standbys);
+        let members = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         let reports = members.filter_map(|member| self.report(member));
         let candidates =
             reports.filter(|report| report.role == Role::Standby && report.left_history_at.is_none());
         let longest = candidates.filter_map(|report| Some(report.position?.lsn)).max();
         let left_at = self.report(name).and_then(|report| report.left_history_at);
-        left_at
-            .zip(longest)
-            .is_some_and(|(left_at, longest)| left_at <= longest)
+        left_at.zip(longest).is_some_and(|(left_at, longest)| left_at <= longest)
     }
 }

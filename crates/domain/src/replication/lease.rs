@@ -25,10 +25,7 @@ pub struct Lease {
 
 impl Default for Lease {
     fn default() -> Lease {
-        Lease {
-            wanted_ms: LEASE_MS,
-            in_force_ms: LEASE_MS,
-        }
+        Lease { wanted_ms: LEASE_MS, in_force_ms: LEASE_MS }
     }
 }
 
@@ -71,10 +68,7 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
 /// Follows the length that the primary reports. Each choice raises the quorum's revision, so a report that confirms
 /// the current revision is from after the last choice.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
-    let Lease {
-        wanted_ms,
-        in_force_ms,
-    } = replication.lease;
+    let Lease { wanted_ms, in_force_ms } = replication.lease;
     let length_ms = match primary.lease_ms {
         0 => LEASE_MS,
         reported => reported.max(wanted_ms).min(LEASE_MS),

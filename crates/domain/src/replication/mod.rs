@@ -125,12 +125,7 @@ pub enum Phase {
     /// Every member is to stop writing and receiving WAL, and to report its position.
     Electing(Election),
     /// The candidate is to promote itself and confirm the quorum, without admitting clients. The others follow it.
-    Promoting {
-        election: Election,
-        candidate: Name,
-        position: Lsn,
-        quorum: Quorum,
-    },
+    Promoting { election: Election, candidate: Name, position: Lsn, quorum: Quorum },
 }
 
 /// Why a new primary is being chosen, and under which conditions.
@@ -248,10 +243,7 @@ impl Replication {
 
     /// The durability in effect while this member is the primary. Only members in its region count.
     pub fn durability_for(&self, primary: &Name) -> Durability {
-        let local = self
-            .regions
-            .keys()
-            .filter(|name| self.share_region(name, primary));
+        let local = self.regions.keys().filter(|name| self.share_region(name, primary));
         self.durability.unwrap_or(match local.count() {
             0..=2 => Durability::Available,
             _ => Durability::Strict,

@@ -63,15 +63,11 @@ impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Blocker::PrimaryStillStreams => {
-                write!(
-                    f,
-                    "the primary's agent does not report, but standbys still receive its WAL"
-                )
+                write!(f, "the primary's agent does not report, but standbys still receive its WAL")
             }
-            Blocker::PrimaryUnhealthy => write!(
-                f,
-                "the primary is unhealthy, and no healthy standby can safely take over"
-            ),
+            Blocker::PrimaryUnhealthy => {
+                write!(f, "the primary is unhealthy, and no healthy standby can safely take over")
+            }
             Blocker::Paused => write!(f, "automatic failover is paused"),
             Blocker::NoSynchronousStandby => write!(
                 f,
@@ -84,10 +80,7 @@ impl fmt::Display for Blocker {
             Blocker::Restored(names) => {
                 let names: Vec<&str> = names.iter().map(Name::as_str).collect();
                 let names = names.join(", ");
-                write!(
-                    f,
-                    "the registry was restored, and newer commits may exist only on {names}"
-                )
+                write!(f, "the registry was restored, and newer commits may exist only on {names}")
             }
             Blocker::Forgotten(names) => {
                 let names: Vec<&str> = names.iter().map(Name::as_str).collect();
@@ -97,10 +90,9 @@ impl fmt::Display for Blocker {
                     "newer commits may exist only on {names}, which joined after the registry's backup and must join again"
                 )
             }
-            Blocker::NeverPromoted => write!(
-                f,
-                "only a standby that is never promoted is known to have every acknowledged commit"
-            ),
+            Blocker::NeverPromoted => {
+                write!(f, "only a standby that is never promoted is known to have every acknowledged commit")
+            }
             Blocker::LeaseValid => write!(f, "the old primary's lease has not expired yet"),
             Blocker::FinalWalMissing => write!(f, "no standby has reported the old primary's last WAL yet"),
             Blocker::NoCandidate => write!(f, "no standby has reported its position yet"),
@@ -118,12 +110,7 @@ impl fmt::Display for Blocker {
 
 /// The next step for a group.
 pub fn plan(group: &Group, replication: &Replication, seen: &Observation, now: Stamp) -> Decision {
-    let planner = Planner {
-        group,
-        replication,
-        seen,
-        now,
-    };
+    let planner = Planner { group, replication, seen, now };
     if let Some(adoption) = planner.newer_primary() {
         return Decision::Commit(adoption);
     }
@@ -137,9 +124,7 @@ pub fn plan(group: &Group, replication: &Replication, seen: &Observation, now: S
             Ok(transition) => Decision::Commit(transition),
             Err(blocker) => Decision::Wait(blocker),
         },
-        Phase::Promoting {
-            election, candidate, ..
-        } => planner.finish(election, candidate),
+        Phase::Promoting { election, candidate, .. } => planner.finish(election, candidate),
     }
 }
 
@@ -156,10 +141,8 @@ impl<'a> Planner<'a> {
         let reports = self.seen.reports.iter();
         let (name, report) =
             reports.max_by_key(|(_, report)| (report.epoch, report.role == Role::Primary))?;
-        (report.epoch > self.replication.epoch && report.role == Role::Primary).then(|| Transition::Adopt {
-            primary: name.clone(),
-            epoch: report.epoch,
-        })
+        (report.epoch > self.replication.epoch && report.role == Role::Primary)
+            .then(|| Transition::Adopt { primary: name.clone(), epoch: report.epoch })
     }
 
     /// The group has a primary.
@@ -185,9 +168,7 @@ impl<'a> Planner<'a> {
                 Some(target) if self.is_target_lost(target, report) => {
                     Decision::Commit(Transition::CancelSwitchover)
                 }
-                _ => self
-                    .maintain(report)
-                    .map_or(self.verdict(report), Decision::Commit),
+                _ => self.maintain(report).map_or(self.verdict(report), Decision::Commit),
             },
             // Its own agent restarts it, but as a standby if it stopped while the group had others.
             report
@@ -196,12 +177,7 @@ impl<'a> Planner<'a> {
             {
                 Decision::Healthy
             }
-            _ if self
-                .seen
-                .reports
-                .values()
-                .any(|report| report.epoch > self.replication.epoch) =>
-            {
+            _ if self.seen.reports.values().any(|report| report.epoch > self.replication.epoch) => {
                 Decision::Wait(Blocker::UnknownEpoch)
             }
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
@@ -226,23 +202,13 @@ impl<'a> Planner<'a> {
     }
 
     fn can_replace_lost_primary(&self) -> Result<(), Blocker> {
-        let is_standby = |name: &Name| {
-            self.report(name)
-                .is_some_and(|report| report.role == Role::Standby)
-        };
+        let is_standby = |name: &Name| self.report(name).is_some_and(|report| report.role == Role::Standby);
         self.check_quorums(is_standby)?;
-        let mut quorum = self
-            .replication
-            .quorums
-            .iter()
-            .flat_map(|quorum| &quorum.standbys);
+        let mut quorum = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         if !quorum.any(|name| self.group.is_promotable(name)) {
             return Err(Blocker::NeverPromoted);
         }
-        if self
-            .check_quorums(|name| is_standby(name) && self.is_quiet(name))
-            .is_err()
-        {
+        if self.check_quorums(|name| is_standby(name) && self.is_quiet(name)).is_err() {
             return Err(Blocker::PrimaryStillStreams);
         }
         match self.replication.is_paused(self.now) {
@@ -269,34 +235,29 @@ impl<'a> Planner<'a> {
         if let Some(transition) = super::lease::confirmation(replication, report) {
             return Some(transition);
         }
-        let readable = self.local_standbys(primary, report, |name, status| {
-            match replication.readable.contains(name) {
+        let readable =
+            self.local_standbys(primary, report, |name, status| match replication.readable.contains(name) {
                 _ if self.is_unhealthy(name) => false,
                 true => !is_stalled(status) && status.replay_lag_bytes < READ_LAG_MAX_BYTES,
                 false => is_current(status) && status.replay_lag_bytes < CAUGHT_UP_BYTES,
-            }
-        });
+            });
         (readable != replication.readable).then_some(Transition::SetReadable(readable))
     }
 
     fn next_quorum(&self, primary: &Name, report: &Report) -> Quorum {
         let wanted = self.replication.wanted_quorum();
         let durability = self.replication.durability_for(primary);
-        let mut standbys = self.local_standbys(primary, report, |name, status| {
-            match wanted.standbys.contains(name) {
+        let mut standbys =
+            self.local_standbys(primary, report, |name, status| match wanted.standbys.contains(name) {
                 true => !is_stalled(status),
                 false => is_current(status) && status.flush_lag_bytes < CAUGHT_UP_BYTES,
-            }
-        });
+            });
         self.prefer_healthy(&mut standbys, durability);
         self.group.keep_preferred_standbys(primary, &mut standbys);
         if standbys.is_empty() && durability == Durability::Strict {
             standbys = wanted.standbys;
         }
-        Quorum {
-            synchronous: durability != Durability::Async && !standbys.is_empty(),
-            standbys,
-        }
+        Quorum { synchronous: durability != Durability::Async && !standbys.is_empty(), standbys }
     }
 
     fn local_standbys(
@@ -346,9 +307,7 @@ impl<'a> Planner<'a> {
             && replication.has_local_standby(candidate)
             && wanted.standbys.is_empty();
         if !needs_standby && report.quorum_revision == Some(replication.quorum_revision) {
-            return Decision::Commit(Transition::Open {
-                timeline: report.timeline,
-            });
+            return Decision::Commit(Transition::Open { timeline: report.timeline });
         }
         match self.next_quorum(candidate, report) {
             quorum if quorum != wanted => Decision::Commit(Transition::ChangeQuorum(quorum)),
@@ -365,8 +324,7 @@ impl<'a> Planner<'a> {
 
     /// Whether any lease that the primary got from this standby has expired.
     pub(super) fn is_quiet(&self, name: &Name) -> bool {
-        self.report(name)
-            .is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
+        self.report(name).is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
     }
 }
 

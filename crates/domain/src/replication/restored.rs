@@ -17,10 +17,7 @@ use crate::values::Name;
 impl Quorum {
     /// Stands for the quorums that a restored registry has forgotten. No other quorum is both empty and synchronous.
     pub fn unknown() -> Quorum {
-        Quorum {
-            standbys: BTreeSet::new(),
-            synchronous: true,
-        }
+        Quorum { standbys: BTreeSet::new(), synchronous: true }
     }
 }
 
@@ -57,12 +54,8 @@ impl<'a> Planner<'a> {
             return None;
         }
         // An election stops a primary that is alive, so it begins only when it can end.
-        let missing = self.missing(|name| {
-            self.seen
-                .reports
-                .get(name)
-                .is_some_and(|r| r.role != Role::Primary)
-        });
+        let missing =
+            self.missing(|name| self.seen.reports.get(name).is_some_and(|r| r.role != Role::Primary));
         if !missing.is_empty() {
             return Some(Decision::Wait(self.waits_for(missing)));
         }
@@ -91,9 +84,7 @@ impl<'a> Planner<'a> {
                 Reverse(*name),
             )
         };
-        let best = present()
-            .filter(|(name, _)| !is_forced || is_eligible(name))
-            .max_by_key(rank);
+        let best = present().filter(|(name, _)| !is_forced || is_eligible(name)).max_by_key(rank);
         let Some((name, position)) = best else {
             return Err(self.waits_for(missing));
         };

@@ -77,9 +77,9 @@ impl Transition {
         let list = |names: &BTreeSet<Name>| names.iter().map(Name::as_str).collect::<Vec<_>>().join(" ");
         match self {
             Transition::Elect(election) => ("group.elect", format!("{:?}", election.cause)),
-            Transition::Promote {
-                candidate, position, ..
-            } => ("group.promote", format!("{candidate} at {position}")),
+            Transition::Promote { candidate, position, .. } => {
+                ("group.promote", format!("{candidate} at {position}"))
+            }
             Transition::Open { timeline } => ("group.open", format!("timeline {timeline}")),
             Transition::CancelSwitchover => {
                 ("group.cancel_switchover", "the target does not stream".to_owned())
@@ -160,26 +160,14 @@ impl Replication {
                 self.phase = Phase::Electing(election);
                 self.readable.clear();
             }
-            Transition::Promote {
-                candidate,
-                position,
-                quorum,
-            } => {
+            Transition::Promote { candidate, position, quorum } => {
                 if let Phase::Electing(election) = &self.phase {
-                    self.phase = Phase::Promoting {
-                        election: election.clone(),
-                        candidate,
-                        position,
-                        quorum,
-                    };
+                    self.phase = Phase::Promoting { election: election.clone(), candidate, position, quorum };
                     self.quorum_revision = revision;
                 }
             }
             Transition::Open { timeline } => {
-                if let Phase::Promoting {
-                    candidate, quorum, ..
-                } = self.phase.clone()
-                {
+                if let Phase::Promoting { candidate, quorum, .. } = self.phase.clone() {
                     self.end_promotion(group, Some(timeline), at);
                     self.quorums = vec![quorum];
                     self.forgotten = Forgotten::default();
@@ -191,15 +179,12 @@ impl Replication {
             Transition::AbandonEpoch(epoch) => self.abandoned = Some(epoch),
             Transition::Distrust(names) => {
                 let epoch = self.last_past_epoch();
-                self.distrusted
-                    .extend(names.into_iter().map(|name| (name, epoch)));
+                self.distrusted.extend(names.into_iter().map(|name| (name, epoch)));
             }
             Transition::SwitchOverForUpdate { target } => {
                 self.phase = Phase::Switchover { target };
-                self.requester = Some(Requester {
-                    actor: AUTOMATIC.to_owned(),
-                    reason: UPDATE_REASON.to_owned(),
-                });
+                self.requester =
+                    Some(Requester { actor: AUTOMATIC.to_owned(), reason: UPDATE_REASON.to_owned() });
             }
             Transition::CancelSwitchover => (self.phase, self.requester) = (Phase::Steady, None),
             Transition::ConfirmLease { length_ms } => self.lease.in_force_ms = length_ms,
@@ -216,10 +201,7 @@ impl Replication {
                 standbys.retain(|name| *name != primary && self.share_region(name, &primary));
                 let synchronous = !standbys.is_empty() && self.wanted_quorum().synchronous;
                 let was_restored = self.is_restored();
-                self.quorums = vec![Quorum {
-                    standbys,
-                    synchronous,
-                }];
+                self.quorums = vec![Quorum { standbys, synchronous }];
                 self.forget_quorum(revision);
                 if !was_restored {
                     self.quorums[0] = Quorum::default();
@@ -244,13 +226,7 @@ impl Replication {
 
     /// Adds the promotion that is under way, if any, to the history.
     fn end_promotion(&mut self, group: &Group, timeline: Option<u32>, at: Stamp) {
-        if let Phase::Promoting {
-            election,
-            candidate,
-            position,
-            ..
-        } = &self.phase
-        {
+        if let Phase::Promoting { election, candidate, position, .. } = &self.phase {
             self.history.push(Promotion {
                 epoch: self.epoch,
                 cause: election.cause,
@@ -262,8 +238,7 @@ impl Replication {
                 ended: at,
                 requester: self.requester.clone(),
             });
-            self.history
-                .drain(..self.history.len().saturating_sub(HISTORY_MAX));
+            self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
         }
     }
 }

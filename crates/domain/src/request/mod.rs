@@ -80,11 +80,7 @@ impl Requests {
         let (principal, _) = self.counts.get_key_value(principal)?;
         let lookup_key: &dyn LookupKey = &(&**principal, key.id.as_str());
         let known = &self.answers.get(lookup_key)?.0.remembered;
-        Some(if known.hash == key.hash {
-            Ok(known)
-        } else {
-            Err(Refusal::RequestIdReused)
-        })
+        Some(if known.hash == key.hash { Ok(known) } else { Err(Refusal::RequestIdReused) })
     }
 
     /// Refuses when the table is full; nothing is evicted before its time.

@@ -41,18 +41,8 @@ impl Requests {
 
 impl RequestRecord {
     fn row(&self) -> AnswerRow<'_> {
-        let SavedResult {
-            hash,
-            outcome,
-            revision,
-        } = &self.remembered;
-        AnswerRow(
-            Cow::Borrowed(&self.id),
-            self.at,
-            *hash,
-            Cow::Borrowed(outcome),
-            *revision,
-        )
+        let SavedResult { hash, outcome, revision } = &self.remembered;
+        AnswerRow(Cow::Borrowed(&self.id), self.at, *hash, Cow::Borrowed(outcome), *revision)
     }
 }
 
@@ -66,11 +56,7 @@ pub(crate) struct RequestsBuilder {
 impl RequestsBuilder {
     pub(crate) fn take(&mut self, principal: &str, rows: Vec<AnswerRow<'_>>) {
         for AnswerRow(id, at, hash, outcome, revision) in rows {
-            let remembered = SavedResult {
-                hash,
-                outcome: outcome.into_owned(),
-                revision,
-            };
+            let remembered = SavedResult { hash, outcome: outcome.into_owned(), revision };
             self.answers.push(ByOwner(Arc::new(RequestRecord {
                 principal: super::count(&mut self.counts, principal),
                 id: id.into_owned(),

@@ -64,19 +64,11 @@ struct Stored<'a> {
 struct Owner<'a>(#[serde(borrow)] Cow<'a, str>, RequestId);
 
 #[derive(Deserialize)]
-struct Time<'a>(
-    Stamp,
-    #[serde(borrow)] Cow<'a, str>,
-    #[serde(borrow)] Cow<'a, str>,
-);
+struct Time<'a>(Stamp, #[serde(borrow)] Cow<'a, str>, #[serde(borrow)] Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Requests {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Requests, D::Error> {
-        let Stored {
-            answers,
-            by_time,
-            counts,
-        } = Stored::deserialize(from)?;
+        let Stored { answers, by_time, counts } = Stored::deserialize(from)?;
         // One text for all that a principal has asked.
         let shared = |principal: &str| {
             let known = counts.get_key_value(principal).map(|(known, _)| known);
@@ -108,11 +100,7 @@ impl<'de> Deserialize<'de> for Requests {
             }));
         }
         Ok(Requests {
-            by_time: packed::fill(
-                positions
-                    .into_iter()
-                    .map(|position| ByTime(answered[position].clone())),
-            ),
+            by_time: packed::fill(positions.into_iter().map(|position| ByTime(answered[position].clone()))),
             answers: packed::fill(answered.into_iter().map(ByOwner)),
             counts,
         })
@@ -141,28 +129,17 @@ mod tests {
     }
 
     fn key(number: u64) -> Key {
-        Key {
-            id: RequestId::parse(&format!("r{number}")).unwrap(),
-            hash: digest::of(&number),
-        }
+        Key { id: RequestId::parse(&format!("r{number}")).unwrap(), hash: digest::of(&number) }
     }
 
     fn remembered(number: u64) -> SavedResult {
-        SavedResult {
-            hash: digest::of(&number),
-            outcome: Ok(Answer::Done),
-            revision: Revision(number),
-        }
+        SavedResult { hash: digest::of(&number), outcome: Ok(Answer::Done), revision: Revision(number) }
     }
 
     /// The same answers, in the table and as they were released.
     fn both(count: u64) -> (Requests, Released) {
         let mut requests = Requests::default();
-        let mut released = Released {
-            answers: OrdMap::new(),
-            by_time: OrdSet::new(),
-            counts: OrdMap::new(),
-        };
+        let mut released = Released { answers: OrdMap::new(), by_time: OrdSet::new(), counts: OrdMap::new() };
         for number in 0..count {
             let (at, principal) = (Stamp(number / 3), ["ann", "bo"][number as usize % 2]);
             let (key, remembered) = (key(number), remembered(number));

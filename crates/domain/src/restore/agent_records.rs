@@ -22,9 +22,7 @@ impl<'a> RecordsBySubject<'a> {
         let mut forked = BTreeSet::new();
         for statement in statements {
             let subject = statement.said.subject();
-            let version = versions
-                .entry((subject.clone(), statement.revision))
-                .or_insert(&statement.said);
+            let version = versions.entry((subject.clone(), statement.revision)).or_insert(&statement.said);
             if **version != statement.said {
                 forked.insert(subject.clone());
             }
@@ -42,11 +40,7 @@ impl<'a> RecordsBySubject<'a> {
         for all in by_subject.values_mut() {
             all.sort_by_key(|record| std::cmp::Reverse(record.revision));
         }
-        RecordsBySubject {
-            by_subject,
-            forked,
-            newest,
-        }
+        RecordsBySubject { by_subject, forked, newest }
     }
 
     /// The newest of each agent, the newest of all first.

@@ -15,22 +15,14 @@ const NUMBER_MAX: u64 = 1 << 60;
 /// Refused when a record says what cannot be, or when a number would come too far.
 pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {
     statements.iter().try_for_each(believable)?;
-    let seen = statements
-        .iter()
-        .map(|statements| statements.revision)
-        .max()
-        .unwrap_or_default();
+    let seen = statements.iter().map(|statements| statements.revision).max().unwrap_or_default();
     let ahead = seen.0.saturating_sub(state.revision.0);
     let revision_bump = sum("clock", REVISION_BUMP_MIN, at.millis_since(state.clock))?;
     let revision_bump = sum("revision", revision_bump, ahead)?;
 
     // Each verdict has a revision of its own: at most one for what the copy has, and one for what was heard.
     let verdicts = (state.tenants.len() + state.groups.len() + statements.len()) as u64;
-    sum(
-        "revision",
-        sum("revision", state.revision.0, revision_bump)?,
-        verdicts,
-    )?;
+    sum("revision", sum("revision", state.revision.0, revision_bump)?, verdicts)?;
     sum("node id", state.next_node.0, revision_bump / REVISIONS_PER_NODE)?;
     for group in state.groups.values() {
         sum("epoch", group.epoch.0, revision_bump)?;

@@ -40,25 +40,13 @@ pub enum ConflictCause {
     /// More than one tenant has the claim.
     Claim { claim: Claim, other: TenantId },
     /// It was being made or removed, and nobody goes on with that.
-    Unfinished {
-        status: Status,
-        agent: Name,
-        revision: Revision,
-    },
+    Unfinished { status: Status, agent: Name, revision: Revision },
     /// It was deleted before the snapshot, and its host heard of it later.
-    Deleted {
-        at: Stamp,
-        agent: Name,
-        revision: Revision,
-    },
+    Deleted { at: Stamp, agent: Name, revision: Revision },
     /// Nobody has told what its group is.
     NoGroup { group: Name },
     /// A group's primary is another one than the snapshot says.
-    Primary {
-        agent: Name,
-        revision: Revision,
-        known: Name,
-    },
+    Primary { agent: Name, revision: Revision, known: Name },
     /// The group's agent has lost its rights.
     Revoked { agent: Name },
 }
@@ -75,17 +63,12 @@ impl fmt::Display for ConflictCause {
                 f,
                 "it is in the snapshot, but agent {agent}, whose records go up to revision {revision}, has no record of it; {INSPECT}, then resume or delete it"
             ),
-            ConflictCause::TwoHosts {
-                group,
-                number,
-                revision,
-                other,
-                other_number,
-                other_revision,
-            } => write!(
-                f,
-                "it is recorded on group {group} (placement {number}, revision {revision}) and on group {other} (placement {other_number}, revision {other_revision}); {INSPECT} on both, then resume it if group {group} has the right one"
-            ),
+            ConflictCause::TwoHosts { group, number, revision, other, other_number, other_revision } => {
+                write!(
+                    f,
+                    "it is recorded on group {group} (placement {number}, revision {revision}) and on group {other} (placement {other_number}, revision {other_revision}); {INSPECT} on both, then resume it if group {group} has the right one"
+                )
+            }
             ConflictCause::Backwards { agent, revision } => write!(
                 f,
                 "the record of agent {agent} has the later revision {revision}, but older data than other records; {INSPECT}, then resume or delete it"
@@ -98,11 +81,7 @@ impl fmt::Display for ConflictCause {
                 f,
                 "tenant {other} also has {claim}; delete the tenant that should not have it, then resume the other"
             ),
-            ConflictCause::Unfinished {
-                status,
-                agent,
-                revision,
-            } => write!(
+            ConflictCause::Unfinished { status, agent, revision } => write!(
                 f,
                 "it was {} in the last record of agent {agent}, at revision {revision}; delete it, or {INSPECT} and resume it",
                 status.as_str()
@@ -116,18 +95,13 @@ impl fmt::Display for ConflictCause {
                 f,
                 "there is no record of its group {group}; restore again with the records of its agent"
             ),
-            ConflictCause::Primary {
-                agent,
-                revision,
-                known,
-            } => write!(
+            ConflictCause::Primary { agent, revision, known } => write!(
                 f,
                 "agent {agent} is the primary in its record of revision {revision}, but {known} is in the snapshot; find out which one is, then unfence the group"
             ),
-            ConflictCause::Revoked { agent } => write!(
-                f,
-                "agent {agent} was revoked; enroll it again or delete its tenants"
-            ),
+            ConflictCause::Revoked { agent } => {
+                write!(f, "agent {agent} was revoked; enroll it again or delete its tenants")
+            }
         }
     }
 }

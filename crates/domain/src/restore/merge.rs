@@ -82,13 +82,7 @@ fn one(
 }
 
 fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: HostedGroup, fate: RestoreOutcome) {
-    let HostedGroup {
-        mut group,
-        region,
-        mut replication,
-        mut external,
-        key_ring: _,
-    } = hosting;
+    let HostedGroup { mut group, region, mut replication, mut external, key_ring: _ } = hosting;
     if !state.regions.contains_key(&region.name) {
         state.regions.insert(region.name.clone(), region);
     }
@@ -117,10 +111,10 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
     }
     if let Some(mut replication) = replication {
         for name in replication.regions.values() {
-            state.regions.entry(name.clone()).or_insert_with(|| Region {
-                name: name.clone(),
-                display_name: name.to_string(),
-            });
+            state
+                .regions
+                .entry(name.clone())
+                .or_insert_with(|| Region { name: name.clone(), display_name: name.to_string() });
         }
         replication.forget_quorum(group.modified);
         state.replication.insert(group.name.clone(), replication);
@@ -184,18 +178,10 @@ fn take_over(
         display_name: known
             .as_ref()
             .map_or_else(|| hosted.slug.to_string(), |known| known.display_name.clone()),
-        labels: known
-            .as_ref()
-            .map(|known| known.labels.clone())
-            .unwrap_or_default(),
+        labels: known.as_ref().map(|known| known.labels.clone()).unwrap_or_default(),
         operation: known.as_ref().and_then(|known| known.operation.clone()),
         unready: known.as_ref().and_then(|known| known.unready.clone()),
-        dispute: (!lost.is_empty()).then(|| {
-            Box::new(RestoreConflict {
-                clashes: Vec::new(),
-                claims: lost,
-            })
-        }),
+        dispute: (!lost.is_empty()).then(|| Box::new(RestoreConflict { clashes: Vec::new(), claims: lost })),
         audit_key,
         id,
         slug: hosted.slug,
@@ -251,15 +237,8 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
 fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &RestoreDecision) {
     // A tenant that is not there has nothing to fence.
     let _ = state.edit_tenant(id, at, |tenant| {
-        let claims = tenant
-            .dispute
-            .take()
-            .map(|dispute| dispute.claims)
-            .unwrap_or_default();
-        tenant.dispute = Some(Box::new(RestoreConflict {
-            clashes: verdict.clashes.clone(),
-            claims,
-        }));
+        let claims = tenant.dispute.take().map(|dispute| dispute.claims).unwrap_or_default();
+        tenant.dispute = Some(Box::new(RestoreConflict { clashes: verdict.clashes.clone(), claims }));
         if tenant.operation.is_none() {
             tenant.status = Status::Suspended;
         }
@@ -316,10 +295,7 @@ fn events(state: &State, subject: &Subject) -> Vec<Event> {
     match subject {
         Subject::Tenant(id) => {
             let tenant = state.tenants.get(id);
-            tenant
-                .map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant))))
-                .into_iter()
-                .collect()
+            tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))).into_iter().collect()
         }
         Subject::Group(name) => vec![Event::Group(name.clone())],
     }

@@ -86,9 +86,7 @@ pub struct RestoredState {
 /// still answered alike.
 pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<RestoredState, Refusal> {
     if state.cluster.id.is_empty() {
-        return Err(Refusal::Unauthenticated(
-            "of a cluster that was never bootstrapped".to_owned(),
-        ));
+        return Err(Refusal::Unauthenticated("of a cluster that was never bootstrapped".to_owned()));
     }
     if state.cluster.id == order.cluster_id {
         return Err(Refusal::AlreadyExists(format!("cluster {}", order.cluster_id)));
@@ -97,10 +95,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         StatementBody::Hosts(hosted) => Some(&hosted.id),
         StatementBody::Group(_) | StatementBody::Gone(_) => None,
     });
-    if let Some(id) = recorded
-        .into_iter()
-        .find(|id| !order.audit_keys.contains_key(*id))
-    {
+    if let Some(id) = recorded.into_iter().find(|id| !order.audit_keys.contains_key(*id)) {
         return Err(Refusal::field("audit_keys", format!("lacks one for {id}")));
     }
     let at = now.max(state.clock);
@@ -111,10 +106,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     let unsaid = reconcile::unsaid(state, &order.heard);
     let last = state.revision;
     let revision = Revision(last.0 + revision_bump);
-    state.leaps.push(RevisionBump {
-        from: last.next(),
-        to: Revision(revision.0 - 1),
-    });
+    state.leaps.push(RevisionBump { from: last.next(), to: Revision(revision.0 - 1) });
     // `admit` writes the revision after the present one.
     state.revision = Revision(revision.0 - 1);
     state.clock = at;
@@ -153,18 +145,10 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     for id in gone {
         state.tombstones.insert(id, at);
     }
-    let drawn = merge::RandomInputs {
-        keys: &order.audit_keys,
-        seed: order.seed,
-    };
+    let drawn = merge::RandomInputs { keys: &order.audit_keys, seed: order.seed };
     let verdicts = merge::write(state, at, revision_bump, drafts, &drawn);
     crate::cdc::registry_restored(state, revision_bump);
-    Ok(RestoredState {
-        node,
-        applied,
-        verdicts,
-        unsaid,
-    })
+    Ok(RestoredState { node, applied, verdicts, unsaid })
 }
 
 /// Agents turn orders of older epochs away, and clients compare placement numbers before epochs.
@@ -200,13 +184,7 @@ fn change_nodes(state: &mut State, at: Stamp, revision_bump: u64, api: String, p
     state.nodes = Default::default();
     let id = NodeId(state.next_node.0 + revision_bump / REVISIONS_PER_NODE);
     state.next_node = id.next();
-    let node = Node {
-        id,
-        api,
-        peer,
-        joined: at,
-        successor: None,
-    };
+    let node = Node { id, api, peer, joined: at, successor: None };
     state.nodes.insert(id, node);
     let principal = format!("spiffe://{}/node/{id}", state.cluster.name);
     access::admit(state, at, &principal, Role::Node, Scope::Fleet);

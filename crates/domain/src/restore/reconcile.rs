@@ -75,10 +75,8 @@ pub(super) enum NewerData {
 /// Ids that were used behind the snapshot and are gone again, and all verdicts: groups before tenants.
 pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
     let records = RecordsBySubject::of(statements);
-    let groups: Vec<PlannedMerge> = records
-        .groups()
-        .filter_map(|name| group(state, &records, name))
-        .collect();
+    let groups: Vec<PlannedMerge> =
+        records.groups().filter_map(|name| group(state, &records, name)).collect();
     let known_groups: BTreeSet<&Name> = state.groups.keys().chain(records.groups()).collect();
 
     let mut tenants = BTreeMap::new();
@@ -86,10 +84,8 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     let ids: BTreeSet<&TenantId> = state.tenants.keys().chain(records.tenants()).collect();
     for id in ids {
         let subject_statements = records.on(&Subject::Tenant(id.clone()));
-        if matches!(
-            subject_statements.first().map(|s| &s.said),
-            Some(StatementBody::Gone(_))
-        ) && !state.tenants.contains_key(id)
+        if matches!(subject_statements.first().map(|s| &s.said), Some(StatementBody::Gone(_)))
+            && !state.tenants.contains_key(id)
         {
             gone.push(id.clone());
         } else if let Some(draft) = tenant(state, &records, id, subject_statements, &known_groups) {
@@ -146,23 +142,12 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
         });
     }
     let principal = agent_principal(state, &hosting.group.primary);
-    let elsewhere = state
-        .group_of_agent(&hosting.group.primary)
-        .is_some_and(|home| &home.name != name);
+    let elsewhere = state.group_of_agent(&hosting.group.primary).is_some_and(|home| &home.name != name);
     if elsewhere || state.principals.get(&principal).is_some_and(|p| p.revoked) {
-        clashes.push(ConflictCause::Revoked {
-            agent: hosting.group.primary.clone(),
-        });
+        clashes.push(ConflictCause::Revoked { agent: hosting.group.primary.clone() });
     }
     let take = NewerData::Group(hosting.clone());
-    Some(draft(
-        subject,
-        name.to_string(),
-        known.is_some(),
-        statements,
-        clashes,
-        take,
-    ))
+    Some(draft(subject, name.to_string(), known.is_some(), statements, clashes, take))
 }
 
 fn tenant(
@@ -180,11 +165,8 @@ fn tenant(
     if is_old(state, newest) {
         return None;
     }
-    let statements: Vec<&Statement> = statements
-        .iter()
-        .copied()
-        .filter(|statements| !is_old(state, statements))
-        .collect();
+    let statements: Vec<&Statement> =
+        statements.iter().copied().filter(|statements| !is_old(state, statements)).collect();
     let statements = statements.as_slice();
     let hosted = match (&newest.said, known) {
         (StatementBody::Hosts(hosted), _) => hosted,
@@ -197,9 +179,7 @@ fn tenant(
         clashes.push(forked(newest));
     }
     if !groups.contains(&hosted.placement.group) {
-        clashes.push(ConflictCause::NoGroup {
-            group: hosted.placement.group.clone(),
-        });
+        clashes.push(ConflictCause::NoGroup { group: hosted.placement.group.clone() });
     }
     if let Some(at) = state.tombstones.get(id) {
         clashes.push(ConflictCause::Deleted {
@@ -217,14 +197,7 @@ fn tenant(
         });
     }
     let take = NewerData::Tenant(hosted.clone());
-    let mut draft = draft(
-        subject,
-        hosted.slug.to_string(),
-        known.is_some(),
-        statements,
-        clashes,
-        take,
-    );
+    let mut draft = draft(subject, hosted.slug.to_string(), known.is_some(), statements, clashes, take);
     draft.end = end;
     Some(draft)
 }
@@ -260,10 +233,7 @@ fn contradictions(
     if known.placement.group != here.group && known.placement.number >= here.number {
         clashes.push(two(&known.placement, known.modified));
     } else if known.placement.number > here.number || known.credential.version > hosted.credential.version {
-        clashes.push(ConflictCause::Backwards {
-            agent: newest.agent.clone(),
-            revision: newest.revision,
-        });
+        clashes.push(ConflictCause::Backwards { agent: newest.agent.clone(), revision: newest.revision });
     }
     clashes
 }
@@ -295,10 +265,7 @@ fn gone(
     if operation.is_some_and(|operation| operation.kind == Kind::Offboard) {
         return None;
     }
-    let clash = ConflictCause::Gone {
-        agent: newest.agent.clone(),
-        revision: newest.revision,
-    };
+    let clash = ConflictCause::Gone { agent: newest.agent.clone(), revision: newest.revision };
     let mut draft = untouched(known, statements, clash);
     draft.end = operation.map(|_| End::Stuck);
     Some(draft)
@@ -309,10 +276,7 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));
     let (revision, agent) = reaches.max().filter(|(reach, _)| *reach > known.modified)?;
-    let clash = ConflictCause::Unheard {
-        agent: agent.clone(),
-        revision,
-    };
+    let clash = ConflictCause::Unheard { agent: agent.clone(), revision };
     let mut draft = untouched(known, &[], clash);
     draft.end = known.operation.as_ref().map(|_| End::Stuck);
     Some(draft)
@@ -337,10 +301,7 @@ fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
     for (claim, wanting) in wanted.into_iter().filter(|(_, wanting)| wanting.len() > 1) {
         for id in &wanting {
             for other in wanting.iter().filter(|other| *other != id) {
-                let clash = ConflictCause::Claim {
-                    claim: claim.clone(),
-                    other: other.clone(),
-                };
+                let clash = ConflictCause::Claim { claim: claim.clone(), other: other.clone() };
                 match (drafts.get_mut(id), state.tenants.get(id)) {
                     (Some(draft), _) => {
                         draft.verdict.fate = RestoreOutcome::Fenced;
@@ -357,22 +318,12 @@ fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
 }
 
 fn forked(newest: &Statement) -> ConflictCause {
-    ConflictCause::Forked {
-        agent: newest.agent.clone(),
-        revision: newest.revision,
-    }
+    ConflictCause::Forked { agent: newest.agent.clone(), revision: newest.revision }
 }
 
 fn untouched(known: &Tenant, statements: &[&Statement], clash: ConflictCause) -> PlannedMerge {
     let subject = Subject::Tenant(known.id.clone());
-    draft(
-        subject,
-        known.slug.to_string(),
-        true,
-        statements,
-        vec![clash],
-        NewerData::Nothing,
-    )
+    draft(subject, known.slug.to_string(), true, statements, vec![clash], NewerData::Nothing)
 }
 
 fn draft(
@@ -389,15 +340,5 @@ fn draft(
         (true, false) => RestoreOutcome::CameBack,
     };
     let sources = statements.iter().map(|s| (s.agent.clone(), s.revision)).collect();
-    PlannedMerge {
-        verdict: RestoreDecision {
-            subject,
-            name,
-            fate,
-            clashes,
-            sources,
-        },
-        take,
-        end: None,
-    }
+    PlannedMerge { verdict: RestoreDecision { subject, name, fate, clashes, sources }, take, end: None }
 }

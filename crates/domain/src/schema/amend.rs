@@ -71,11 +71,7 @@ pub(super) fn summary(order: &Push) -> String {
         0 => {}
         more => text += &format!(", and {more} more repairs"),
     }
-    if let Some(Baseline {
-        migration,
-        stands_for,
-    }) = &order.baseline
-    {
+    if let Some(Baseline { migration, stands_for }) = &order.baseline {
         text += &format!(", baseline {} for {} versions", migration.name, stands_for.len());
     }
     text
@@ -140,20 +136,13 @@ fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
         new.name == stored.migration.name && !channel.versions.iter().any(is_version)
     };
     let index = order.versions.iter().position(is_it)?;
-    Some(Baseline {
-        migration: order.versions.remove(index),
-        stands_for: stored.stands_for.clone(),
-    })
+    Some(Baseline { migration: order.versions.remove(index), stands_for: stored.stands_for.clone() })
 }
 
 /// Returns whether a version got a new text.
 fn repair(channel: &mut Channel, order: &Push) -> bool {
     let mut has_repaired = false;
-    for new in order
-        .versions
-        .iter()
-        .filter(|new| order.repair.contains(&new.name))
-    {
+    for new in order.versions.iter().filter(|new| order.repair.contains(&new.name)) {
         let is_outdated =
             |old: &&mut Migration| old.name == new.name && old.file.checksum != new.file.checksum;
         if let Some(old) = channel.versions.iter_mut().find(is_outdated) {

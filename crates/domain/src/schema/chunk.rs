@@ -93,9 +93,7 @@ pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Ref
         let stored = state.schema_chunks.get(&hash);
         if stored.is_none_or(|stored| stored.unused_since.is_some()) {
             let unused_since = Some(at);
-            state
-                .schema_chunks
-                .insert(hash, StoredChunk { chunk, unused_since });
+            state.schema_chunks.insert(hash, StoredChunk { chunk, unused_since });
             changed = true;
         }
     }
@@ -118,11 +116,7 @@ pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Ref
 
 /// Updates which chunks are in use after a channel has changed, and drops the expired ones.
 pub(super) fn update_references(state: &mut State, at: Stamp) {
-    let used: BTreeSet<&ChunkHash> = state
-        .schemas
-        .values()
-        .flat_map(|channel| channel.chunks())
-        .collect();
+    let used: BTreeSet<&ChunkHash> = state.schemas.values().flat_map(|channel| channel.chunks()).collect();
     let outdated = state
         .schema_chunks
         .iter()

@@ -27,20 +27,13 @@ pub(crate) fn remove(state: &mut State, at: Stamp, name: &Name) {
 }
 
 fn user(state: &State, name: &Name) -> Option<String> {
-    if let Some(tenant) = state
-        .tenants
-        .values()
-        .find(|tenant| tenant.schema.channel == *name)
-    {
+    if let Some(tenant) = state.tenants.values().find(|tenant| tenant.schema.channel == *name) {
         let slug = &tenant.slug;
         return Some(format!(
             "tenant {slug} uses {name}; delete it, or run `reeve tenant set-channel {slug} CHANNEL`"
         ));
     }
-    let mut deleted = state
-        .backups
-        .values()
-        .filter_map(|catalog| catalog.deleted.as_deref());
+    let mut deleted = state.backups.values().filter_map(|catalog| catalog.deleted.as_deref());
     if let Some(gone) = deleted.find(|gone| gone.profile.channel == *name) {
         return Some(format!(
             "the deleted tenant {} needs {name} to be restored; wait until its backups have expired, or erase it",

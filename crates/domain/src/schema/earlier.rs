@@ -40,13 +40,9 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
         last.version = last.version.min(newest.saturating_sub(1));
     }
     earlier.dedup_by_key(|files| files.version);
-    let tenants = state
-        .tenants
-        .values()
-        .filter(|tenant| tenant.schema.channel == *name && tenant.schema.target == 0);
-    let lowest = after
-        .new_tenant_limit
-        .or(tenants.map(|tenant| tenant.schema.applied).min());
+    let tenants =
+        state.tenants.values().filter(|tenant| tenant.schema.channel == *name && tenant.schema.target == 0);
+    let lowest = after.new_tenant_limit.or(tenants.map(|tenant| tenant.schema.applied).min());
     earlier.retain(|files| (lowest.unwrap_or(newest).max(1)..newest).contains(&files.version));
     if earlier.len() > KEPT_MAX {
         // The oldest are those of the version that is being given to new tenants.

@@ -109,19 +109,14 @@ impl Channel {
         let baseline = self.baseline.iter().map(|baseline| &baseline.migration);
         let others = self.repeatables.iter().chain(&self.seeds).chain(baseline);
         let bootstrap = self.options().and_then(|options| options.bootstrap.as_ref());
-        let earlier = self
-            .earlier_files
-            .iter()
-            .flat_map(|files| files.repeatables.iter().chain(&files.seeds));
+        let earlier =
+            self.earlier_files.iter().flat_map(|files| files.repeatables.iter().chain(&files.seeds));
         self.versions.iter().chain(others).chain(bootstrap).chain(earlier)
     }
 
     /// Keeps the versions after this one from new tenants. To an agent, 0 would mean the newest.
     pub(crate) fn hold_back_after(&mut self, version: u32) {
-        let limit = self
-            .new_tenant_limit
-            .map_or(version, |limit| limit.min(version))
-            .max(1);
+        let limit = self.new_tenant_limit.map_or(version, |limit| limit.min(version)).max(1);
         self.new_tenant_limit = Some(limit).filter(|limit| (*limit as usize) < self.versions.len());
     }
 
@@ -132,8 +127,7 @@ impl Channel {
     }
 
     fn files(&self) -> impl Iterator<Item = &File> {
-        self.migrations()
-            .flat_map(|migration| std::iter::once(&migration.file).chain(&migration.down_file))
+        self.migrations().flat_map(|migration| std::iter::once(&migration.file).chain(&migration.down_file))
     }
 
     fn chunks(&self) -> impl Iterator<Item = &ChunkHash> {
@@ -144,9 +138,8 @@ impl Channel {
 /// Every channel that is pushed, or that an agent reports a usable folder for.
 pub fn channel_names(state: &State) -> BTreeSet<&Name> {
     let members = state.groups.values().flat_map(|group| &group.members);
-    let folders = members
-        .filter_map(|member| member.facts.schemas.as_ref())
-        .flat_map(|support| support.folders.keys());
+    let folders =
+        members.filter_map(|member| member.facts.schemas.as_ref()).flat_map(|support| support.folders.keys());
     state.schemas.keys().chain(folders).collect()
 }
 
@@ -158,10 +151,9 @@ pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
 /// An agent without [`CAPABILITY`] would take a repaired or renumbered version for drift.
 pub(crate) fn check_agent(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     match state.group(&tenant.placement.group)?.primary_member() {
-        Some(member) if !member.facts.steps.contains(CAPABILITY) => Err(Refusal::AgentTooOld {
-            agent: member.name.clone(),
-            step: CAPABILITY.to_owned(),
-        }),
+        Some(member) if !member.facts.steps.contains(CAPABILITY) => {
+            Err(Refusal::AgentTooOld { agent: member.name.clone(), step: CAPABILITY.to_owned() })
+        }
         _ => Ok(()),
     }
 }

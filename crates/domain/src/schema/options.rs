@@ -54,10 +54,6 @@ impl Channel {
 pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
     channel.options()?;
     let mut members = group.members.iter();
-    let agent = &members
-        .find(|member| !member.facts.steps.contains(CAPABILITY))?
-        .name;
-    Some(format!(
-        "agent {agent} is too old for the options of this channel; upgrade agent {agent}"
-    ))
+    let agent = &members.find(|member| !member.facts.steps.contains(CAPABILITY))?.name;
+    Some(format!("agent {agent} is too old for the options of this channel; upgrade agent {agent}"))
 }

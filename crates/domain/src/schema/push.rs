@@ -61,10 +61,7 @@ impl Push {
         let replace = if self.replace { ", replace" } else { "" };
         let (count, amended) = (self.versions.len(), amend::summary(self));
         let large_objects = if self.large_objects { ", large objects" } else { "" };
-        format!(
-            "{}, {count} versions, last {newest}{replace}{amended}{large_objects}",
-            self.layout
-        )
+        format!("{}, {count} versions, last {newest}{replace}{amended}{large_objects}", self.layout)
     }
 }
 
@@ -95,10 +92,7 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     }
     let is_missing = |hash: &ChunkHash| !state.schema_chunks.contains_key(hash);
     if let Some(file) = channel.files().find(|file| file.chunks.iter().any(is_missing)) {
-        let why = format!(
-            "a chunk of {} is not uploaded, or has expired; push again",
-            file.path
-        );
+        let why = format!("a chunk of {} is not uploaded, or has expired; push again", file.path);
         return Err(Refusal::field("chunk_hashes", why));
     }
     channel.revision = state.revision.next();
@@ -136,9 +130,7 @@ pub fn missing_chunks(state: &State, order: &Push) -> BTreeSet<ChunkHash> {
     let Ok((channel, _)) = merge(state, order) else {
         return BTreeSet::new();
     };
-    let missing = channel
-        .chunks()
-        .filter(|hash| !state.schema_chunks.contains_key(*hash));
+    let missing = channel.chunks().filter(|hash| !state.schema_chunks.contains_key(*hash));
     missing.copied().collect()
 }
 
@@ -164,9 +156,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     };
     let stored = state.schemas.get(&order.channel).map_or(&empty, Arc::as_ref);
     let can_amend = state.cluster.version >= RELEASE_0_2;
-    let amended = can_amend
-        .then(|| amend::amend(state, stored, order))
-        .transpose()?;
+    let amended = can_amend.then(|| amend::amend(state, stored, order)).transpose()?;
     let (before, order) = match &amended {
         Some((before, order)) => (before, order),
         None => (stored, order),
@@ -176,17 +166,12 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         Some(conflict) => conflict.resolve(state, order)?,
         None => before.versions.len(),
     };
-    let mut pushed = Pushed {
-        kept: kept as u32,
-        replaced: (before.versions.len() - kept) as u32,
-        ..Pushed::default()
-    };
+    let mut pushed =
+        Pushed { kept: kept as u32, replaced: (before.versions.len() - kept) as u32, ..Pushed::default() };
 
     let mut versions = before.versions[..kept].to_vec();
     for version in &mut versions {
-        let down_file = incoming
-            .get(version.name.as_str())
-            .and_then(|new| new.down_file.as_ref());
+        let down_file = incoming.get(version.name.as_str()).and_then(|new| new.down_file.as_ref());
         if down_file.is_some() && checksum(down_file) != checksum(version.down_file.as_ref()) {
             version.down_file = down_file.cloned();
             version.has_down = true;
@@ -215,9 +200,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         pushed_by: before.pushed_by.clone(),
         baseline: before.baseline.clone(),
         former_checksums: before.former_checksums.clone(),
-        current: before
-            .current
-            .filter(|_| pushed.added == 0 && pushed.replaced == 0),
+        current: before.current.filter(|_| pushed.added == 0 && pushed.replaced == 0),
         repeatables_changed: before.repeatables_changed,
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
@@ -235,10 +218,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
     check_size(&after)?;
     for feature in features::needed_by(&after) {
         if !features::needed_by(stored).any(|before| before == feature) {
-            let mut tenants = state
-                .tenants
-                .values()
-                .filter(|t| t.schema.channel == order.channel);
+            let mut tenants = state.tenants.values().filter(|t| t.schema.channel == order.channel);
             tenants.try_for_each(|tenant| features::require_for(state, tenant, feature, "channel"))?;
         }
     }
@@ -251,10 +231,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
 fn check(state: &State, order: &Push) -> Result<(), Refusal> {
     super::templates::refuse_exec(state, &order.channel)?;
     if order.versions.is_empty() && order.repeatables.is_empty() && order.baseline.is_none() {
-        return Err(Refusal::field(
-            "versions",
-            "is empty; push at least one migration",
-        ));
+        return Err(Refusal::field("versions", "is empty; push at least one migration"));
     }
     let lists = [
         ("versions", order.versions.as_slice()),
@@ -264,10 +241,7 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
     for (field, list) in lists {
         let mut names = BTreeSet::new();
         if let Some(twice) = list.iter().find(|migration| !names.insert(&migration.name)) {
-            return Err(Refusal::field(
-                field,
-                format!("has {} twice; rename one", twice.name),
-            ));
+            return Err(Refusal::field(field, format!("has {} twice; rename one", twice.name)));
         }
     }
     if !state.schemas.contains_key(&order.channel) && state.schemas.len() >= CHANNELS_MAX {
@@ -300,9 +274,7 @@ fn check_size(channel: &Channel) -> Result<(), Refusal> {
     let squashed = channel.baseline.iter().flat_map(|baseline| &baseline.stands_for);
     let former = channel.former_checksums.iter();
     let amendments = squashed.map(|name| name.len() + 4).sum::<usize>()
-        + former
-            .map(|(name, sums)| sums.len() * (name.len() + FILE_OVERHEAD_BYTES))
-            .sum::<usize>();
+        + former.map(|(name, sums)| sums.len() * (name.len() + FILE_OVERHEAD_BYTES)).sum::<usize>();
     let bytes = names + amendments + channel.files().map(size).sum::<usize>();
     if bytes > LIST_BYTES_MAX {
         let why = format!(
@@ -343,10 +315,7 @@ fn first_conflict(
         return Some(Conflict {
             index: 0,
             field: "layout",
-            problem: format!(
-                "channel {channel} has layout {}, not {}",
-                before.layout, order.layout
-            ),
+            problem: format!("channel {channel} has layout {}, not {}", before.layout, order.layout),
             remedy: "push this folder to another channel".to_owned(),
         });
     }
@@ -376,12 +345,7 @@ fn first_conflict(
             ),
             _ => return None,
         };
-        Some(Conflict {
-            index,
-            field: "versions",
-            problem,
-            remedy,
-        })
+        Some(Conflict { index, field: "versions", problem, remedy })
     })
 }
 
@@ -434,20 +398,13 @@ fn reuse_stored(stored: &[Migration], incoming: &[Migration]) -> Vec<Migration> 
             old.file.checksum == new.file.checksum
                 && checksum(old.down_file.as_ref()) == checksum(new.down_file.as_ref())
         };
-        stored
-            .get(new.name.as_str())
-            .copied()
-            .filter(is_same)
-            .unwrap_or(new)
-            .clone()
+        stored.get(new.name.as_str()).copied().filter(is_same).unwrap_or(new).clone()
     };
     incoming.iter().map(choose).collect()
 }
 
 fn by_name(list: &[Migration]) -> BTreeMap<&str, &Migration> {
-    list.iter()
-        .map(|migration| (migration.name.as_str(), migration))
-        .collect()
+    list.iter().map(|migration| (migration.name.as_str(), migration)).collect()
 }
 
 fn checksum(file: Option<&File>) -> Option<&str> {

@@ -37,11 +37,7 @@ impl Settings {
             name.chars().all(plain) && !name.starts_with(|c: char| c.is_ascii_digit())
         };
         let quoted = |name: &String| {
-            if is_plain(name) {
-                name.clone()
-            } else {
-                format!("\"{name}\"")
-            }
+            if is_plain(name) { name.clone() } else { format!("\"{name}\"") }
         };
         let names: Vec<String> = self.search_path.iter().map(quoted).collect();
         (!names.is_empty()).then(|| names.join(", "))
@@ -62,11 +58,7 @@ impl Settings {
         if pushed.history_table.is_empty() || pushed.history_table == self.history_table {
             return Ok(merged);
         }
-        if let Some(tenant) = state
-            .tenants
-            .values()
-            .find(|tenant| tenant.schema.channel == *channel)
-        {
+        if let Some(tenant) = state.tenants.values().find(|tenant| tenant.schema.channel == *channel) {
             let why = format!(
                 "the history table of {channel} cannot move to {}, because tenant {} uses the channel; \
                  leave out --history-table and --default-schema, or push to another channel",
@@ -105,10 +97,7 @@ fn check_name(name: &str) -> Result<(), &'static str> {
 
 /// Whether a channel has settings, which an older agent would ignore.
 pub(crate) fn are_set(state: &State, channel: &Name) -> bool {
-    state
-        .schemas
-        .get(channel)
-        .is_some_and(|channel| !channel.settings.is_empty())
+    state.schemas.get(channel).is_some_and(|channel| !channel.settings.is_empty())
 }
 
 /// Refuses to migrate a tenant whose agents would ignore its channel's settings.

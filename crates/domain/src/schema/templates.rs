@@ -106,21 +106,15 @@ pub(crate) fn add(
     version: &str,
     dump: File,
 ) -> Result<(), Refusal> {
-    if !dump
-        .chunks
-        .iter()
-        .all(|hash| state.schema_chunks.contains_key(hash))
-    {
+    if !dump.chunks.iter().all(|hash| state.schema_chunks.contains_key(hash)) {
         let why = "a chunk is not uploaded, or has expired; run the command again";
         return Err(Refusal::field("template.chunk_hashes", why));
     }
     ensure(state, at, actor, name)?;
     let base = base(state, name);
     let tenants = state.tenants.values().filter(|t| t.schema.channel == *name);
-    let in_use: BTreeSet<u32> = tenants
-        .flat_map(|t| [t.schema.applied, t.schema.target])
-        .chain(base)
-        .collect();
+    let in_use: BTreeSet<u32> =
+        tenants.flat_map(|t| [t.schema.applied, t.schema.target]).chain(base).collect();
     let revision = state.revision.next();
     if let Some(channel) = state.schemas.get_mut(name).map(Arc::make_mut) {
         channel.versions.push(Migration {

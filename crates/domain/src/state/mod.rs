@@ -137,16 +137,10 @@ pub struct State {
     #[serde(default, skip_serializing_if = "crate::audit_store::AuditStore::is_empty")]
     pub audit_store: crate::audit_store::AuditStore,
     /// The regions' own audit stores. Left out while empty.
-    #[serde(
-        default,
-        skip_serializing_if = "crate::audit_store::regional::Regions::is_empty"
-    )]
+    #[serde(default, skip_serializing_if = "crate::audit_store::regional::Regions::is_empty")]
     pub audit_regions: crate::audit_store::regional::Regions,
     /// The scheduled verification of the audit stores. Left out while empty.
-    #[serde(
-        default,
-        skip_serializing_if = "crate::audit_store::verification::Verification::is_empty"
-    )]
+    #[serde(default, skip_serializing_if = "crate::audit_store::verification::Verification::is_empty")]
     pub audit_verification: crate::audit_store::verification::Verification,
     /// The sinks of each tenant's removed streams, also after the tenant was deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
@@ -275,27 +269,17 @@ impl Change {
 
     /// Something by this name changed.
     pub fn of(resource: String) -> Change {
-        Change {
-            happened: true,
-            resource,
-            ..Change::default()
-        }
+        Change { happened: true, resource, ..Change::default() }
     }
 
     /// A tenant changed.
     pub fn tenant(id: &TenantId) -> Change {
-        Change {
-            tenant: Some(id.clone()),
-            ..Change::of(["tenant/", id.as_str()].concat())
-        }
+        Change { tenant: Some(id.clone()), ..Change::of(["tenant/", id.as_str()].concat()) }
     }
 
     /// A group changed.
     pub fn group(name: &Name) -> Change {
-        Change {
-            group: Some(name.clone()),
-            ..Change::of(format!("group/{name}"))
-        }
+        Change { group: Some(name.clone()), ..Change::of(format!("group/{name}")) }
     }
 
     /// An operation changed with it.
@@ -334,20 +318,13 @@ impl State {
 
     /// The same without what a refused entry moves, too: the clock, and the memory of having answered.
     pub fn content_hash(&self) -> Hash {
-        let content = State {
-            clock: Stamp::default(),
-            requests: Default::default(),
-            ..self.clone()
-        };
+        let content = State { clock: Stamp::default(), requests: Default::default(), ..self.clone() };
         content.hash()
     }
 
     /// A tenant by its id.
     pub fn tenant(&self, id: &TenantId) -> Result<&Tenant, Refusal> {
-        self.tenants
-            .get(id)
-            .map(Arc::as_ref)
-            .ok_or_else(|| Refusal::TenantNotFound(id.to_string()))
+        self.tenants.get(id).map(Arc::as_ref).ok_or_else(|| Refusal::TenantNotFound(id.to_string()))
     }
 
     /// A tenant by its id or slug.
@@ -357,24 +334,17 @@ impl State {
             let slug = crate::values::Slug::parse(text).ok()?;
             self.tenants.get(self.claims.get(&Claim::Slug(slug))?)
         };
-        by_id
-            .or_else(by_slug)
-            .map(Arc::as_ref)
-            .ok_or_else(|| Refusal::TenantNotFound(text.to_owned()))
+        by_id.or_else(by_slug).map(Arc::as_ref).ok_or_else(|| Refusal::TenantNotFound(text.to_owned()))
     }
 
     /// A group by its name.
     pub fn group(&self, name: &Name) -> Result<&Group, Refusal> {
-        self.groups
-            .get(name)
-            .ok_or_else(|| Refusal::GroupNotFound(name.to_string()))
+        self.groups.get(name).ok_or_else(|| Refusal::GroupNotFound(name.to_string()))
     }
 
     /// The group that an agent serves.
     pub fn group_of_agent(&self, agent: &Name) -> Option<&Group> {
-        self.groups
-            .values()
-            .find(|g| g.members.iter().any(|m| &m.name == agent))
+        self.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent))
     }
 
     /// A group's replication state, also if it has never had a standby.
@@ -428,9 +398,7 @@ impl State {
 
     /// Operations that are begun and have not ended.
     pub fn begun_operations(&self) -> impl Iterator<Item = &Operation> {
-        self.open
-            .iter()
-            .filter_map(|id| self.operations.get(id).map(Arc::as_ref))
+        self.open.iter().filter_map(|id| self.operations.get(id).map(Arc::as_ref))
     }
 
     /// Operations whose turn has not come, the next one first.
@@ -464,11 +432,7 @@ impl State {
     }
 
     pub(crate) fn add_tenant(&mut self, tenant: Tenant) {
-        let mut placed = self
-            .placed
-            .get(&tenant.placement.group)
-            .cloned()
-            .unwrap_or_default();
+        let mut placed = self.placed.get(&tenant.placement.group).cloned().unwrap_or_default();
         placed.insert(tenant.id.clone());
         self.placed.insert(tenant.placement.group.clone(), placed);
         self.tenants.insert(tenant.id.clone(), Arc::new(tenant));
@@ -549,10 +513,7 @@ impl State {
         checksum: &str,
     ) -> Result<(), Refusal> {
         if checksum.len() > 128 {
-            return Err(Refusal::field(
-                "schema_checksum",
-                "at most 128 characters are allowed",
-            ));
+            return Err(Refusal::field("schema_checksum", "at most 128 characters are allowed"));
         }
         self.migrations.version_changed(id, version);
         self.edit_tenant(id, at, |tenant| {

@@ -69,16 +69,12 @@ impl TenantCounts {
 
     /// Whether the credential of any active tenant has reached this age.
     pub fn has_credential_aged(&self, now: Stamp, age_ms: u64) -> bool {
-        self.oldest_credential()
-            .is_some_and(|published| now.millis_since(published) >= age_ms)
+        self.oldest_credential().is_some_and(|published| now.millis_since(published) >= age_ms)
     }
 
     /// The active tenants that are not ready, in the order of their ids.
     pub fn unready(&self) -> impl Iterator<Item = &Tenant> {
-        self.unready
-            .iter()
-            .filter_map(|id| self.counted.get(id))
-            .map(AsRef::as_ref)
+        self.unready.iter().filter_map(|id| self.counted.get(id)).map(AsRef::as_ref)
     }
 
     fn add(&mut self, id: &TenantId, tenant: &Tenant) {
@@ -110,12 +106,7 @@ impl TenantCounts {
         match &mut self.oldest {
             Some(oldest) if oldest.published < published => {}
             Some(oldest) if oldest.published == published => oldest.tenants += 1,
-            _ => {
-                self.oldest = Some(OldestCredential {
-                    published,
-                    tenants: 1,
-                })
-            }
+            _ => self.oldest = Some(OldestCredential { published, tenants: 1 }),
         }
     }
 }

@@ -38,10 +38,6 @@ pub fn parse(text: &str) -> Result<String, LocaleError> {
         return Err(LocaleError::Language(language.to_owned()));
     }
     let script = script.map(|script| script[..1].to_ascii_uppercase() + &script[1..]);
-    let tag = [
-        Some(language.to_owned()),
-        script,
-        country.map(str::to_ascii_uppercase),
-    ];
+    let tag = [Some(language.to_owned()), script, country.map(str::to_ascii_uppercase)];
     Ok(tag.into_iter().flatten().collect::<Vec<_>>().join("-"))
 }

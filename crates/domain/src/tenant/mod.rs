@@ -159,10 +159,9 @@ impl Tenant {
     /// Refuses while something is done to it; what only waits for its turn is no hindrance.
     fn check_free(&self, is_begun: bool) -> Result<(), Refusal> {
         match self.operation.as_ref().filter(|_| is_begun) {
-            Some(operation) => Err(Refusal::OperationInProgress {
-                tenant: self.id.clone(),
-                operation: operation.clone(),
-            }),
+            Some(operation) => {
+                Err(Refusal::OperationInProgress { tenant: self.id.clone(), operation: operation.clone() })
+            }
             None => Ok(()),
         }
     }
@@ -279,15 +278,11 @@ pub(crate) fn reserve(
     };
     let placed = group::place(state, &home, &order).or_else(|refusal| {
         let fallback = fallback.filter(|region| order.regions.contains(region));
-        fallback
-            .and_then(|region| group::place(state, region, &order).ok())
-            .ok_or(refusal)
+        fallback.and_then(|region| group::place(state, region, &order).ok()).ok_or(refusal)
     });
     let group = placed?.name.clone();
     if !order.database_settings.is_empty() {
-        state
-            .database_settings
-            .insert(order.id.clone(), order.database_settings);
+        state.database_settings.insert(order.id.clone(), order.database_settings);
     }
     if order.encrypted {
         state.encryption.tenants.insert(order.id.clone());
@@ -316,16 +311,8 @@ pub(crate) fn reserve(
         regions: order.regions,
         class: order.class,
         claims: claims.into(),
-        placement: Placement {
-            group: group.clone(),
-            number: PlacementNumber(1),
-        },
-        schema: Schema {
-            channel: order.channel,
-            target: order.target,
-            applied: 0,
-            checksum: String::new(),
-        },
+        placement: Placement { group: group.clone(), number: PlacementNumber(1) },
+        schema: Schema { channel: order.channel, target: order.target, applied: 0, checksum: String::new() },
         allowlist: order.allowlist,
         connections_max: order.connections_max,
         settings: order.settings,
@@ -372,10 +359,7 @@ fn check(state: &State, order: &Create) -> Result<(), Refusal> {
     ];
     for (field, got, max) in bounds {
         if got > max {
-            return Err(Refusal::field(
-                field,
-                format!("has {got}; at most {max} are allowed"),
-            ));
+            return Err(Refusal::field(field, format!("has {got}; at most {max} are allowed")));
         }
     }
     if !(1..=1000).contains(&order.connections_max) {
@@ -417,10 +401,7 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
         ("settings", order.settings.as_ref().map_or(0, BTreeMap::len)),
     ] {
         if len > LABELS_MAX {
-            return Err(Refusal::field(
-                field,
-                format!("has {len}; at most {LABELS_MAX} are allowed"),
-            ));
+            return Err(Refusal::field(field, format!("has {len}; at most {LABELS_MAX} are allowed")));
         }
     }
     let before = state.tenant(&order.tenant)?;
@@ -489,11 +470,7 @@ pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Resul
 
 /// Resolves a suspended tenant again. A dispute ends with it, and the tenant takes back the claims that it lost.
 pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
-    let lost = state
-        .tenant(id)?
-        .dispute
-        .as_ref()
-        .map_or_else(Vec::new, |dispute| dispute.claims.clone());
+    let lost = state.tenant(id)?.dispute.as_ref().map_or_else(Vec::new, |dispute| dispute.claims.clone());
     if let Some(taken) = lost.iter().find(|claim| state.claims.contains_key(*claim)) {
         return Err(Refusal::ClaimTaken(taken.clone()));
     }
@@ -558,9 +535,7 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
         return backup::deleted::delete_with_backup(state, at, actor, order);
     }
     if is_free {
-        state.edit_tenant(&order.tenant, at, |tenant| {
-            hold_to_delete(tenant, &order.operation)
-        })?;
+        state.edit_tenant(&order.tenant, at, |tenant| hold_to_delete(tenant, &order.operation))?;
     }
     let opening = NewOperation {
         id: order.operation,

@@ -22,18 +22,10 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
     // Many members may measure one store. It has one alert.
     let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
     for group in state.groups.values() {
-        for member in group
-            .members
-            .iter()
-            .filter(|m| m.facts.steps.contains(CAPABILITY))
-        {
+        for member in group.members.iter().filter(|m| m.facts.steps.contains(CAPABILITY)) {
             let name = member.name.as_str();
             let mut own = Vec::new();
-            for disk in reports
-                .of(&member.name, now)
-                .iter()
-                .flat_map(|report| &report.disks)
-            {
+            for disk in reports.of(&member.name, now).iter().flat_map(|report| &report.disks) {
                 match &disk.purpose {
                     Purpose::Store(store) => stores.entry(store).or_default().push(disk),
                     Purpose::Data | Purpose::Wal => own.push(disk),
@@ -44,11 +36,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
             let report = reports.with_load(&member.name, now);
             match report {
                 Some(report) => sessions(evaluation, state, group, name, report),
-                None => unknown(
-                    evaluation,
-                    [Kind::ConnectionsNearLimit, Kind::LongTransaction],
-                    name,
-                ),
+                None => unknown(evaluation, [Kind::ConnectionsNearLimit, Kind::LongTransaction], name),
             }
             if member.name == group.primary {
                 quotas(evaluation, state, group, report);

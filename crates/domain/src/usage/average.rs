@@ -48,8 +48,7 @@ impl Averages {
         let last = self.groups.get(&group.name).filter(|last| is_recent(last.at));
         let covered_ms = last.map_or(SAMPLE_MS, |last| now.millis_since(last.at).clamp(1, FRESH_MS));
         let window_ms = (last.map_or(0, |last| last.window_ms) + covered_ms).min(WINDOW_MS);
-        self.groups
-            .insert(group.name.clone(), Watched { at: now, window_ms });
+        self.groups.insert(group.name.clone(), Watched { at: now, window_ms });
         let weight = covered_ms as f64 / window_ms as f64;
         for id in state.placed.get(&group.name).into_iter().flatten() {
             let Some(load) = report.databases.get(id) else {
@@ -81,10 +80,8 @@ impl Averages {
     /// Forgets deleted tenants and removed groups.
     fn prune(&mut self, now: Stamp) {
         if self.pruned.is_none_or(|at| now.millis_since(at) >= WINDOW_MS) {
-            self.groups
-                .retain(|_, known| now.millis_since(known.at) < WINDOW_MS);
-            self.tenants
-                .retain(|_, known| now.millis_since(known.at) < WINDOW_MS);
+            self.groups.retain(|_, known| now.millis_since(known.at) < WINDOW_MS);
+            self.tenants.retain(|_, known| now.millis_since(known.at) < WINDOW_MS);
             self.pruned = Some(now);
         }
     }

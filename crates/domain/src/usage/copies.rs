@@ -15,16 +15,10 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
         let Some(group) = state.groups.get(name) else {
             return;
         };
-        let regions = state
-            .replication
-            .get(name)
-            .map(|replication| &replication.regions);
+        let regions = state.replication.get(name).map(|replication| &replication.regions);
         for member in group.servers(state) {
             let region = regions.and_then(|regions| regions.get(&member.name));
-            copies.insert((
-                region.unwrap_or(&group.region),
-                format!("{what} on {}", member.name),
-            ));
+            copies.insert((region.unwrap_or(&group.region), format!("{what} on {}", member.name)));
         }
     };
     add_group(&tenant.placement.group, "its database");
@@ -48,16 +42,10 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
         }
     }
     for (store, count) in backups {
-        add_store(
-            store,
-            format!("{count} backup{}", if count == 1 { "" } else { "s" }),
-        );
+        add_store(store, format!("{count} backup{}", if count == 1 { "" } else { "s" }));
     }
     for archive in archives(state, tenant) {
-        add_store(
-            &archive.store,
-            format!("the WAL archive of group {}", archive.group),
-        );
+        add_store(&archive.store, format!("the WAL archive of group {}", archive.group));
     }
     copies
 }

@@ -63,15 +63,13 @@ impl Disk {
         // An import makes any disk fill fast for a while, so the forecast counts only once a good part is used.
         let is_filling = self.free_bytes < self.size_bytes / 2 && self.free_bytes / 20 < self.min_free_bytes;
         let is_full_within = |hours: u64| is_filling && self.full_in_s.is_some_and(|s| s < hours * HOUR_S);
-        Some(
-            if self.free_bytes < self.min_free_bytes / 4 || is_full_within(2) {
-                Level::Critical
-            } else if self.free_bytes < self.min_free_bytes || is_full_within(24) {
-                Level::Low
-            } else {
-                Level::Ok
-            },
-        )
+        Some(if self.free_bytes < self.min_free_bytes / 4 || is_full_within(2) {
+            Level::Critical
+        } else if self.free_bytes < self.min_free_bytes || is_full_within(24) {
+            Level::Low
+        } else {
+            Level::Ok
+        })
     }
 }
 
@@ -100,9 +98,7 @@ impl Trend {
         let mean_at = points().map(|(at, _)| at).sum::<f64>() / count;
         let mean_free = points().map(|(_, free)| free).sum::<f64>() / count;
         let variance: f64 = points().map(|(at, _)| (at - mean_at).powi(2)).sum();
-        let covariance: f64 = points()
-            .map(|(at, free)| (at - mean_at) * (free - mean_free))
-            .sum();
+        let covariance: f64 = points().map(|(at, free)| (at - mean_at) * (free - mean_free)).sum();
         let used_per_s = -covariance / variance;
         let seconds = free_bytes as f64 / used_per_s;
         (used_per_s > 0.0 && seconds < FORECAST_MAX_S).then_some(seconds.round() as u64)

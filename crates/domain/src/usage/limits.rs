@@ -78,14 +78,9 @@ pub struct Set {
 impl Set {
     pub(super) fn summary(&self) -> String {
         let regions = |regions: &Vec<Name>| regions.iter().map(Name::as_str).collect::<Vec<_>>().join(" ");
-        let quota = |set: SetQuota| {
-            set.quota
-                .map_or_else(|| "none".to_owned(), |quota| quota.to_string())
-        };
+        let quota = |set: SetQuota| set.quota.map_or_else(|| "none".to_owned(), |quota| quota.to_string());
         let parts = [
-            self.regions
-                .as_ref()
-                .map(|all| format!("regions {}", regions(all))),
+            self.regions.as_ref().map(|all| format!("regions {}", regions(all))),
             self.class.map(|class| format!("class {}", class.as_str())),
             self.connections.map(|limit| format!("connections {limit}")),
             self.quota.map(|set| format!("quota {}", quota(set))),
@@ -117,11 +112,7 @@ pub(super) fn set(state: &mut State, at: Stamp, order: Set) -> Result<Change, Re
         }
         check_agents(state, before, "tenant.limits.connections")?;
     }
-    if let Some(SetQuota {
-        quota: Some(quota),
-        size_bytes,
-    }) = order.quota
-    {
+    if let Some(SetQuota { quota: Some(quota), size_bytes }) = order.quota {
         check_quota(state, before, quota, size_bytes)?;
     }
 
@@ -165,20 +156,16 @@ fn check_regions(state: &State, tenant: &Tenant, regions: &[Name]) -> Result<(),
     }
     // A move or a backup has chosen its group or store already.
     match state.open_operations().find(|open| open.tenant == tenant.id) {
-        Some(open) => Err(Refusal::OperationInProgress {
-            tenant: tenant.id.clone(),
-            operation: open.id.clone(),
-        }),
+        Some(open) => {
+            Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: open.id.clone() })
+        }
         None => Ok(()),
     }
 }
 
 fn check_alone(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     if let Some(operation) = &tenant.operation {
-        return Err(Refusal::OperationInProgress {
-            tenant: tenant.id.clone(),
-            operation: operation.clone(),
-        });
+        return Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: operation.clone() });
     }
     let group = &tenant.placement.group;
     let others = state.tenants.values().filter(|other| {

@@ -60,12 +60,8 @@ pub fn rank<'a>(
             }
         }
         for id in state.placed.get(&group.name).into_iter().flatten() {
-            let loads = known
-                .iter()
-                .filter_map(|report| report.databases.get(id).copied());
-            ranking
-                .tenants
-                .extend(state.tenant(id).ok().zip(loads.reduce(sum)));
+            let loads = known.iter().filter_map(|report| report.databases.get(id).copied());
+            ranking.tenants.extend(state.tenant(id).ok().zip(loads.reduce(sum)));
         }
     }
     ranking.tenants.sort_by(|(one, its), (other, others)| {
@@ -78,11 +74,7 @@ pub fn rank<'a>(
 /// One tenant's load on all members together, and whether each of them has recent figures. `None` if the primary has none.
 pub fn of_tenant(state: &State, tenant: &Tenant, reports: &Reports, now: Stamp) -> Option<(Load, bool)> {
     let group = state.groups.get(&tenant.placement.group)?;
-    let report = |member: &Name| {
-        reports
-            .with_load(member, now)
-            .filter(|_| !state.is_silent(member))
-    };
+    let report = |member: &Name| reports.with_load(member, now).filter(|_| !state.is_silent(member));
     let mut load = *report(&group.primary)?.databases.get(&tenant.id)?;
     let mut is_complete = true;
     for standby in group.servers(state).filter(|member| member.name != group.primary) {

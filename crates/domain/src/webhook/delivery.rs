@@ -66,9 +66,7 @@ impl Progress {
     pub fn pending(&self, log: &EventLog, wants: impl Fn(&Event) -> bool) -> usize {
         let from = self.blocked.values().copied().fold(self.scanned, u64::min);
         let settled = |event: &Event| self.blocked.get(event.subject()).copied().unwrap_or(self.scanned);
-        let open = log
-            .after(from)
-            .filter(|(position, event)| *position > settled(event));
+        let open = log.after(from).filter(|(position, event)| *position > settled(event));
         open.filter(|(_, event)| wants(event)).count()
     }
 }
@@ -87,10 +85,7 @@ pub struct Delivery {
 
 impl Delivery {
     pub fn new(progress: Progress) -> Delivery {
-        Delivery {
-            progress,
-            ..Delivery::default()
-        }
+        Delivery { progress, ..Delivery::default() }
     }
 
     /// The event to send now, with its position.
@@ -120,10 +115,7 @@ impl Delivery {
         let subject = event.subject();
         self.progress.scanned = self.progress.scanned.max(position);
         self.has_just_failed = outcome != Outcome::Delivered;
-        let rejections = self
-            .retries
-            .remove(subject)
-            .map_or(0, |(rejections, _)| rejections);
+        let rejections = self.retries.remove(subject).map_or(0, |(rejections, _)| rejections);
         let due = now.plus_millis(backoff_ms(rejections, REJECTED_PAUSE_MAX_MS));
         let (error, retry, pause_ms) = match outcome {
             Outcome::Delivered => {
@@ -136,10 +128,7 @@ impl Delivery {
                 self.outages = 0;
                 (error, (rejections + 1, due), AFTER_REJECTION_MS)
             }
-            Outcome::Unavailable {
-                error,
-                retry_after_ms,
-            } => {
+            Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
                 // While other events get through, the cause may be this event.
                 let retry = match self.outages {
@@ -147,11 +136,7 @@ impl Delivery {
                     _ => (rejections, now),
                 };
                 self.outages += 1;
-                (
-                    error,
-                    retry,
-                    pause_ms.max(retry_after_ms.min(REJECTED_PAUSE_MAX_MS)),
-                )
+                (error, retry, pause_ms.max(retry_after_ms.min(REJECTED_PAUSE_MAX_MS)))
             }
         };
         self.progress.blocked.insert(subject.to_owned(), position - 1);
@@ -173,11 +158,7 @@ impl Delivery {
     }
 
     fn fail(&mut self, error: &str, now: Stamp) {
-        let since = self
-            .progress
-            .failing
-            .as_ref()
-            .map_or(now, |failing| failing.since);
+        let since = self.progress.failing.as_ref().map_or(now, |failing| failing.since);
         let error = clip(error);
         self.progress.failing = Some(Failing { since, error });
     }

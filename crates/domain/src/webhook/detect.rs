@@ -24,10 +24,7 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
     let mut deleted = Found::new();
     for item in before.tenants.diff(&state.tenants) {
         match item {
-            DiffItem::Update {
-                old: (_, old),
-                new: (id, new),
-            } => {
+            DiffItem::Update { old: (_, old), new: (id, new) } => {
                 if old.schema.applied != new.schema.applied && is_held_by(before, old, Kind::Migrate) {
                     migrating.entry(id.clone()).or_insert(old.schema.applied);
                 }
@@ -42,11 +39,7 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
         }
     }
     for item in before.operations.diff(&state.operations) {
-        let DiffItem::Update {
-            old: (_, old),
-            new: (_, new),
-        } = item
-        else {
+        let DiffItem::Update { old: (_, old), new: (_, new) } = item else {
             continue;
         };
         if old.status == new.status {
@@ -58,11 +51,7 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
         of_operation(&mut found, state, old, new, migrated_from);
     }
     for item in before.replication.diff(&state.replication) {
-        if let DiffItem::Update {
-            old: (_, old),
-            new: (group, new),
-        } = item
-        {
+        if let DiffItem::Update { old: (_, old), new: (group, new) } = item {
             found.extend(of_group(state, group, old, new));
         }
     }
@@ -74,12 +63,7 @@ pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
     state.webhooks.migrating = migrating;
     let revision = state.revision.next();
     for (event_type, data) in found.into_iter().chain(deleted) {
-        state.webhooks.log.push(Event {
-            event_type,
-            revision,
-            at,
-            data,
-        });
+        state.webhooks.log.push(Event { event_type, revision, at, data });
     }
 }
 
@@ -158,15 +142,9 @@ fn of_operation(
         ..tenant.map(|tenant| describe(state, tenant)).unwrap_or_default()
     };
     let schema_version = tenant.map(|tenant| tenant.schema.applied);
-    let versioned = |cause: &str| Data {
-        schema_version,
-        ..data(cause)
-    };
+    let versioned = |cause: &str| Data { schema_version, ..data(cause) };
     if migrated_from.is_some() && migrated_from != schema_version {
-        let migrated = Data {
-            previous_schema_version: migrated_from,
-            ..versioned("")
-        };
+        let migrated = Data { previous_schema_version: migrated_from, ..versioned("") };
         found.push((EventType::TenantMigrated, migrated));
     }
     if is_failed_backup(old, new) {
@@ -178,30 +156,18 @@ fn of_operation(
     match new.task.as_deref() {
         None if new.kind == Kind::Onboard => found.push((EventType::TenantCreated, versioned("create"))),
         Some(Task::Erase(_)) if is_fully_erased(state, new) => {
-            found.push((
-                EventType::TenantErased,
-                Data {
-                    slug: None,
-                    ..data("")
-                },
-            ));
+            found.push((EventType::TenantErased, Data { slug: None, ..data("") }));
         }
         Some(Task::Restore(Restore { purpose, .. })) => match purpose {
             Purpose::NewTenant(None) => found.push((EventType::TenantCreated, versioned("import"))),
             Purpose::NewTenant(Some(_)) => found.push((EventType::TenantCreated, versioned("clone"))),
             Purpose::Undelete(previous) => {
-                let created = Data {
-                    previous_tenant_id: Some(previous.clone()),
-                    ..versioned("undelete")
-                };
+                let created = Data { previous_tenant_id: Some(previous.clone()), ..versioned("undelete") };
                 found.push((EventType::TenantCreated, created));
             }
             Purpose::Replace => found.push((EventType::TenantRestored, versioned("restore"))),
             Purpose::Recover { from, .. } => {
-                let moved = Data {
-                    previous_group: Some(from.clone()),
-                    ..data("recover")
-                };
+                let moved = Data { previous_group: Some(from.clone()), ..data("recover") };
                 found.push((EventType::TenantMoved, moved));
                 found.push((EventType::TenantRestored, versioned("recover")));
             }
@@ -256,10 +222,7 @@ fn is_failed_backup(old: &Operation, new: &Operation) -> bool {
 /// The event of a promotion that has just completed. A primary that was elected again has none.
 fn of_group(state: &State, group: &Name, old: &Replication, new: &Replication) -> Option<(EventType, Data)> {
     let promotion = new.history.last()?;
-    let is_known = old
-        .history
-        .last()
-        .is_some_and(|last| last.epoch == promotion.epoch);
+    let is_known = old.history.last().is_some_and(|last| last.epoch == promotion.epoch);
     if is_known || promotion.timeline.is_none() || promotion.from == promotion.to {
         return None;
     }

@@ -76,12 +76,7 @@ impl EventType {
     pub fn parse(text: &str) -> Result<EventType, String> {
         let name = text.strip_prefix("reeve.").unwrap_or(text);
         let found = EventType::ALL.into_iter().find(|known| known.as_str() == name);
-        found.ok_or_else(|| {
-            format!(
-                "must be one of {}",
-                EventType::ALL.map(EventType::as_str).join(", ")
-            )
-        })
+        found.ok_or_else(|| format!("must be one of {}", EventType::ALL.map(EventType::as_str).join(", ")))
     }
 }
 

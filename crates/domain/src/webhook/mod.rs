@@ -158,9 +158,7 @@ impl Webhook {
         // The name may have been given out again, after a revocation or to a new token.
         let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
         let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
-        let valid = known
-            .filter(is_same)
-            .filter(|known| !known.revoked && !has_expired);
+        let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);
         valid.ok_or_else(|| {
             let name = &self.spec.name;
             format!("its creator's access has ended; an admin can run: reeve webhook set {name} --take-over")
@@ -272,10 +270,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<(), R
         revision: state.revision.next(),
         replays: 0,
         replay_after: 0,
-        progress: Progress {
-            scanned: state.webhooks.log.last(),
-            ..Progress::default()
-        },
+        progress: Progress { scanned: state.webhooks.log.last(), ..Progress::default() },
         rotation: None,
         taken_over: None,
     };
@@ -285,10 +280,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, spec: Spec) -> Result<(), R
 
 fn owned<'a>(state: &'a State, actor: &str, name: &Name) -> Result<&'a Webhook, Refusal> {
     let hook = state.webhooks.get(name)?;
-    let is_admin = state
-        .principals
-        .get(actor)
-        .is_some_and(|known| known.role == Role::Admin);
+    let is_admin = state.principals.get(actor).is_some_and(|known| known.role == Role::Admin);
     match is_admin || hook.creator == actor {
         true => Ok(hook),
         false => Err(Refusal::Forbidden(format!(
@@ -301,17 +293,14 @@ fn owned<'a>(state: &'a State, actor: &str, name: &Name) -> Result<&'a Webhook, 
 /// The detail of the alert of each webhook that has missed events, or has been failing for a while.
 pub fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, String> {
     let detail = |progress: &Progress| match &progress.failing {
-        _ if progress.missed > 0 => Some(format!(
-            "about {} events left the log before they were delivered",
-            progress.missed
-        )),
+        _ if progress.missed > 0 => {
+            Some(format!("about {} events left the log before they were delivered", progress.missed))
+        }
         Some(failing) if now.millis_since(failing.since) >= ALERT_AFTER_MS => {
             Some(format!("since {}: {}", failing.since.rfc3339(), failing.error))
         }
         _ => None,
     };
     let hooks = state.webhooks.hooks.iter();
-    hooks
-        .filter_map(|(name, hook)| Some((name, detail(&hook.progress)?)))
-        .collect()
+    hooks.filter_map(|(name, hook)| Some((name, detail(&hook.progress)?))).collect()
 }

@@ -112,10 +112,7 @@ impl Update {
         }
         if spec.origin.starts_with("http://") && (self.ca_pem.is_some() || self.client_certificate.is_some())
         {
-            return Err(Refusal::field(
-                "credentials",
-                "a CA or a client certificate needs an https URL",
-            ));
+            return Err(Refusal::field("credentials", "a CA or a client certificate needs an https URL"));
         }
         if let Some(ca_pem) = self.ca_pem.take() {
             spec.ca_pem = ca_pem;
@@ -138,10 +135,7 @@ impl Update {
             (self.take_over, "taken over"),
         ];
         let changed = parts.into_iter().filter(|(is_changed, _)| *is_changed);
-        let all: Vec<String> = url
-            .into_iter()
-            .chain(changed.map(|(_, part)| part.to_owned()))
-            .collect();
+        let all: Vec<String> = url.into_iter().chain(changed.map(|(_, part)| part.to_owned())).collect();
         all.join(", ")
     }
 }

@@ -53,20 +53,11 @@ fn messages_name_the_tenant_and_the_cause() {
 fn every_kind_makes_one_sentence_of_any_detail() {
     let state = TestCluster::hospital().state;
     for kind in Kind::ALL {
-        for detail in [
-            "",
-            "{t}: why",
-            "op_1 of {t} waits",
-            "ẫ\n\u{1b}[2J",
-            "2, the first: ",
-        ] {
+        for detail in ["", "{t}: why", "op_1 of {t} waits", "ẫ\n\u{1b}[2J", "2, the first: "] {
             let alert = alert(kind, "vn-1", 2, detail);
             let names = alert.names(&state);
             let message = alert.message(&names);
-            assert!(
-                message.starts_with(char::is_uppercase) && message.ends_with('.'),
-                "{message}"
-            );
+            assert!(message.starts_with(char::is_uppercase) && message.ends_with('.'), "{message}");
             assert!(!message.contains(char::is_control), "{message:?}");
             assert!(!alert.general_message(&names).contains("cho-ray"), "{kind:?}");
         }
@@ -112,16 +103,8 @@ fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
 #[test]
 fn an_alert_of_several_tenants_names_them_and_knows_whether_that_is_all() {
     let state = TestCluster::hospital().state;
-    let mut both = alert(
-        Kind::QuotaReached,
-        "vn-1",
-        2,
-        "2, the first: {t} has reached its quota",
-    );
-    assert!(
-        !both.lists_all_tenants(&both.names(&state)),
-        "raised by release 0.2"
-    );
+    let mut both = alert(Kind::QuotaReached, "vn-1", 2, "2, the first: {t} has reached its quota");
+    assert!(!both.lists_all_tenants(&both.names(&state)), "raised by release 0.2");
     both.tenants = [1, 2].map(TenantId::from_random).to_vec();
     let mut names = both.names(&state);
     assert!(both.lists_all_tenants(&names));

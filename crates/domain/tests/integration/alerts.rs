@@ -49,9 +49,7 @@ impl Leader {
         };
         let mut evaluation = evaluate(&world.state, seen, self.terms, Stamp(world.now));
         // These clusters have no store; `backups` tests that alert.
-        evaluation
-            .wrong
-            .retain(|_, alert| alert.kind != Kind::BackupStoreMissing);
+        evaluation.wrong.retain(|_, alert| alert.kind != Kind::BackupStoreMissing);
         evaluation
     }
 
@@ -63,10 +61,7 @@ impl Leader {
         }
         let evaluation = self.sees(world);
         let order = delta(&world.state, &evaluation, &mut self.memory, Stamp(world.now))?;
-        world
-            .say_as(Actor::Pilot, Command::ReportAlerts(order.clone()))
-            .outcome
-            .unwrap();
+        world.say_as(Actor::Pilot, Command::ReportAlerts(order.clone())).outcome.unwrap();
         Some(order)
     }
 
@@ -95,33 +90,19 @@ fn report_readiness(world: &mut TestCluster, serial: u64, cause: Option<Cause>) 
     let order = ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
-        turned: vec![ReadinessChange {
-            tenant: TenantId::from_random(serial),
-            cause,
-            detail: String::new(),
-        }],
+        turned: vec![ReadinessChange { tenant: TenantId::from_random(serial), cause, detail: String::new() }],
     };
     world.say(Command::ReportReadiness(order)).outcome.unwrap();
 }
 
 fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool) -> Result<(), Refusal> {
-    let order = Acknowledge {
-        alert: alert.clone(),
-        note: note.to_owned(),
-        undo,
-    };
+    let order = Acknowledge { alert: alert.clone(), note: note.to_owned(), undo };
     let applied = world.say(Command::AcknowledgeAlert(order));
     applied.outcome.map(drop)
 }
 
 fn raised(serial: usize, kind: Kind) -> RaisedAlert {
-    RaisedAlert {
-        tenants: Vec::new(),
-        kind,
-        subject: format!("g-{serial}"),
-        count: 1,
-        detail: String::new(),
-    }
+    RaisedAlert { tenants: Vec::new(), kind, subject: format!("g-{serial}"), count: 1, detail: String::new() }
 }
 
 #[test]
@@ -137,16 +118,10 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     let record = world.applied.last().unwrap().record.clone().unwrap();
     let reason = decode(&record.canonical).unwrap().reason;
     let of = report.raised[0].id();
-    let expected = format!(
-        "raised {of} TenantsNotReady vn-1: {} login refused",
-        TenantId::from_random(1)
-    );
+    let expected = format!("raised {of} TenantsNotReady vn-1: {} login refused", TenantId::from_random(1));
     assert_eq!(reason, expected);
     let alert = the(&world, Kind::TenantsNotReady, "vn-1");
-    assert_eq!(
-        alert.detail,
-        format!("{} login refused", TenantId::from_random(1))
-    );
+    assert_eq!(alert.detail, format!("{} login refused", TenantId::from_random(1)));
     assert_eq!((alert.times, alert.raised), (1, Stamp(world.now)));
     let record = world.state.revision;
     assert_eq!(alert.turned, record);
@@ -156,20 +131,12 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     assert_ne!(leader.sees(&world).wrong[&alert.id].detail, alert.detail);
-    assert_eq!(
-        leader.after(&mut world, 58_000),
-        None,
-        "told differently once a minute"
-    );
+    assert_eq!(leader.after(&mut world, 58_000), None, "told differently once a minute");
     leader.hears(&world);
     leader.after(&mut world, 3_000).expect("for another cause now");
     let again = the(&world, Kind::TenantsNotReady, "vn-1");
     assert_eq!(again.detail, format!("{} full", TenantId::from_random(1)));
-    assert_eq!(
-        (again.times, again.turned, again.raised),
-        (1, alert.turned, alert.raised),
-        "no new alert"
-    );
+    assert_eq!((again.times, again.turned, again.raised), (1, alert.turned, alert.raised), "no new alert");
     assert!(again.modified > alert.modified);
 
     report_readiness(&mut world, 2, Some(Cause::Full));
@@ -192,18 +159,11 @@ fn what_is_wrong_is_raised_once_told_anew_seldom_and_over_when_it_was_over_for_l
     leader.hears(&world);
     assert_eq!(leader.after(&mut world, 1_000), None);
     leader.hears(&world);
-    assert_eq!(
-        leader.after(&mut world, 29_000),
-        None,
-        "counted from when it was last the case"
-    );
+    assert_eq!(leader.after(&mut world, 29_000), None, "counted from when it was last the case");
     leader.hears(&world);
     let over = leader.after(&mut world, 1_000).expect("it is over");
     assert_eq!(over.resolved, std::slice::from_ref(&alert.id));
-    assert_eq!(
-        the(&world, Kind::TenantsNotReady, "vn-1").resolved,
-        Some(Stamp(world.now))
-    );
+    assert_eq!(the(&world, Kind::TenantsNotReady, "vn-1").resolved, Some(Stamp(world.now)));
     assert_eq!(leader.after(&mut world, 1_000), None, "said once");
 
     report_readiness(&mut world, 1, Some(Cause::Full));
@@ -218,9 +178,7 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
-    leader
-        .stats
-        .insert(TenantId::from_random(1), aged(&world, 400_000_000));
+    leader.stats.insert(TenantId::from_random(1), aged(&world, 400_000_000));
     leader.after(&mut world, 0).expect("ids age");
     leader.is_beaten = false;
     assert_eq!(leader.after(&mut world, 5_001), None, "they may be late");
@@ -237,11 +195,7 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
     for _ in 0..6 {
         assert_eq!(next.after(&mut world, 10_000), None, "{:?}", open(&world));
     }
-    assert_eq!(
-        next.after(&mut world, 1),
-        None,
-        "they are silent to this one, too"
-    );
+    assert_eq!(next.after(&mut world, 1), None, "they are silent to this one, too");
     assert_eq!(open(&world), known);
 
     next.hears(&world);
@@ -259,11 +213,7 @@ fn a_new_leader_that_has_heard_nothing_yet_neither_raises_nor_resolves() {
 }
 
 fn aged(world: &TestCluster, xid_age: u64) -> DatabaseMeasurements {
-    DatabaseMeasurements {
-        at: Stamp(world.now),
-        xid_age,
-        ..DatabaseMeasurements::default()
-    }
+    DatabaseMeasurements { at: Stamp(world.now), xid_age, ..DatabaseMeasurements::default() }
 }
 
 #[test]
@@ -278,9 +228,7 @@ fn an_agent_that_was_dismissed_is_missed_while_it_has_tenants() {
         world.say(Command::RevokePrincipal { principal }).outcome.unwrap();
     }
     assert_eq!(leader.after(&mut world, 1_000), None);
-    leader
-        .after(&mut world, 30_000)
-        .expect("one of them is wanted no more");
+    leader.after(&mut world, 30_000).expect("one of them is wanted no more");
     assert_eq!(open(&world), [(Kind::AgentSilent, "vn-1".to_owned())]);
 }
 
@@ -301,9 +249,7 @@ fn an_instance_that_is_down_explains_its_tenants() {
     assert_eq!(open(&world), [(Kind::PostgresDown, "vn-1".to_owned())]);
     world.up("vn-1", true);
     leader.hears(&world);
-    let report = leader
-        .after(&mut world, 1_000)
-        .expect("its tenants are still away");
+    let report = leader.after(&mut world, 1_000).expect("its tenants are still away");
     assert_eq!(report.raised[0].kind, Kind::TenantsNotReady);
 }
 
@@ -320,21 +266,13 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         kinds.sort();
         kinds
     };
-    for (rule, kind) in [
-        (Rule::Grant, Kind::IsolationFindingCritical),
-        (Rule::Unknown, Kind::IsolationFindingWarning),
-    ] {
+    for (rule, kind) in
+        [(Rule::Grant, Kind::IsolationFindingCritical), (Rule::Unknown, Kind::IsolationFindingWarning)]
+    {
         let mut world = TestCluster::hospital();
-        let found = ObservedFinding {
-            rule,
-            tenant: None,
-            subject: "something".into(),
-            detail: String::new(),
-        };
-        assert_eq!(
-            rule.severity() == Severity::Critical,
-            kind == Kind::IsolationFindingCritical
-        );
+        let found =
+            ObservedFinding { rule, tenant: None, subject: "something".into(), detail: String::new() };
+        assert_eq!(rule.severity() == Severity::Critical, kind == Kind::IsolationFindingCritical);
         world.find("vn-1", vec![found]);
         leader.hears(&world);
         assert_eq!(kinds(&world, &leader), [kind]);
@@ -351,11 +289,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
         assert_eq!(kinds(&world, &leader), [Kind::IsolationAuditStale]);
     }
     leader.is_beaten = false;
-    assert_eq!(
-        leader.after(&mut world, 0),
-        None,
-        "its first round may be under way"
-    );
+    assert_eq!(leader.after(&mut world, 0), None, "its first round may be under way");
 
     leader.hears(&world);
     for (age, kind) in [
@@ -373,9 +307,7 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     let operation = world.operation(9);
     world.delete(9, "cho-ray", "cho-ray").outcome.unwrap();
     while world.state.operations[&operation].status != End::Stuck {
-        world
-            .report(&operation, Outcome::Failed)
-            .expect("it is not stuck");
+        world.report(&operation, Outcome::Failed).expect("it is not stuck");
     }
     leader.hears(&world);
     assert_eq!(kinds(&world, &leader), [Kind::OperationStuck]);
@@ -385,31 +317,19 @@ fn each_kind_is_raised_by_its_cause_and_by_nothing_else() {
     let mut world = TestCluster::hospital();
     world.now += 110_000;
     leader.hears(&world);
-    leader.terms = AgeLimits {
-        credential_ms: 200_000,
-    };
+    leader.terms = AgeLimits { credential_ms: 200_000 };
     assert_eq!(kinds(&world, &leader), []);
     // Made 110 s ago and some milliseconds: a tenth more than the schedule is late, and no less.
-    leader.terms = AgeLimits {
-        credential_ms: 101_000,
-    };
+    leader.terms = AgeLimits { credential_ms: 101_000 };
     assert_eq!(kinds(&world, &leader), []);
-    leader.terms = AgeLimits {
-        credential_ms: 99_000,
-    };
-    assert_eq!(
-        kinds(&world, &leader),
-        [Kind::CredentialOverdue, Kind::CredentialOverdue]
-    );
+    leader.terms = AgeLimits { credential_ms: 99_000 };
+    assert_eq!(kinds(&world, &leader), [Kind::CredentialOverdue, Kind::CredentialOverdue]);
 }
 
 #[test]
 fn who_looks_after_an_alert_is_known_until_it_is_over() {
     let mut world = TestCluster::hospital();
-    let report = ReportAlerts {
-        raised: vec![raised(1, Kind::PostgresDown)],
-        resolved: Vec::new(),
-    };
+    let report = ReportAlerts { raised: vec![raised(1, Kind::PostgresDown)], resolved: Vec::new() };
     world.say_as(Actor::Pilot, Command::ReportAlerts(report.clone()));
     let id = report.raised[0].id();
     let turned = world.state.alerts[&id].turned;
@@ -420,10 +340,7 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
     let before = world.state.revision;
     acknowledge(&mut world, &id, "on my way", false).unwrap();
     assert_eq!(world.state.revision, before, "said again");
-    assert_eq!(
-        world.state.alerts[&id].turned, turned,
-        "a webhook is told of turns alone"
-    );
+    assert_eq!(world.state.alerts[&id].turned, turned, "a webhook is told of turns alone");
     acknowledge(&mut world, &id, "", true).unwrap();
     assert_eq!(world.state.alerts[&id].acknowledged, None);
     let before = world.state.revision;
@@ -446,41 +363,23 @@ fn who_looks_after_an_alert_is_known_until_it_is_over() {
     let refused = acknowledge(&mut world, &unknown, "", false);
     assert_eq!(refused, Err(Refusal::AlertNotFound(unknown.to_string())));
 
-    let over = ReportAlerts {
-        raised: Vec::new(),
-        resolved: vec![id.clone()],
-    };
+    let over = ReportAlerts { raised: Vec::new(), resolved: vec![id.clone()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     assert!(world.state.alerts[&id].acknowledged.is_some(), "who did is kept");
     let refused = acknowledge(&mut world, &id, "", false);
     assert!(matches!(refused, Err(Refusal::WrongState { .. })), "{refused:?}");
     world.say_as(Actor::Pilot, Command::ReportAlerts(report));
     let again = &world.state.alerts[&id];
-    assert_eq!(
-        (again.times, &again.acknowledged),
-        (2, &None),
-        "nobody looks after it again"
-    );
+    assert_eq!((again.times, &again.acknowledged), (2, &None), "nobody looks after it again");
 }
 
 #[test]
 fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, kind: Kind, count: u32, detail: &str| {
-        let raised = RaisedAlert {
-            tenants: Vec::new(),
-            count,
-            detail: detail.to_owned(),
-            ..raised(1, kind)
-        };
-        let order = ReportAlerts {
-            raised: vec![raised.clone()],
-            resolved: Vec::new(),
-        };
-        world
-            .say_as(Actor::Pilot, Command::ReportAlerts(order))
-            .outcome
-            .unwrap();
+        let raised = RaisedAlert { tenants: Vec::new(), count, detail: detail.to_owned(), ..raised(1, kind) };
+        let order = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
+        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
         world.state.alerts[&raised.id()].clone()
     };
     let first = say(&mut world, Kind::TenantsNotReady, 2, "2, the first: a");
@@ -494,10 +393,7 @@ fn what_becomes_worse_is_told_again_and_nobody_looks_after_it_yet() {
     let first = say(&mut world, Kind::IsolationFindingCritical, 1, "f_1");
     acknowledge(&mut world, &first.id, "mine", false).unwrap();
     let other = say(&mut world, Kind::IsolationFindingCritical, 1, "f_2");
-    assert!(
-        other.turned > first.turned && other.acknowledged.is_none(),
-        "another wall"
-    );
+    assert!(other.turned > first.turned && other.acknowledged.is_none(), "another wall");
     let warning = say(&mut world, Kind::IsolationFindingWarning, 1, "f_1");
     let same = say(&mut world, Kind::IsolationFindingWarning, 1, "f_2");
     assert_eq!(same.turned, warning.turned);
@@ -509,18 +405,11 @@ fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
     let mut leader = Leader::new();
     let applied = world.say(Command::TestAlert(TestAlert { note: "drill".into() }));
     let record = decode(&applied.record.unwrap().canonical).unwrap();
-    assert_eq!(
-        (record.action.as_str(), record.reason.as_str()),
-        ("alert.test", "drill")
-    );
+    assert_eq!((record.action.as_str(), record.reason.as_str()), ("alert.test", "drill"));
     let test = undelivered(&world.state)[0].clone();
     assert_eq!((test.kind, test.detail.as_str()), (Kind::Test, "drill"));
     let again = world.say(Command::TestAlert(TestAlert { note: "twice".into() }));
-    assert!(
-        matches!(again.outcome, Err(Refusal::AlreadyExists(_))),
-        "{:?}",
-        again.outcome
-    );
+    assert!(matches!(again.outcome, Err(Refusal::AlreadyExists(_))), "{:?}", again.outcome);
     for _ in 0..59 {
         leader.hears(&world);
         assert_eq!(leader.after(&mut world, 1_000), None);
@@ -534,21 +423,13 @@ fn a_test_arrives_as_any_other_does_and_is_over_by_itself() {
 fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
-        world.say_as(
-            Actor::Pilot,
-            Command::ReportAlerts(ReportAlerts { raised, resolved }),
-        );
+        world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
     };
     let tell = |world: &mut TestCluster, through: Revision| {
-        world
-            .say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }))
-            .outcome
+        world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through })).outcome
     };
     let subjects = |world: &TestCluster| -> Vec<String> {
-        undelivered(&world.state)
-            .iter()
-            .map(|alert| alert.subject.clone())
-            .collect()
+        undelivered(&world.state).iter().map(|alert| alert.subject.clone()).collect()
     };
     let [first, second, third] = [3, 1, 2].map(|serial| raised(serial, Kind::PostgresDown));
     say(&mut world, vec![first.clone()], Vec::new());
@@ -561,11 +442,7 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
     assert_eq!(subjects(&world), ["g-2"]);
     let before = world.state.revision;
     tell(&mut world, Revision(1)).unwrap();
-    assert_eq!(
-        (subjects(&world).len(), world.state.revision),
-        (1, before),
-        "it never goes back"
-    );
+    assert_eq!((subjects(&world).len(), world.state.revision), (1, before), "it never goes back");
     let ahead = Revision(world.state.revision.0 + 1);
     assert!(matches!(tell(&mut world, ahead), Err(Refusal::BadField { .. })));
     say(&mut world, Vec::new(), vec![second.id(), third.id()]);
@@ -575,24 +452,14 @@ fn a_webhook_is_told_of_each_turn_in_order_and_of_nothing_that_was_over_before()
 #[test]
 fn there_are_only_so_many_and_the_worst_come_first() {
     let mut world = TestCluster::hospital();
-    let many: Vec<RaisedAlert> = (0..OPEN_MAX - 1)
-        .map(|serial| raised(serial, Kind::OperationStuck))
-        .collect();
+    let many: Vec<RaisedAlert> =
+        (0..OPEN_MAX - 1).map(|serial| raised(serial, Kind::OperationStuck)).collect();
     for part in many.chunks(200) {
-        let order = ReportAlerts {
-            raised: part.to_vec(),
-            resolved: Vec::new(),
-        };
-        world
-            .say_as(Actor::Pilot, Command::ReportAlerts(order))
-            .outcome
-            .unwrap();
+        let order = ReportAlerts { raised: part.to_vec(), resolved: Vec::new() };
+        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
     }
     let mut evaluation = AlertEvaluation::default();
-    for new in [
-        raised(9_001, Kind::CredentialOverdue),
-        raised(9_002, Kind::PostgresDown),
-    ] {
+    for new in [raised(9_001, Kind::CredentialOverdue), raised(9_002, Kind::PostgresDown)] {
         evaluation.wrong.insert(new.id(), new);
     }
     for known in &many {
@@ -603,24 +470,13 @@ fn there_are_only_so_many_and_the_worst_come_first() {
     let report = delta(&world.state, &evaluation, &mut memory, Stamp(world.now + 15_000)).expect("one fits");
     assert_eq!(report.raised, [raised(9_002, Kind::PostgresDown)]);
 
-    let too_many = ReportAlerts {
-        raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX],
-        resolved: Vec::new(),
-    };
-    let refused = world
-        .say_as(Actor::Pilot, Command::ReportAlerts(too_many))
-        .outcome;
+    let too_many = ReportAlerts { raised: vec![raised(1, Kind::Test); 2 * OPEN_MAX], resolved: Vec::new() };
+    let refused = world.say_as(Actor::Pilot, Command::ReportAlerts(too_many)).outcome;
     assert!(matches!(refused, Err(Refusal::BadField { .. })), "{refused:?}");
 
     for part in many.chunks(200) {
-        let order = ReportAlerts {
-            raised: Vec::new(),
-            resolved: part.iter().map(RaisedAlert::id).collect(),
-        };
-        world
-            .say_as(Actor::Pilot, Command::ReportAlerts(order))
-            .outcome
-            .unwrap();
+        let order = ReportAlerts { raised: Vec::new(), resolved: part.iter().map(RaisedAlert::id).collect() };
+        world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
@@ -631,10 +487,7 @@ fn there_are_only_so_many_and_the_worst_come_first() {
                 raised: part.iter().filter(|_| !resolved).cloned().collect(),
                 resolved: part.iter().filter(|_| resolved).map(RaisedAlert::id).collect(),
             };
-            world
-                .say_as(Actor::Pilot, Command::ReportAlerts(order))
-                .outcome
-                .unwrap();
+            world.say_as(Actor::Pilot, Command::ReportAlerts(order)).outcome.unwrap();
         }
     };
     begin(&mut world, false);
@@ -655,15 +508,8 @@ fn each_group_is_told_of_by_its_oldest_transaction_id_that_was_measured_lately()
     leader.stats.insert(cho_ray, aged(&world, 300_000_000));
     leader.stats.insert(bach_mai.clone(), aged(&world, 410_000_000));
     let evaluation = leader.sees(&world);
-    let details: Vec<&str> = evaluation
-        .wrong
-        .values()
-        .map(|raised| raised.detail.as_str())
-        .collect();
-    assert_eq!(
-        details,
-        [format!("{bach_mai}: over 400 million transactions old")]
-    );
+    let details: Vec<&str> = evaluation.wrong.values().map(|raised| raised.detail.as_str()).collect();
+    assert_eq!(details, [format!("{bach_mai}: over 400 million transactions old")]);
     assert_eq!(evaluation.unknown.len(), 2, "of the other group nobody can tell");
 
     leader.stats.insert(charite, aged(&world, 7));

@@ -16,10 +16,7 @@ const BOB: &str = "spiffe://hospital/person/bob";
 const CAM: &str = "spiffe://hospital/person/cam";
 
 fn apply_policy(policy: &str, text: &str) -> Command {
-    Command::Policy(Order::Apply {
-        name: name(policy),
-        text: text.into(),
-    })
+    Command::Policy(Order::Apply { name: name(policy), text: text.into() })
 }
 
 fn request(serial: u64, permission: Action) -> Command {
@@ -66,19 +63,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         why: "ExportTenant: PERMISSION_DENIED".into(),
     };
     vec![
-        (
-            "Policy",
-            apply_policy("production", "forbid (principal, action, resource is Tenant);"),
-        ),
+        ("Policy", apply_policy("production", "forbid (principal, action, resource is Tenant);")),
         ("Policy.request", request(1, Action::DeleteTenant)),
         ("Policy.decide", decide(1, false)),
         ("Policy.refusal", Command::Policy(Order::RecordRefusal(refused))),
-        (
-            "Policy.remove",
-            Command::Policy(Order::Remove {
-                name: name("production"),
-            }),
-        ),
+        ("Policy.remove", Command::Policy(Order::Remove { name: name("production") })),
     ]
 }
 
@@ -101,10 +90,7 @@ fn hospital() -> TestCluster {
     let mut world = TestCluster::hospital();
     for (token, who) in [("0000000000b0", "bob"), ("0000000000c0", "cam")] {
         world.mint(token, Role::Operator, who, None);
-        world
-            .redeem(token, 9, 1, JoinKind::ServiceOrPerson)
-            .outcome
-            .unwrap();
+        world.redeem(token, 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap();
     }
     world
 }
@@ -115,25 +101,15 @@ fn by(world: &mut TestCluster, who: &str, command: Command) -> Result<(), String
 }
 
 fn use_approval(world: &mut TestCluster, who: &str, serial: u64, tenant: u64) -> Result<(), String> {
-    let command = Command::SuspendTenant {
-        tenant: TenantId::from_random(tenant),
-        etag: String::new(),
-    };
+    let command = Command::SuspendTenant { tenant: TenantId::from_random(tenant), etag: String::new() };
     let mut entry = world.entry(Actor::Principal(who.into()), None, command);
     entry.seed.approval = Some(ApprovalId::from_random(serial));
-    world
-        .run(entry)
-        .outcome
-        .map(drop)
-        .map_err(|refusal| refusal.to_string())
+    world.run(entry).outcome.map(drop).map_err(|refusal| refusal.to_string())
 }
 
 #[track_caller]
 fn assert_refused(result: Result<(), String>, why: &str) {
-    assert!(
-        result.as_ref().is_err_and(|text| text.contains(why)),
-        "{result:?}"
-    );
+    assert!(result.as_ref().is_err_and(|text| text.contains(why)), "{result:?}");
 }
 
 #[test]
@@ -159,14 +135,7 @@ fn an_approval_expires_with_time_and_with_its_approver() {
     world.now += approval::APPROVED_MS;
     assert_refused(use_approval(&mut world, BOB, 1, 1), "is expired");
     by(&mut world, CAM, decide(2, true)).unwrap();
-    by(
-        &mut world,
-        ADMIN,
-        Command::RevokePrincipal {
-            principal: CAM.into(),
-        },
-    )
-    .unwrap();
+    by(&mut world, ADMIN, Command::RevokePrincipal { principal: CAM.into() }).unwrap();
     assert_refused(use_approval(&mut world, BOB, 2, 1), "is expired");
     world.now += approval::PENDING_MS - approval::APPROVED_MS;
     assert_refused(by(&mut world, ADMIN, decide(3, true)), "is expired");
@@ -183,12 +152,7 @@ fn the_approver_is_a_second_person_with_the_same_permission() {
         tenants: Default::default(),
         ttl_ms: 600_000,
     };
-    by(
-        &mut world,
-        ADMIN,
-        Command::Identity(identity::Command::CreateToken(token)),
-    )
-    .unwrap();
+    by(&mut world, ADMIN, Command::Identity(identity::Command::CreateToken(token))).unwrap();
     let cases = [
         (BOB, Action::DeleteTenant, BOB, "your own request"),
         (BOB, Action::DeleteTenant, TOKEN, "an API token cannot"),
@@ -211,18 +175,12 @@ fn approvals_are_bounded() {
             by(&mut world, BOB, request(serial, Action::DeleteTenant)).unwrap();
         }
         by(&mut world, BOB, request(round * most, Action::DeleteTenant)).expect("a repeat is no new one");
-        assert_refused(
-            by(&mut world, BOB, request(255, Action::DeleteTenant)),
-            "too many",
-        );
+        assert_refused(by(&mut world, BOB, request(255, Action::DeleteTenant)), "too many");
         world.now += approval::PENDING_MS;
     }
     let kept = &world.state.policies.approvals;
     assert_eq!(kept.len(), approval::ENDED_MAX + approval::OPEN_PER_REQUESTER_MAX);
-    assert!(
-        kept.values()
-            .all(|known| known.status_at(&world.state, Stamp(world.now)) == Status::Expired)
-    );
+    assert!(kept.values().all(|known| known.status_at(&world.state, Stamp(world.now)) == Status::Expired));
 }
 
 #[test]
@@ -230,11 +188,7 @@ fn a_new_policy_refuses_only_the_commands_that_depend_on_policies() {
     let mut world = hospital();
     let fence = Command::FenceGroup { group: name("vn-1") };
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());
-    let of_agent = world.entry(
-        Actor::Principal("spiffe://hospital/agent/vn-1".into()),
-        None,
-        fence.clone(),
-    );
+    let of_agent = world.entry(Actor::Principal("spiffe://hospital/agent/vn-1".into()), None, fence.clone());
     let of_controller = world.entry(Actor::Pilot, None, fence);
     assert!(world.say(apply_policy("p", "text")).record.is_some());
     assert!(world.say(apply_policy("p", "text")).record.is_none());
@@ -245,29 +199,12 @@ fn a_new_policy_refuses_only_the_commands_that_depend_on_policies() {
 #[test]
 fn policies_are_bounded() {
     let mut world = hospital();
-    assert_refused(
-        by(
-            &mut world,
-            ADMIN,
-            apply_policy("p", &"x".repeat(TOTAL_BYTES_MAX + 1)),
-        ),
-        "together",
-    );
-    assert_refused(
-        by(
-            &mut world,
-            ADMIN,
-            Command::Policy(Order::Remove { name: name("p") }),
-        ),
-        "no policy p",
-    );
+    assert_refused(by(&mut world, ADMIN, apply_policy("p", &"x".repeat(TOTAL_BYTES_MAX + 1))), "together");
+    assert_refused(by(&mut world, ADMIN, Command::Policy(Order::Remove { name: name("p") })), "no policy p");
     for serial in 0..POLICIES_MAX {
         by(&mut world, ADMIN, apply_policy(&format!("p{serial}"), "text")).unwrap();
     }
-    assert_refused(
-        by(&mut world, ADMIN, apply_policy("more", "text")),
-        "200 policies",
-    );
+    assert_refused(by(&mut world, ADMIN, apply_policy("more", "text")), "200 policies");
 }
 
 #[test]
@@ -280,10 +217,7 @@ fn a_deleted_tenant_keeps_its_attributes() {
     let operation = world.state.tenants[&id].operation.clone().unwrap();
     while world.report(&operation, Outcome::Done).is_some() {}
     assert!(!world.state.tenants.contains_key(&id));
-    assert_eq!(
-        (Resource::of_id(&world.state, &id), before.region.as_str()),
-        (before.clone(), "vn")
-    );
+    assert_eq!((Resource::of_id(&world.state, &id), before.region.as_str()), (before.clone(), "vn"));
     let unknown = TenantId::from_random(99);
     assert_eq!(Resource::of_id(&world.state, &unknown).slug, unknown.as_str());
 }
@@ -296,10 +230,7 @@ fn an_admin_recovered_with_the_root_key_may_change_policies_for_an_hour() {
     let now = Stamp(world.now);
     assert!(is_last_resort(&world.state, ADMIN, now) && !is_last_resort(&world.state, BOB, now));
     world.mint("0000000000e0", Role::Admin, "eve", None);
-    world
-        .redeem("0000000000e0", 9, 1, JoinKind::ServiceOrPerson)
-        .outcome
-        .unwrap();
+    world.redeem("0000000000e0", 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap();
     assert!(!is_last_resort(&world.state, ADMIN, now) && !is_last_resort(&world.state, EVE, now));
 
     let mint = world.log.iter().rev().find_map(|entry| match &entry.command {
@@ -309,10 +240,7 @@ fn an_admin_recovered_with_the_root_key_may_change_policies_for_an_hour() {
     let mut mint = mint.unwrap();
     mint.id = reeve_domain::ids::TokenId::parse("0000000000e1").unwrap();
     by(&mut world, "spiffe://hospital/node/1", Command::MintToken(mint)).unwrap();
-    world
-        .redeem("0000000000e1", 9, 1, JoinKind::ServiceOrPerson)
-        .outcome
-        .unwrap();
+    world.redeem("0000000000e1", 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap();
     assert!(is_last_resort(&world.state, EVE, now));
     assert!(!is_last_resort(&world.state, EVE, now.plus_millis(RECOVERY_MS)));
 }

@@ -26,9 +26,7 @@ fn verdict(world: &TestCluster, records: &[Record]) -> Result<(), String> {
     for record in records {
         verifier.check(record).map_err(|e| e.to_string())?;
     }
-    verifier
-        .finish(&world.state.heads["t_000000000001"])
-        .map_err(|e| e.to_string())
+    verifier.finish(&world.state.heads["t_000000000001"]).map_err(|e| e.to_string())
 }
 
 #[test]
@@ -36,10 +34,7 @@ fn an_untouched_chain_verifies_and_says_what_happened() {
     let (world, records) = records();
     assert_eq!(verdict(&world, &records), Ok(()));
     let first = decode(&records[0].canonical).unwrap();
-    assert_eq!(
-        (first.action.as_str(), first.actor.as_str()),
-        ("tenant.create", fixture::ADMIN)
-    );
+    assert_eq!((first.action.as_str(), first.actor.as_str()), ("tenant.create", fixture::ADMIN));
     assert_ne!(first.before, first.after);
 }
 
@@ -61,10 +56,7 @@ fn every_flipped_byte_is_found() {
                     _ => &mut odd[at].chain,
                 };
                 hash[byte] ^= 0x80;
-                assert!(
-                    verdict(&world, &odd).is_err(),
-                    "record {at} hash {field} byte {byte}"
-                );
+                assert!(verdict(&world, &odd).is_err(), "record {at} hash {field} byte {byte}");
             }
         }
     }
@@ -80,13 +72,7 @@ fn a_record_left_out_doubled_swapped_or_cut_off_is_found() {
     doubled.insert(2, records[2].clone());
     let mut swapped = records.clone();
     swapped.swap(1, 2);
-    for odd in [
-        missing,
-        doubled,
-        swapped,
-        records[..last].to_vec(),
-        records[1..].to_vec(),
-    ] {
+    for odd in [missing, doubled, swapped, records[..last].to_vec(), records[1..].to_vec()] {
         assert!(verdict(&world, &odd).is_err());
     }
 }

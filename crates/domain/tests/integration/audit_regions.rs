@@ -13,18 +13,11 @@ use crate::compliance::{assert_line, expect};
 use crate::fixture::{TestCluster, name};
 
 fn configure(stores: Settings) -> Command {
-    Command::Checkpoint(checkpoint::Order::Configure {
-        retention_days: None,
-        every_ms: None,
-        stores,
-    })
+    Command::Checkpoint(checkpoint::Order::Configure { retention_days: None, every_ms: None, stores })
 }
 
 fn assign(world: &mut TestCluster, store: &str) -> Result<(), Refusal> {
-    let settings = Settings {
-        regional_store: Some(name(store)),
-        ..Settings::default()
-    };
+    let settings = Settings { regional_store: Some(name(store)), ..Settings::default() };
     world.say(configure(settings)).outcome.map(drop)
 }
 
@@ -51,14 +44,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         accept_problems: true,
     };
     vec![
-        (
-            "AuditStore.regional",
-            Command::AuditStore(Order::UseRegional(used("vn"))),
-        ),
-        (
-            "AuditStore.verified",
-            verified(&["a segment is missing"], Some("a store is down")),
-        ),
+        ("AuditStore.regional", Command::AuditStore(Order::UseRegional(used("vn")))),
+        ("AuditStore.verified", verified(&["a segment is missing"], Some("a store is down"))),
         ("Checkpoint.Configure.stores", configure(settings)),
     ]
 }
@@ -71,12 +58,7 @@ fn a_regions_records_wait_for_its_own_store_and_residency_counts_where_they_went
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     world.say(Command::AuditStore(Order::Use(used("eu"))));
-    expect(
-        &world,
-        "residency",
-        Outcome::Failed,
-        "audit store eu is in region eu",
-    );
+    expect(&world, "residency", Outcome::Failed, "audit store eu is in region eu");
 
     world.now += HOUR;
     assert_refused(assign(&mut world, "us"), "there is no store us");
@@ -85,45 +67,24 @@ fn a_regions_records_wait_for_its_own_store_and_residency_counts_where_they_went
     let chosen = |world: &TestCluster, region| {
         regional::choose(&world.state, &name(region)).map(|own| own.map(|store| store.name.clone()))
     };
-    assert_eq!(
-        [chosen(&world, "vn"), chosen(&world, "eu")],
-        [Ok(Some(name("vn"))), Ok(None)]
-    );
-    assert_eq!(
-        regional::holding(&world.state, Some(&name("vn"))),
-        [&used("vn"), &used("eu")]
-    );
+    assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
+    assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
     // Its earlier records stay in the fleet's store until they expire.
     expect(&world, "residency", Outcome::Failed, "audit store eu");
     world.now += 2_193 * DAY;
-    expect(
-        &world,
-        "residency",
-        Outcome::Passed,
-        "on every registry node and in store eu in region eu",
-    );
+    expect(&world, "residency", Outcome::Passed, "on every registry node and in store eu in region eu");
     world.hold(1, true);
     expect(&world, "residency", Outcome::Failed, "audit store eu");
 
-    let remove = |force| {
-        backup::Command::RemoveStore(store::Remove {
-            name: name("vn"),
-            force,
-        })
-    };
+    let remove = |force| backup::Command::RemoveStore(store::Remove { name: name("vn"), force });
     assert_refused(world.backup(remove(false)), "audit store of region vn");
     world.backup(remove(true)).unwrap();
     assert!(chosen(&world, "vn").unwrap_err().contains("was removed"));
     // The same folder in another region does not take its place.
-    world
-        .backup(backup::Command::AddStore(folder_store("vn", "eu")))
-        .unwrap();
+    world.backup(backup::Command::AddStore(folder_store("vn", "eu"))).unwrap();
     assert!(chosen(&world, "vn").is_err());
-    world.say(configure(Settings {
-        clear_region: Some(name("vn")),
-        ..Settings::default()
-    }));
+    world.say(configure(Settings { clear_region: Some(name("vn")), ..Settings::default() }));
     assert_eq!(chosen(&world, "vn"), Ok(None));
 }
 
@@ -133,12 +94,7 @@ fn a_loss_raises_an_alert_until_it_is_repaired_or_accepted() {
     let is_due =
         |world: &TestCluster, later: u64| verification::is_due(&world.state, Stamp(world.now + later));
     let check = |world: &TestCluster, line, outcome, evidence| {
-        assert_line(
-            &compliance::fleet(&world.state, None, Stamp(world.now)),
-            line,
-            outcome,
-            evidence,
-        );
+        assert_line(&compliance::fleet(&world.state, None, Stamp(world.now)), line, outcome, evidence);
     };
     let alerts = |world: &TestCluster| {
         [Kind::AuditStoreDamaged, Kind::AuditStoreNotVerified].map(|kind| !world.alerting(kind).is_empty())
@@ -154,22 +110,12 @@ fn a_loss_raises_an_alert_until_it_is_repaired_or_accepted() {
     });
     assign(&mut world, "vn").unwrap();
     assert!(is_due(&world, DAY) && !is_due(&world, HOUR));
-    check(
-        &world,
-        "audit_verification",
-        Outcome::NotChecked,
-        "not been verified",
-    );
+    check(&world, "audit_verification", Outcome::NotChecked, "not been verified");
     check(&world, "audit_object_lock", Outcome::NotChecked, "store vn");
     world.now += 2 * DAY;
     assert_eq!(alerts(&world), [false, true]);
 
-    let accept = || {
-        configure(Settings {
-            accept_problems: true,
-            ..Settings::default()
-        })
-    };
+    let accept = || configure(Settings { accept_problems: true, ..Settings::default() });
     for (command, expected, outcome) in [
         (verified(&[], None), [false, false], Outcome::Passed),
         (verified(&["a"], None), [true, false], Outcome::Failed),
@@ -187,10 +133,5 @@ fn a_loss_raises_an_alert_until_it_is_repaired_or_accepted() {
         assert_eq!(is_due(&world, HOUR), expected != [false, false], "{command:?}");
         check(&world, "audit_verification", outcome, "");
     }
-    check(
-        &world,
-        "audit_object_lock",
-        Outcome::Failed,
-        "store vn of region vn has no Object Lock",
-    );
+    check(&world, "audit_object_lock", Outcome::Failed, "store vn of region vn has no Object Lock");
 }

@@ -13,12 +13,7 @@ use crate::backups::fixture::{add_store, cluster, tenant};
 use crate::fixture::{TestCluster, name};
 
 fn heads(entry: u64) -> Command {
-    let head = MemberHead {
-        entry,
-        chain_id: "c".repeat(32),
-        sequence: entry,
-        hash: [7; 32],
-    };
+    let head = MemberHead { entry, chain_id: "c".repeat(32), sequence: entry, hash: [7; 32] };
     Command::AuditStore(Order::Heads([(name("vn-1"), head)].into_iter().collect()))
 }
 
@@ -68,10 +63,7 @@ fn heads_and_positions_only_advance() {
     world.say(forwarded(2, 6));
     let known = &world.state.audit_store;
     assert_eq!(known.members[&name("vn-1")].entry, 6);
-    assert_eq!(
-        (known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]),
-        (3, 6)
-    );
+    assert_eq!((known.forwarded.revision.0, known.forwarded.entries[&name("vn-1")]), (3, 6));
 }
 
 #[test]
@@ -85,10 +77,7 @@ fn the_store_is_the_named_one_then_the_one_in_use_then_the_oldest() {
     assert_eq!(chosen(&world, "").unwrap(), "vn");
     assert!(chosen(&world, "us").unwrap_err().contains("audit.store"));
     world.say(use_store("eu"));
-    assert_eq!(
-        [chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()],
-        ["eu", "vn"]
-    );
+    assert_eq!([chosen(&world, "").unwrap(), chosen(&world, "vn").unwrap()], ["eu", "vn"]);
 }
 
 #[test]
@@ -106,9 +95,7 @@ fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
     world.start_undelete(1, 50).unwrap();
     let origin = |number| {
         let mut records = world.applied.iter().filter_map(|applied| applied.record.as_ref());
-        let first = records
-            .find(|record| record.shard == tenant(number).as_str())
-            .unwrap();
+        let first = records.find(|record| record.shard == tenant(number).as_str()).unwrap();
         tenants::origin(&audit::decode(&first.canonical).unwrap())
     };
     assert_eq!(origin(1), Some(Origin::Named("cho-ray".into())));
@@ -127,51 +114,27 @@ fn each_fault_has_its_alert_and_its_caveat() {
     let raised = |world: &TestCluster, reports: &Reports, agents: &[&str]| {
         let mut found = AlertEvaluation::default();
         alerts::evaluate(&mut found, &world.state, reports, &world.liveness_of(agents), now);
-        found
-            .wrong
-            .values()
-            .map(|alert| alert.kind.name())
-            .collect::<Vec<_>>()
-            .join(" ")
+        found.wrong.values().map(|alert| alert.kind.name()).collect::<Vec<_>>().join(" ")
     };
     let with = |change: &dyn Fn(&mut Report)| {
-        let mut report = Report {
-            received: now,
-            ..Report::default()
-        };
+        let mut report = Report { received: now, ..Report::default() };
         change(&mut report);
-        Reports {
-            members: [(name("vn-1"), report)].into(),
-            forwarding: Some(Ok(())),
-        }
+        Reports { members: [(name("vn-1"), report)].into(), forwarding: Some(Ok(())) }
     };
-    let stalled = Reports {
-        forwarding: Some(Err("refused".into())),
-        ..with(&|_| ())
-    };
+    let stalled = Reports { forwarding: Some(Err("refused".into())), ..with(&|_| ()) };
     for (reports, expected) in [
         (with(&|_| ()), ""),
         (with(&|r| r.tampering.push("off".into())), "AuditLoggingChanged"),
         (with(&|r| r.gaps.push("lost".into())), "AuditLogGap"),
         (with(&|r| r.stalled_since = Some(now)), ""),
-        (
-            with(&|r| r.emergency_access = Some("os:ann".into())),
-            "EmergencyAccess",
-        ),
-        (
-            with(&|r| r.stalled_since = Some(Stamp(0))),
-            "AuditRecordsNotStored",
-        ),
+        (with(&|r| r.emergency_access = Some("os:ann".into())), "EmergencyAccess"),
+        (with(&|r| r.stalled_since = Some(Stamp(0))), "AuditRecordsNotStored"),
         (with(&|r| r.received = Stamp(0)), "AuditLogSilent"),
         (stalled, "AuditForwardingStalled"),
     ] {
         assert_eq!(raised(&world, &reports, &["vn-1"]), expected);
     }
-    assert_eq!(
-        raised(&world, &Reports::default(), &[]),
-        "",
-        "AgentSilent covers it"
-    );
+    assert_eq!(raised(&world, &Reports::default(), &[]), "", "AgentSilent covers it");
     world.say(broken());
     assert_eq!(raised(&world, &with(&|_| ()), &["vn-1"]), "AuditLogGap");
 
@@ -230,10 +193,7 @@ fn filters_match_whole_names_and_first_words() {
         let matches = Filter::new(person, action, text).matches(&event(1));
         assert_eq!(matches, expected, "{person}, {action}, {text}");
     }
-    assert_eq!(
-        (event(1).by(), event(1).details().as_str()),
-        ("person/ann", "DROP TABLE Patient")
-    );
+    assert_eq!((event(1).by(), event(1).details().as_str()), ("person/ann", "DROP TABLE Patient"));
 }
 
 #[test]
@@ -244,12 +204,7 @@ fn pages_show_each_event_once_wherever_a_source_stops() {
             let mut hits = Hits::new(Filter::default(), Stamp(3), key.clone(), size);
             // Two sources, which overlap.
             for step in [2, 1] {
-                let all = (0..20)
-                    .step_by(step)
-                    .collect::<Vec<u64>>()
-                    .into_iter()
-                    .rev()
-                    .map(event);
+                let all = (0..20).step_by(step).collect::<Vec<u64>>().into_iter().rev().map(event);
                 for (read, event) in all.filter(|event| event.key() < key).enumerate() {
                     let at = event.key();
                     hits.offer(event);

@@ -8,10 +8,7 @@ use reeve_domain::{Actor, Command, Refusal, Revision, Stamp};
 use crate::backups::fixture::assert_refused;
 use crate::fixture::{TestCluster, sealed};
 
-const GATE: Gate = Gate {
-    settle_ms: 60_000,
-    force: false,
-};
+const GATE: Gate = Gate { settle_ms: 60_000, force: false };
 const FORCE: Gate = Gate { force: true, ..GATE };
 
 fn start() -> Order {
@@ -50,17 +47,11 @@ fn send(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
 }
 
 fn behind(world: &TestCluster) -> Vec<String> {
-    ca::behind(&world.state, Stamp(world.now))
-        .iter()
-        .map(ToString::to_string)
-        .collect()
+    ca::behind(&world.state, Stamp(world.now)).iter().map(ToString::to_string).collect()
 }
 
 fn confirm(world: &mut TestCluster, id: &str, stage: Revision) {
-    let applied = world.say_as(
-        Actor::Principal(id.to_owned()),
-        Command::Ca(Order::Confirm(stage)),
-    );
+    let applied = world.say_as(Actor::Principal(id.to_owned()), Command::Ca(Order::Confirm(stage)));
     applied.outcome.unwrap();
 }
 
@@ -73,10 +64,7 @@ fn catch_up(world: &mut TestCluster) {
 
 /// The trusted roots, and the issuing CA.
 fn trust(world: &TestCluster) -> (&str, &str) {
-    (
-        &world.state.cluster.root_ca_pem,
-        &world.state.cluster.issuing_chain_pem,
-    )
+    (&world.state.cluster.root_ca_pem, &world.state.cluster.issuing_chain_pem)
 }
 
 #[test]
@@ -102,10 +90,7 @@ fn each_step_waits_for_everyone_that_it_would_cut_off() {
     let trusting = world.state.ca.roots_changed;
     catch_up(&mut world);
     assert_refused(send(&mut world, Order::Switch(GATE)), "retry in");
-    world
-        .mint("00000000beef", Role::Service, "lab", None)
-        .outcome
-        .unwrap();
+    world.mint("00000000beef", Role::Service, "lab", None).outcome.unwrap();
     assert_refused(send(&mut world, Order::Switch(GATE)), "join token for lab");
     world.now += 600_001;
     send(&mut world, Order::Switch(GATE)).unwrap();
@@ -116,10 +101,7 @@ fn each_step_waits_for_everyone_that_it_would_cut_off() {
     // A confirmation of the stage before does not count, and neither does a principal without a valid certificate.
     let (vn, eu) = ("spiffe://hospital/agent/vn-1", "spiffe://hospital/agent/eu-1");
     confirm(&mut world, vn, trusting);
-    let expired = Validity {
-        issued: Stamp(0),
-        expires: Stamp(1),
-    };
+    let expired = Validity { issued: Stamp(0), expires: Stamp(1) };
     world.state.certificates.insert(eu.to_owned(), expired);
     assert!(behind(&world).contains(&vn.to_owned()) && !behind(&world).contains(&eu.to_owned()));
     assert_refused(send(&mut world, Order::Finish(GATE)), vn);
@@ -128,10 +110,7 @@ fn each_step_waits_for_everyone_that_it_would_cut_off() {
     send(&mut world, Order::Finish(GATE)).unwrap();
     assert_eq!(trust(&world), ("+new", "new chain"));
     let ca = &world.state.ca;
-    assert_eq!(
-        (&ca.root_key, ca.retired_roots_pem.as_str()),
-        (&Some(sealed("new root")), "root")
-    );
+    assert_eq!((&ca.root_key, ca.retired_roots_pem.as_str()), (&Some(sealed("new root")), "root"));
     assert!(behind(&world).is_empty());
     assert_refused(send(&mut world, Order::Revert(FORCE)), "no rotation");
 }
@@ -142,10 +121,7 @@ fn a_revert_restores_the_old_ca_at_once_and_drops_the_new_root_last() {
     let before = world.state.cluster.clone();
     send(&mut world, start()).unwrap();
     send(&mut world, Order::Revert(GATE)).unwrap();
-    assert_eq!(
-        (&world.state.cluster, world.state.ca.retired_roots_pem.as_str()),
-        (&before, "")
-    );
+    assert_eq!((&world.state.cluster, world.state.ca.retired_roots_pem.as_str()), (&before, ""));
 
     send(&mut world, start()).unwrap();
     for _ in 0..2 {

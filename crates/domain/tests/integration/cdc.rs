@@ -26,11 +26,7 @@ fn spec(number: u64, source: Source) -> Spec {
     Spec {
         id: id(number),
         source,
-        sink: Sink {
-            url: "http://localhost:9".to_owned(),
-            host: "localhost".to_owned(),
-            region: name("vn"),
-        },
+        sink: Sink { url: "http://localhost:9".to_owned(), host: "localhost".to_owned(), region: name("vn") },
         tables: Vec::new(),
         mask: None,
         secrets: sealed(&cdc::secrets_place(&id(number))),
@@ -52,29 +48,18 @@ pub fn create(spec: Spec) -> Command {
 }
 
 pub fn manage(stream: &StreamId, of: Option<u64>, action: Action) -> Command {
-    Command::Cdc(Order::Manage(Manage {
-        stream: stream.clone(),
-        tenant: of.map(tenant),
-        action,
-    }))
+    Command::Cdc(Order::Manage(Manage { stream: stream.clone(), tenant: of.map(tenant), action }))
 }
 
 pub fn news(stream: &StreamId, generation: u64, news: News) -> Command {
     Command::Cdc(Order::Report(Report {
         agent: name("vn-1"),
-        updates: vec![Update {
-            stream: stream.clone(),
-            generation,
-            news,
-        }],
+        updates: vec![Update { stream: stream.clone(), generation, news }],
     }))
 }
 
 pub fn at(lsn: u64, epoch: u64) -> Position {
-    Position {
-        lsn,
-        epoch: Epoch(epoch),
-    }
+    Position { lsn, epoch: Epoch(epoch) }
 }
 
 pub fn allow_loopback(is_allowed: bool) -> Command {
@@ -108,11 +93,7 @@ fn upgrade_agents(world: &mut TestCluster) {
 
 /// Every agent lists these too.
 pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
-    let members = world
-        .state
-        .groups
-        .values()
-        .flat_map(|group| group.members.clone());
+    let members = world.state.groups.values().flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
         member.facts.steps.extend(steps.iter().map(ToString::to_string));
         let (agent, facts) = (member.name, member.facts);
@@ -136,9 +117,7 @@ pub fn done(world: &mut TestCluster, command: Command) {
 
 pub fn streams_of(world: &TestCluster, number: u64) -> Vec<Stream> {
     let all = world.state.cdc.streams.values();
-    all.filter(|stream| stream.tenant == tenant(number))
-        .cloned()
-        .collect()
+    all.filter(|stream| stream.tenant == tenant(number)).cloned().collect()
 }
 
 pub fn seen(phase: Phase) -> Observed {
@@ -165,10 +144,7 @@ pub fn seen(phase: Phase) -> Observed {
 /// The phase and detail of a tenant's stream, and whether its agent gets it.
 pub fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (Phase, String, bool) {
     let views = status::views(&world.state, None);
-    let view = views
-        .iter()
-        .find(|view| view.tenant.id == tenant(number))
-        .unwrap();
+    let view = views.iter().find(|view| view.tenant.id == tenant(number)).unwrap();
     let observations = Observations::from([(view.stream.id.clone(), report)]);
     let status = view.status(&observations, Stamp(now));
     (status.phase, status.detail, view.is_ordered())
@@ -177,19 +153,12 @@ pub fn shown(world: &TestCluster, number: u64, report: Observed, now: u64) -> (P
 #[track_caller]
 pub fn assert_held(world: &TestCluster, number: u64, phase: Phase, text: &str, is_ordered: bool) {
     let found = shown(world, number, seen(Phase::Streaming), 0);
-    assert!(
-        found.0 == phase && found.1.contains(text) && found.2 == is_ordered,
-        "{found:?}"
-    );
+    assert!(found.0 == phase && found.1.contains(text) && found.2 == is_ordered, "{found:?}");
 }
 
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let masked = Spec {
-        tables: vec!["public.visit".to_owned()],
-        mask: Some(vec![1, 2]),
-        ..of_channel(2)
-    };
+    let masked = Spec { tables: vec!["public.visit".to_owned()], mask: Some(vec![1, 2]), ..of_channel(2) };
     let of_own = |action| manage(&id(1), Some(1), action);
     let mut all = vec![
         ("Cdc", create(own(1))),
@@ -214,18 +183,13 @@ pub fn add_to_log(world: &mut TestCluster) {
     let tenants: Vec<_> = world.state.tenants.values().cloned().collect();
     for (number, tenant) in (10..).step_by(2).zip(tenants) {
         let agent = world.state.groups[&tenant.placement.group].primary.clone();
-        for (number, news) in [
-            (number, News::Position(at(7, 1))),
-            (number + 1, News::Refused("why".to_owned())),
-        ] {
+        for (number, news) in
+            [(number, News::Position(at(7, 1))), (number + 1, News::Refused("why".to_owned()))]
+        {
             let mut spec = spec(number, Source::Tenant(tenant.id.clone()));
             spec.sink.region = tenant.regions[0].clone();
             world.say(create(spec));
-            let updates = vec![Update {
-                stream: id(number),
-                generation: 1,
-                news,
-            }];
+            let updates = vec![Update { stream: id(number), generation: 1, news }];
             let agent = agent.clone();
             world.say(Command::Cdc(Order::Report(Report { agent, updates })));
         }
@@ -244,10 +208,7 @@ fn a_stream_needs_an_allowed_host_and_region_new_agents_and_room() {
     done(&mut old, allow_loopback(true));
     assert_refused(old.say(create(own(1))).outcome, "upgrade agent vn-1");
     upgrade_agents(&mut old);
-    assert_refused(
-        old.say(create(of_channel(1))).outcome,
-        "charite does not allow its data in region vn",
-    );
+    assert_refused(old.say(create(of_channel(1))).outcome, "charite does not allow its data in region vn");
 
     let mut world = world();
     let in_region = |region: &str| {
@@ -256,13 +217,7 @@ fn a_stream_needs_an_allowed_host_and_region_new_agents_and_room() {
         spec
     };
     let (tenant_2, etag) = (tenant(2), String::new());
-    done(
-        &mut world,
-        Command::SuspendTenant {
-            tenant: tenant_2,
-            etag,
-        },
-    );
+    done(&mut world, Command::SuspendTenant { tenant: tenant_2, etag });
     for (spec, why) in [
         (in_region("eu"), "does not allow its data in region eu"),
         (in_region("us"), "no region us"),
@@ -303,22 +258,12 @@ fn a_sink_counts_after_its_stream_and_its_tenant_are_gone() {
     done(&mut world, create(other));
     done(&mut world, manage(&id(1), None, Action::Delete));
     let checked = crate::compliance::report(&world, true, &Default::default(), &family(&world, 1));
-    let sinks = checked
-        .locations
-        .iter()
-        .filter(|place| place.kind.contains("sink"));
-    assert_eq!(
-        sinks.map(|place| place.kind).collect::<Vec<_>>(),
-        ["sink", "former sink"]
-    );
+    let sinks = checked.locations.iter().filter(|place| place.kind.contains("sink"));
+    assert_eq!(sinks.map(|place| place.kind).collect::<Vec<_>>(), ["sink", "former sink"]);
 
     crate::backups::erase::delete(&mut world, 1, true);
     let urls = |world: &TestCluster| -> Vec<String> {
-        family(world, 1)
-            .sinks
-            .into_iter()
-            .map(|(_, sink)| sink.url)
-            .collect()
+        family(world, 1).sinks.into_iter().map(|(_, sink)| sink.url).collect()
     };
     assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
     // Release 0.2 left only the audit record of a tenant's own stream.
@@ -357,11 +302,7 @@ fn a_refused_stream_leaves_only_its_reason_and_raises_no_wal_level() {
     done(&mut world, news(&first, 1, News::Accepted));
     done(&mut world, news(&second, 1, News::Refused("no table".to_owned())));
     assert!(has(&world, true));
-    assert_eq!(
-        world.state.cdc.streams.len(),
-        3,
-        "a running stream is not removed"
-    );
+    assert_eq!(world.state.cdc.streams.len(), 3, "a running stream is not removed");
 }
 
 #[test]
@@ -369,14 +310,8 @@ fn little_of_a_report_is_committed_and_only_the_primarys() {
     let mut world = world();
     done(&mut world, create(own(1)));
     let start = world.now;
-    let moved = |position| Observed {
-        position: Some(position),
-        ..seen(Phase::Streaming)
-    };
-    let gap = || Observed {
-        gap: "lost".to_owned(),
-        ..seen(Phase::Failing)
-    };
+    let moved = |position| Observed { position: Some(position), ..seen(Phase::Streaming) };
+    let gap = || Observed { gap: "lost".to_owned(), ..seen(Phase::Failing) };
     for (agent, report, after_ms, is_committed) in [
         ("vn-1", seen(Phase::Failing), 0, false),
         ("eu-1", seen(Phase::Snapshot), 0, false),
@@ -400,17 +335,9 @@ fn little_of_a_report_is_committed_and_only_the_primarys() {
             assert!(world.say(Command::Cdc(Order::Report(planned))).record.is_some());
         }
     }
-    assert!(
-        world
-            .say(news(&id(1), 1, News::Position(at(99, 2))))
-            .record
-            .is_none()
-    );
+    assert!(world.say(news(&id(1), 1, News::Position(at(99, 2)))).record.is_none());
     let stream = streams_of(&world, 1).remove(0);
-    assert_eq!(
-        (stream.generation, stream.gap.as_str(), stream.position),
-        (2, "lost", None)
-    );
+    assert_eq!((stream.generation, stream.gap.as_str(), stream.position), (2, "lost", None));
 }
 
 #[test]
@@ -418,22 +345,11 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
     let mut world = world();
     done(&mut world, create(of_channel(1)));
     let [first, third] = [1, 3].map(|number| streams_of(&world, number).remove(0).id);
-    let suspend = Command::SuspendTenant {
-        tenant: tenant(1),
-        etag: String::new(),
-    };
-    let resume = Command::ResumeTenant {
-        tenant: tenant(1),
-        etag: String::new(),
-    };
+    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
+    let resume = Command::ResumeTenant { tenant: tenant(1), etag: String::new() };
     let group = || name("vn-1");
     for (change, undo, phase, text) in [
-        (
-            allow_loopback(false),
-            allow_loopback(true),
-            Phase::Stopped,
-            "not an allowed host",
-        ),
+        (allow_loopback(false), allow_loopback(true), Phase::Stopped, "not an allowed host"),
         (suspend, resume, Phase::Paused, "suspended"),
         (
             Command::FenceGroup { group: group() },
@@ -470,25 +386,11 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
     done(&mut world, manage(&id(1), None, Action::Pause));
     let mut evaluation = AlertEvaluation::default();
     status::alerts(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
-    assert!(
-        evaluation.wrong.is_empty(),
-        "a pause ends the alert of a stopped stream"
-    );
+    assert!(evaluation.wrong.is_empty(), "a pause ends the alert of a stopped stream");
     assert!(world.say(manage(&id(1), None, Action::Pause)).record.is_none());
-    assert_refused(
-        world.say(manage(&third, Some(3), Action::Resume)).outcome,
-        "resume that",
-    );
-    assert_refused(
-        world.say(manage(&third, Some(3), Action::Delete)).outcome,
-        "pause it",
-    );
-    for (stream, of) in [
-        (&third, Some(1)),
-        (&third, None),
-        (&id(1), Some(1)),
-        (&id(9), None),
-    ] {
+    assert_refused(world.say(manage(&third, Some(3), Action::Resume)).outcome, "resume that");
+    assert_refused(world.say(manage(&third, Some(3), Action::Delete)).outcome, "pause it");
+    for (stream, of) in [(&third, Some(1)), (&third, None), (&id(1), Some(1)), (&id(9), None)] {
         let refused = world.say(manage(stream, of, Action::Pause)).outcome;
         assert_eq!(refused, Err(Refusal::StreamNotFound(stream.to_string())));
     }
@@ -511,37 +413,17 @@ fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
     for (report, now, phase, alert) in [
         (with(|_| {}), 15_000, Phase::Streaming, None),
         (with(|_| {}), 15_001, Phase::Unknown, down),
-        (
-            with(|report| report.agent = name("vn-2")),
-            0,
-            Phase::Unknown,
-            down,
-        ),
+        (with(|report| report.agent = name("vn-2")), 0, Phase::Unknown, down),
         (with(|report| report.generation = 0), 0, Phase::Pending, down),
-        (
-            with(|report| report.lag_seconds = 300),
-            0,
-            Phase::Streaming,
-            lagging,
-        ),
-        (
-            with(|report| report.lag_bytes = 1 << 30),
-            0,
-            Phase::Streaming,
-            lagging,
-        ),
+        (with(|report| report.lag_seconds = 300), 0, Phase::Streaming, lagging),
+        (with(|report| report.lag_bytes = 1 << 30), 0, Phase::Streaming, lagging),
         (seen(Phase::Paused), 0, Phase::Pending, down),
         (seen(Phase::Failing), 0, Phase::Failing, down),
         (seen(Phase::AwaitingRestart), 0, Phase::AwaitingRestart, down),
     ] {
         assert_eq!(shown(&world, 1, report.clone(), now).0, phase, "{report:?}");
         let mut evaluation = AlertEvaluation::default();
-        status::alerts(
-            &mut evaluation,
-            &world.state,
-            &[(id(1), report)].into(),
-            Stamp(now),
-        );
+        status::alerts(&mut evaluation, &world.state, &[(id(1), report)].into(), Stamp(now));
         let raised: Vec<Kind> = evaluation.wrong.values().map(|alert| alert.kind).collect();
         assert_eq!(raised, Vec::from_iter(alert), "{phase:?}");
     }
@@ -586,9 +468,7 @@ fn a_restore_and_a_move_begin_a_generation_and_a_deletion_ends_the_stream() {
     done(&mut world, manage(&id(1), Some(1), Action::Resnapshot));
     assert_eq!(generation(&world), "4: a new snapshot was requested");
     let tenant_1 = tenant(1);
-    let sinks: Vec<_> = cdc::sinks_of(&world.state, &tenant_1)
-        .map(|(_, sink)| sink.clone())
-        .collect();
+    let sinks: Vec<_> = cdc::sinks_of(&world.state, &tenant_1).map(|(_, sink)| sink.clone()).collect();
     assert_eq!(sinks, [own(1).sink]);
 
     let operation = world.start_delete(1, true).unwrap();
@@ -664,36 +544,16 @@ fn a_standby_that_is_not_ready_is_named_with_the_remedy() {
         ("18.1", None, true, true, None),
         ("18.1", None, true, false, Some("has not copied")),
         ("18.1", None, false, false, Some("upgrade it")),
-        (
-            "18.1",
-            Some(("hot_standby_feedback", "off")),
-            true,
-            false,
-            Some("config unset"),
-        ),
-        (
-            "16.4",
-            Some(("wal_level", "replica")),
-            true,
-            false,
-            Some("group restart vn-1"),
-        ),
+        ("18.1", Some(("hot_standby_feedback", "off")), true, false, Some("config unset")),
+        ("16.4", Some(("wal_level", "replica")), true, false, Some("group restart vn-1")),
         ("16.4", Some(("wal_level", "logical")), true, false, None),
-        (
-            "16.4",
-            Some(("max_replication_slots", "10")),
-            true,
-            false,
-            Some("slots = 10"),
-        ),
+        ("16.4", Some(("max_replication_slots", "10")), true, false, Some("slots = 10")),
     ] {
         let mut group = world.state.groups[&name("vn-1")].clone();
         group.members.truncate(2);
         group.members[0].facts.postgres_version = version.to_owned();
         let facts = &mut group.members[1].facts;
-        facts
-            .steps
-            .extend(is_current.then(|| cdc::EDIT_CAPABILITY.to_owned()));
+        facts.steps.extend(is_current.then(|| cdc::EDIT_CAPABILITY.to_owned()));
         let pending = |(name, running): (&str, &str)| {
             let status = SettingStatus {
                 state: SettingState::PendingRestart,
@@ -702,12 +562,7 @@ fn a_standby_that_is_not_ready_is_named_with_the_remedy() {
             };
             (name.to_owned(), status)
         };
-        facts
-            .config
-            .as_mut()
-            .unwrap()
-            .settings
-            .extend(setting.map(pending));
+        facts.config.as_mut().unwrap().settings.extend(setting.map(pending));
         let slots = has_slot.then(|| slot.clone()).into_iter().collect();
         let found = cdc::readiness::warnings(&group, &world.state.cdc.streams[&id(1)], |_| Some(&slots));
         assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");

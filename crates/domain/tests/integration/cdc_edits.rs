@@ -67,20 +67,10 @@ fn report(world: &mut TestCluster, stream: &StreamId, fill: impl FnOnce(&mut Obs
         None => (&state.cdc.ended[stream].group, state.cdc.ended[stream].generation),
     };
     let agent = state.groups[group].primary.clone();
-    let mut observed = Observed {
-        generation,
-        ..seen(Phase::Streaming)
-    };
+    let mut observed = Observed { generation, ..seen(Phase::Streaming) };
     fill(&mut observed);
-    let planned = report::plan(
-        state,
-        &agent,
-        &[(stream.clone(), observed)].into(),
-        Stamp(world.now),
-    );
-    planned
-        .map(|planned| done(world, Command::Cdc(Order::Report(planned))))
-        .is_some()
+    let planned = report::plan(state, &agent, &[(stream.clone(), observed)].into(), Stamp(world.now));
+    planned.map(|planned| done(world, Command::Cdc(Order::Report(planned)))).is_some()
 }
 
 fn check(world: &mut TestCluster, stream: &StreamId, proposal: u64, error: &str) -> bool {
@@ -92,31 +82,16 @@ fn check(world: &mut TestCluster, stream: &StreamId, proposal: u64, error: &str)
 /// The tables of each earlier rule set that a tenant's agent gets.
 fn earlier(world: &TestCluster, number: u64) -> Vec<String> {
     let stream = streams_of(world, number).remove(0);
-    edits(world)
-        .earlier_of(&stream)
-        .map(|old| old.tables.join(" "))
-        .collect()
+    edits(world).earlier_of(&stream).map(|old| old.tables.join(" ")).collect()
 }
 
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let spec = Spec {
-        credentials: vec!["bearer_token".to_owned()],
-        ..own(3)
-    };
-    let edited = Spec {
-        tables: vec!["public.visit".to_owned()],
-        former_secret_until: Some(Stamp(9)),
-        ..spec.clone()
-    };
-    let edit = Box::new(Edit {
-        spec: edited,
-        base: 0,
-    });
-    let checked = News::Checked {
-        proposal: 5,
-        error: "why".to_owned(),
-    };
+    let spec = Spec { credentials: vec!["bearer_token".to_owned()], ..own(3) };
+    let edited =
+        Spec { tables: vec!["public.visit".to_owned()], former_secret_until: Some(Stamp(9)), ..spec.clone() };
+    let edit = Box::new(Edit { spec: edited, base: 0 });
+    let checked = News::Checked { proposal: 5, error: "why".to_owned() };
     vec![
         ("Cdc.credentials", create(spec)),
         ("Cdc.edit", Command::Cdc(Order::Edit(edit))),
@@ -141,16 +116,10 @@ fn an_edit_of_tables_takes_effect_as_a_whole_after_its_check() {
     let refused = propose(&mut world, both);
     hashes.push(hash(&world));
     assert_eq!((spec_of(&world), edits(&world).pending()), (&own(1), refused));
-    assert!(
-        !check(&mut world, &id(1), refused - 1, ""),
-        "that is another edit"
-    );
+    assert!(!check(&mut world, &id(1), refused - 1, ""), "that is another edit");
     check(&mut world, &id(1), refused, "no table visit");
     assert_eq!((spec_of(&world), edits(&world).pending()), (&own(1), 0));
-    assert_eq!(
-        edits(&world).refused,
-        Some((refused, "no table visit".to_owned()))
-    );
+    assert_eq!(edits(&world).refused, Some((refused, "no table visit".to_owned())));
     assert_eq!(hash(&world), hashes[0]);
 
     done(&mut world, manage(&id(1), Some(1), Action::Pause));
@@ -161,10 +130,7 @@ fn an_edit_of_tables_takes_effect_as_a_whole_after_its_check() {
     hashes.push(hash(&world));
     assert_refused(world.say(stale).outcome, "edited meanwhile");
     assert_eq!(spec_of(&world).sink.url, "http://localhost:10");
-    assert_eq!(
-        (edits(&world).in_force, earlier(&world, 1)),
-        (number, vec![String::new()])
-    );
+    assert_eq!((edits(&world).in_force, earlier(&world, 1)), (number, vec![String::new()]));
 
     assert!(!report(&mut world, &id(1), |seen| seen.applied_edit = refused));
     report(&mut world, &id(1), |seen| {
@@ -219,13 +185,8 @@ fn earlier_rules_are_bounded_and_a_new_snapshot_frees_them() {
         let number = propose(&mut world, table(&format!("t{count}")));
         check(&mut world, &id(1), number, "");
     }
-    assert_refused(
-        world.say(edit(&world, table("more"))).outcome,
-        "reeve cdc resnapshot",
-    );
-    propose(&mut world, |spec| {
-        spec.sink.url = "http://localhost:10".to_owned()
-    });
+    assert_refused(world.say(edit(&world, table("more"))).outcome, "reeve cdc resnapshot");
+    propose(&mut world, |spec| spec.sink.url = "http://localhost:10".to_owned());
     done(&mut world, manage(&id(1), Some(1), Action::Resnapshot));
     assert!(edits(&world).earlier.is_empty());
 
@@ -264,9 +225,7 @@ fn an_edit_is_checked_like_a_creation_and_needs_new_agents() {
         ("http://localhost:9", "eu", "does not allow its data in region eu"),
         ("http://localhost:9", "us", "no region us"),
     ] {
-        let command = edit(&world, |spec| {
-            (spec.sink.url, spec.sink.region) = (url.to_owned(), name(region))
-        });
+        let command = edit(&world, |spec| (spec.sink.url, spec.sink.region) = (url.to_owned(), name(region)));
         assert_refused(world.say(command).outcome, why);
     }
     let of_another = edit(&world, |spec| spec.source = cdc::Source::Tenant(tenant(2)));
@@ -296,20 +255,13 @@ fn a_sink_that_ever_got_unmasked_rows_is_not_called_masked() {
     let mut spec = own(1);
     masked(true, 1)(&mut spec);
     let mut world = running(spec);
-    for (is_masked, port, error) in [
-        (false, 1, ""),
-        (true, 1, ""),
-        (false, 3, "refused"),
-        (true, 2, ""),
-    ] {
+    for (is_masked, port, error) in [(false, 1, ""), (true, 1, ""), (false, 3, "refused"), (true, 2, "")] {
         let number = propose(&mut world, masked(is_masked, port));
         check(&mut world, &id(1), number, error);
     }
     erase::delete(&mut world, 1, true);
     let sinks = family(&world, 1).sinks.into_iter();
-    let sinks: Vec<_> = sinks
-        .map(|(_, sink)| format!("{} {}", sink.url, sink.masked))
-        .collect();
+    let sinks: Vec<_> = sinks.map(|(_, sink)| format!("{} {}", sink.url, sink.masked)).collect();
     assert_eq!(sinks, ["http://localhost:1 false", "http://localhost:2 true"]);
 }
 
@@ -326,26 +278,12 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
         ended::ordered(&world.state, group, Stamp(world.now + after_ms)).count()
     };
     let mut world = deleted();
-    let kept = Vec::from_iter(
-        world
-            .state
-            .cdc
-            .ended
-            .iter()
-            .map(|(id, one)| (id, one.generation, one.reason)),
-    );
-    assert_eq!(
-        kept,
-        [(&id(1), 2, ended::Reason::TenantDeleted)],
-        "the other never ran"
-    );
+    let kept = Vec::from_iter(world.state.cdc.ended.iter().map(|(id, one)| (id, one.generation, one.reason)));
+    assert_eq!(kept, [(&id(1), 2, ended::Reason::TenantDeleted)], "the other never ran");
     assert_eq!((ordered(&world, 0), ordered(&world, ended::KEPT_MS)), (1, 0));
     done(&mut world, allow_loopback(false));
     assert_eq!(ordered(&world, 0), 0);
-    assert!(!report(&mut world, &id(1), |seen| (
-        seen.ended,
-        seen.generation
-    ) = (true, 1)));
+    assert!(!report(&mut world, &id(1), |seen| (seen.ended, seen.generation) = (true, 1)));
     assert!(!report(&mut world, &id(1), |_| {}));
     report(&mut world, &id(1), |seen| seen.ended = true);
     assert!(world.state.cdc.is_empty());
@@ -373,20 +311,12 @@ fn a_key_rotation_reaches_proposed_and_ended_secrets() {
     erase::delete(&mut world, 1, true);
     propose(&mut world, table("a"));
     let (mut state, revision) = (world.state.clone(), world.state.revision);
-    let reseal = |old: &Sealed| {
-        Sealed::new(Parts {
-            kid: "new",
-            ..old.parts()
-        })
-    };
+    let reseal = |old: &Sealed| Sealed::new(Parts { kid: "new", ..old.parts() });
     while {
         let order = rewrap::plan(&state, "new", None, reseal);
         rewrap::apply(&mut state, &order, revision)
     } {}
-    assert_eq!(
-        Vec::from_iter(envelopes::count(&state.cdc)),
-        [("new".to_owned(), 3)]
-    );
+    assert_eq!(Vec::from_iter(envelopes::count(&state.cdc)), [("new".to_owned(), 3)]);
 }
 
 #[test]
@@ -396,12 +326,7 @@ fn a_stream_that_waits_has_a_lag_and_an_alert() {
     for (phase, waits, resending, detail) in [
         (Phase::Snapshot, waiting, "", waiting),
         (Phase::Pending, waiting, "", waiting),
-        (
-            Phase::Streaming,
-            "",
-            "public.a (edit)",
-            "sending again: public.a (edit)",
-        ),
+        (Phase::Streaming, "", "public.a (edit)", "sending again: public.a (edit)"),
         (Phase::Snapshot, "", "", ""),
         (Phase::Failing, "", "", ""),
     ] {
@@ -411,20 +336,14 @@ fn a_stream_that_waits_has_a_lag_and_an_alert() {
             lag_seconds: 70,
             ..seen(phase)
         };
-        assert_eq!(
-            shown(&world, 1, report.clone(), 0),
-            (phase, detail.to_owned(), true)
-        );
+        assert_eq!(shown(&world, 1, report.clone(), 0), (phase, detail.to_owned(), true));
         let observations = Observations::from([(id(1), report)]);
         let status = status::views(&world.state, None)[0].status(&observations, Stamp(0));
         assert_eq!(status.with_lag().is_some(), !waits.is_empty());
         assert!(!status.is_partial());
         let mut found = AlertEvaluation::default();
         status::alerts(&mut found, &world.state, &observations, Stamp(0));
-        let raised = found
-            .wrong
-            .values()
-            .map(|alert| (alert.kind, alert.detail.contains("is waiting")));
+        let raised = found.wrong.values().map(|alert| (alert.kind, alert.detail.contains("is waiting")));
         let is_down = !waits.is_empty() || phase == Phase::Failing;
         let expected = is_down.then_some((Kind::StreamDown, !waits.is_empty()));
         assert_eq!(Vec::from_iter(raised), Vec::from_iter(expected), "{phase:?}");

@@ -9,18 +9,11 @@ use crate::backups::fixture::{DAY, HOUR, assert_refused, cluster, tenant};
 use crate::fixture::{TestCluster, name, sealed};
 
 fn configure(retention_days: Option<u32>, every_ms: Option<u64>) -> Order {
-    Order::Configure {
-        retention_days,
-        every_ms,
-        stores: Default::default(),
-    }
+    Order::Configure { retention_days, every_ms, stores: Default::default() }
 }
 
 fn key(byte: u8) -> Order {
-    Order::CreateKey(SigningKey {
-        public: [byte; 32],
-        seed: sealed(KEY_AAD),
-    })
+    Order::CreateKey(SigningKey { public: [byte; 32], seed: sealed(KEY_AAD) })
 }
 
 fn record(number: u64, at: u64, revision: Revision) -> Order {
@@ -46,9 +39,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Checkpoint.Record", record(1, 5_000, Revision(7))),
         ("Checkpoint.Fail", fail("the store is full")),
     ];
-    orders
-        .map(|(name, order)| (name, Command::Checkpoint(order)))
-        .into()
+    orders.map(|(name, order)| (name, Command::Checkpoint(order))).into()
 }
 
 /// Whether it made an audit record.
@@ -66,10 +57,7 @@ fn write(world: &mut TestCluster, number: u64) {
 fn after(world: &mut TestCluster, ms: u64) -> (bool, bool) {
     world.now += ms;
     let (state, now) = (&world.state, Stamp(world.now));
-    (
-        checkpoint::is_due(state, now),
-        checkpoint::overdue(state, now).is_some(),
-    )
+    (checkpoint::is_due(state, now), checkpoint::overdue(state, now).is_some())
 }
 
 #[test]
@@ -92,10 +80,7 @@ fn only_a_fleet_that_has_changed_gets_checkpoints() {
 
     world.state.cluster.version = 9;
     assert!(!after(&mut world, 0).0);
-    assert!(matches!(
-        send(&mut world, Order::Request),
-        Err(Refusal::ClusterVersionTooLow { .. })
-    ));
+    assert!(matches!(send(&mut world, Order::Request), Err(Refusal::ClusterVersionTooLow { .. })));
 }
 
 #[test]
@@ -120,12 +105,8 @@ fn a_request_stays_until_a_checkpoint_covers_it_and_a_failure_is_recorded_once()
 fn retention_is_six_years_unless_it_is_set() {
     let mut world = cluster();
     assert!(world.state.checkpoints.retention_ms() >= (6 * 365 + 2) * DAY);
-    for (days, every_ms) in [
-        (Some(0), None),
-        (Some(40_000), None),
-        (None, Some(999)),
-        (None, Some(DAY + 1)),
-    ] {
+    for (days, every_ms) in [(Some(0), None), (Some(40_000), None), (None, Some(999)), (None, Some(DAY + 1))]
+    {
         assert_refused(send(&mut world, configure(days, every_ms)), "must be from");
     }
     assert!(!send(&mut world, configure(None, Some(HOUR))).unwrap());
@@ -150,9 +131,7 @@ fn a_legal_hold_protects_a_tenants_records() {
     let mut world = cluster();
     for (hold, held) in [(true, vec![tenant(2)]), (false, Vec::new())] {
         let tenant = tenant(2);
-        world
-            .backup(backup::Command::SetHold(policy::Hold { tenant, hold }))
-            .unwrap();
+        world.backup(backup::Command::SetHold(policy::Hold { tenant, hold })).unwrap();
         assert_eq!(Vec::from_iter(checkpoint::held(&world.state)), held);
     }
 }

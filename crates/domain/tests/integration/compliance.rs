@@ -27,10 +27,7 @@ pub fn report<'a>(
 ) -> TenantReport<'a> {
     let now = Stamp(world.now);
     let mut liveness = world.liveness_of(if is_observed { &["vn-1"] } else { &[] });
-    liveness
-        .agents
-        .values_mut()
-        .for_each(|agent| agent.audited = Some(now));
+    liveness.agents.values_mut().for_each(|agent| agent.audited = Some(now));
     let measurements = DatabaseMeasurements {
         at: now,
         tried: Some(now),
@@ -40,9 +37,7 @@ pub fn report<'a>(
     let seen = Observed {
         liveness: &liveness,
         measurements: is_observed.then_some(&measurements),
-        limits: AgeLimits {
-            credential_ms: 90 * DAY,
-        },
+        limits: AgeLimits { credential_ms: 90 * DAY },
         access,
         family,
         now,
@@ -51,19 +46,13 @@ pub fn report<'a>(
 }
 
 fn unread() -> Family {
-    Family {
-        incomplete: Some("not read".to_owned()),
-        ..Family::default()
-    }
+    Family { incomplete: Some("not read".to_owned()), ..Family::default() }
 }
 
 #[track_caller]
 pub fn assert_line(checks: &[Check], name: &str, outcome: Outcome, evidence: &str) {
     let check = checks.iter().find(|check| check.name == name).unwrap();
-    assert!(
-        check.outcome == outcome && check.evidence.contains(evidence),
-        "{check:?}"
-    );
+    assert!(check.outcome == outcome && check.evidence.contains(evidence), "{check:?}");
 }
 
 #[track_caller]
@@ -76,13 +65,7 @@ pub fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str)
 fn what_no_agent_has_seen_is_not_checked_and_a_finding_fails() {
     let mut world = cluster();
     let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
-    for line in [
-        "tls",
-        "encryption_at_rest",
-        "isolation",
-        "restore_drill",
-        "residency",
-    ] {
+    for line in ["tls", "encryption_at_rest", "isolation", "restore_drill", "residency"] {
         assert_line(&silent, line, NotChecked, "");
     }
     expect(&world, "tls", Passed, "TLS only");
@@ -107,24 +90,14 @@ fn what_no_agent_has_seen_is_not_checked_and_a_finding_fails() {
 fn an_attestation_is_not_a_check() {
     let mut world = cluster();
     let detect = |world: &mut TestCluster, status| {
-        let folder = Folder {
-            status,
-            detail: "dm-0".into(),
-        };
+        let folder = Folder { status, detail: "dm-0".into() };
         world.report_member("vn-1", |facts| {
-            facts.encryption = Some(Report {
-                data: folder.clone(),
-                wal: folder.clone(),
-                scratch: folder,
-            });
+            facts.encryption = Some(Report { data: folder.clone(), wal: folder.clone(), scratch: folder });
         });
     };
     detect(&mut world, Status::NotEncrypted);
     expect(&world, "encryption_at_rest", Failed, "vn-1 is not encrypted");
-    world.say(Command::Encryption(Order::Attest {
-        member: name("vn-1"),
-        evidence: Some("vol-1".into()),
-    }));
+    world.say(Command::Encryption(Order::Attest { member: name("vn-1"), evidence: Some("vol-1".into()) }));
     expect(&world, "encryption_at_rest", NotChecked, "vol-1");
     detect(&mut world, Status::Encrypted);
     expect(&world, "encryption_at_rest", Passed, "dm-crypt");
@@ -159,10 +132,7 @@ fn backups_drills_passwords_and_keys_fail_with_age() {
     expect(&world, "restore_drill", Failed, "failed");
     world.back_up(1);
     expect(&world, "backup_age", Passed, "");
-    let never = policy::Update {
-        every_ms: Some(0),
-        ..policy::Update::default()
-    };
+    let never = policy::Update { every_ms: Some(0), ..policy::Update::default() };
     world.set_policy(never).unwrap();
     expect(&world, "backup_age", Failed, "no more are scheduled");
 }
@@ -193,14 +163,8 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
     assert_line(&listed.checks, "residency", Passed, "allowed regions");
     assert_eq!((listed.accesses.len(), listed.accesses[0].count), (1, 2));
     let authorized: Vec<_> = listed.authorized.iter().map(|one| one.id.as_str()).collect();
-    assert!(
-        authorized.contains(&"spiffe://hospital/agent/vn-1"),
-        "{authorized:?}"
-    );
-    assert!(
-        !authorized.contains(&"spiffe://hospital/agent/eu-1"),
-        "{authorized:?}"
-    );
+    assert!(authorized.contains(&"spiffe://hospital/agent/vn-1"), "{authorized:?}");
+    assert!(!authorized.contains(&"spiffe://hospital/agent/eu-1"), "{authorized:?}");
 
     record.action = "tenant.read_errors".into();
     log.add(&record);
@@ -208,20 +172,10 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
     record.action = "tenant.export".into();
     let mut exported = family(&world, 1);
     exported.add(&record);
-    assert_line(
-        &report(&world, true, &log, &exported).checks,
-        "residency",
-        NotChecked,
-        "copy was exported",
-    );
+    assert_line(&report(&world, true, &log, &exported).checks, "residency", NotChecked, "copy was exported");
     world.state.cluster.holders_since = Some(Stamp(world.now));
     log.incomplete = access::missing_history(&world.state, &tenant(1), Stamp(0));
-    assert_line(
-        &report(&world, true, &log, &Family::default()).checks,
-        "access",
-        NotChecked,
-        "restored",
-    );
+    assert_line(&report(&world, true, &log, &Family::default()).checks, "access", NotChecked, "restored");
 
     world.state.backup_stores[&name("vn")].region = name("eu");
     expect(&world, "residency", Failed, "backups vn is in region eu");
@@ -246,10 +200,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
         assert_line(&fleet(&world), "audit_checkpoints", Passed, "checkpoint 7");
         assert_line(&fleet(&world), "audit_object_lock", outcome, "Object Lock");
     }
-    world.state.checkpoints.settings = Some(checkpoint::Settings {
-        retention_days: 365,
-        every_ms: DAY,
-    });
+    world.state.checkpoints.settings = Some(checkpoint::Settings { retention_days: 365, every_ms: DAY });
     assert_line(&fleet(&world), "audit_retention", Failed, "365 days");
 
     expect(&world, "database_audit", Failed, "too old");
@@ -257,11 +208,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
         facts.steps.insert(audit_store::alerts::CAPABILITY.to_owned());
     });
     expect(&world, "database_audit", NotChecked, "no record of vn-1");
-    world
-        .state
-        .audit_store
-        .members
-        .insert(name("vn-1"), Default::default());
+    world.state.audit_store.members.insert(name("vn-1"), Default::default());
     expect(&world, "database_audit", Passed, "");
     world.say_as(
         Actor::Pilot,

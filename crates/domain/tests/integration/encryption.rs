@@ -14,64 +14,32 @@ use crate::backups::fixture::{announce, assert_refused, cluster, identity, tenan
 use crate::fixture::{TestCluster, name};
 
 fn report(data: Status, wal: Status) -> Report {
-    let folder = |status| Folder {
-        status,
-        detail: "dm-0".into(),
-    };
-    Report {
-        data: folder(data),
-        wal: folder(wal),
-        scratch: folder(data),
-    }
+    let folder = |status| Folder { status, detail: "dm-0".into() };
+    Report { data: folder(data), wal: folder(wal), scratch: folder(data) }
 }
 
 fn attest(member: &str, evidence: Option<&str>) -> Command {
-    Command::Encryption(Order::Attest {
-        member: name(member),
-        evidence: evidence.map(str::to_owned),
-    })
+    Command::Encryption(Order::Attest { member: name(member), evidence: evidence.map(str::to_owned) })
 }
 
 fn require(subject: Subject, required: bool, force: bool) -> Command {
-    Command::Encryption(Order::Require {
-        subject,
-        required,
-        force,
-    })
+    Command::Encryption(Order::Require { subject, required, force })
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
     let facts = Facts {
         encryption: Some(Report {
-            scratch: Folder {
-                status: Status::NotChecked,
-                detail: "loop0".into(),
-            },
+            scratch: Folder { status: Status::NotChecked, detail: "loop0".into() },
             ..report(Status::Encrypted, Status::NotEncrypted)
         }),
         ..Facts::default()
     };
-    let create = Create {
-        encrypted: true,
-        ..TestCluster::default().order(70, "vault", "vn", None)
-    };
+    let create = Create { encrypted: true, ..TestCluster::default().order(70, "vault", "vn", None) };
     vec![
         ("Encryption.Attest", attest("eu-1", Some("vol-1"))),
-        (
-            "Encryption.Require",
-            require(Subject::Region(name("eu")), false, false),
-        ),
-        (
-            "Encryption.Require.Tenant",
-            require(Subject::Tenant(tenant(1)), false, true),
-        ),
-        (
-            "ReportMember.encryption",
-            Command::ReportMember(ReportMember {
-                agent: name("vn-1"),
-                facts,
-            }),
-        ),
+        ("Encryption.Require", require(Subject::Region(name("eu")), false, false)),
+        ("Encryption.Require.Tenant", require(Subject::Tenant(tenant(1)), false, true)),
+        ("ReportMember.encryption", Command::ReportMember(ReportMember { agent: name("vn-1"), facts })),
         ("CreateTenant.encrypted", Command::CreateTenant(create)),
     ]
 }
@@ -93,10 +61,7 @@ fn status(world: &TestCluster, group: &str) -> Status {
 }
 
 fn create(world: &mut TestCluster, number: u64, encrypted: bool) -> Result<String, Refusal> {
-    let order = Create {
-        encrypted,
-        ..world.order(number, &format!("new-{number}"), "vn", None)
-    };
+    let order = Create { encrypted, ..world.order(number, &format!("new-{number}"), "vn", None) };
     send(world, Command::CreateTenant(order))?;
     Ok(world.state.tenants[&tenant(number)].placement.group.to_string())
 }
@@ -119,20 +84,14 @@ fn a_member_is_as_good_as_its_worst_folder_or_its_attestation() {
     let record = world.say(attest("vn-1", Some("vol-1"))).record.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::Attested);
     let audited = String::from_utf8_lossy(&record.canonical);
-    assert!(
-        audited.contains("encryption.attest") && audited.contains("vol-1"),
-        "{audited}"
-    );
+    assert!(audited.contains("encryption.attest") && audited.contains("vol-1"), "{audited}");
     // It may have joined from another host.
     world.enrol("vn-1", "vn").outcome.unwrap();
     assert_eq!(status(&world, "vn-1"), Status::NotEncrypted);
     detect(&mut world, "vn-1", Status::Encrypted, Status::Encrypted);
     assert_eq!(status(&world, "vn-1"), Status::Encrypted);
     assert!(world.say(attest("vn-1", None)).record.is_none());
-    assert_refused(
-        send(&mut world, attest("mars-1", Some("vol-1"))),
-        "no group has a member",
-    );
+    assert_refused(send(&mut world, attest("mars-1", Some("vol-1"))), "no group has a member");
 }
 
 #[test]
@@ -141,10 +100,7 @@ fn a_regions_requirement_decides_placement_and_alerts_when_it_stops_holding() {
     let vn = |required, force| require(Subject::Region(name("vn")), required, force);
     assert_refused(create(&mut world, 10, true), "is not checked");
     assert_refused(send(&mut world, vn(true, false)), "vn-1 is not checked");
-    assert_refused(
-        send(&mut world, require(Subject::Region(name("mars")), true, true)),
-        "no region",
-    );
+    assert_refused(send(&mut world, require(Subject::Region(name("mars")), true, true)), "no region");
     send(&mut world, attest("vn-1", Some("vol-1"))).unwrap();
     assert_eq!(create(&mut world, 11, true).unwrap(), "vn-1");
     send(&mut world, vn(true, false)).unwrap();
@@ -166,10 +122,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
     world.back_up(1);
     let own = |force| require(Subject::Tenant(tenant(1)), true, force);
     assert_refused(send(&mut world, own(false)), "vn-1 is not checked");
-    assert_refused(
-        send(&mut world, require(Subject::Tenant(tenant(99)), true, true)),
-        "no tenant",
-    );
+    assert_refused(send(&mut world, require(Subject::Tenant(tenant(99)), true, true)), "no tenant");
     send(&mut world, own(true)).unwrap();
     let start_move = |world: &mut TestCluster| {
         world.start(|operation| {
@@ -199,10 +152,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
 
     detect(&mut world, "vn-2", Status::Encrypted, Status::Encrypted);
     let moving = start_move(&mut world).unwrap();
-    assert!(encryption::is_required_of(
-        &world.state,
-        &world.state.groups[&name("vn-2")]
-    ));
+    assert!(encryption::is_required_of(&world.state, &world.state.groups[&name("vn-2")]));
     world.finish(&moving);
     assert!(world.alerting(alert::Kind::EncryptionMissing).is_empty());
     world.backup(clone(21)).unwrap();

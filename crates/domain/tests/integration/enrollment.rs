@@ -80,24 +80,13 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     }
     world.say(revoke(1)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(1, 1, None)));
-    assert_eq!(
-        world.state.principals[PODS], principal,
-        "calls in progress would be refused"
-    );
+    assert_eq!(world.state.principals[PODS], principal, "calls in progress would be refused");
 
-    world
-        .say(Command::RevokePrincipal {
-            principal: PODS.into(),
-        })
-        .outcome
-        .unwrap();
+    world.say(Command::RevokePrincipal { principal: PODS.into() }).outcome.unwrap();
     world.say(create(3, &[], None)).outcome.unwrap();
     assert!(!enrolls(&mut world, enroll(2, 2, Some("ehr"))));
     assert!(enrolls(&mut world, enroll(3, 3, None)));
-    assert!(
-        world.state.principals[PODS].anew.is_some(),
-        "earlier certificates would work again"
-    );
+    assert!(world.state.principals[PODS].anew.is_some(), "earlier certificates would work again");
 }
 
 #[test]
@@ -108,14 +97,8 @@ fn no_later_token_gives_an_earlier_one_more_tenants() {
         let refusal = world.say(create(2, tenants, None)).outcome.unwrap_err();
         assert!(refusal.to_string().contains("choose another name"), "{refusal}");
     }
-    world
-        .mint("00000000ffff", Role::Service, "pods", None)
-        .outcome
-        .unwrap();
-    let refusal = world
-        .redeem("00000000ffff", 9, 1, JoinKind::ServiceOrPerson)
-        .outcome
-        .unwrap_err();
+    world.mint("00000000ffff", Role::Service, "pods", None).outcome.unwrap();
+    let refusal = world.redeem("00000000ffff", 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap_err();
     assert!(refusal.to_string().contains("choose another name"), "{refusal}");
     world.say(create(2, &[1], None)).outcome.unwrap();
 }

@@ -59,11 +59,7 @@ fn assert_refused(applied: Applied, words: &str) {
 }
 
 fn manage(world: &mut TestCluster, action: Action) -> Applied {
-    world.say(Command::ManageReplication(Manage {
-        group: name("rds"),
-        action,
-        reason: "new host".into(),
-    }))
+    world.say(Command::ManageReplication(Manage { group: name("rds"), action, reason: "new host".into() }))
 }
 
 fn switch_to(world: &mut TestCluster, target: &str) -> Applied {
@@ -72,10 +68,7 @@ fn switch_to(world: &mut TestCluster, target: &str) -> Applied {
 }
 
 fn silence(world: &mut TestCluster, agent: &str) {
-    let report = silence::Report {
-        began: vec![name(agent)],
-        ended: Vec::new(),
-    };
+    let report = silence::Report { began: vec![name(agent)], ended: Vec::new() };
     world.say_as(Actor::Pilot, Command::ReportSilence(report));
 }
 
@@ -86,11 +79,7 @@ fn plan(world: &TestCluster, reported: &[(&str, Role, u64)]) -> Option<Transitio
 }
 
 fn commit(world: &mut TestCluster, transition: Transition) -> Applied {
-    let order = Advance {
-        group: name("rds"),
-        planned_at: rds(&world.state).modified,
-        transition,
-    };
+    let order = Advance { group: name("rds"), planned_at: rds(&world.state).modified, transition };
     world.say_as(Actor::Pilot, Command::AdvanceReplication(order))
 }
 
@@ -109,10 +98,7 @@ fn the_first_agent_fixes_the_kind_of_a_group() {
     let mut world = founded();
     // A token of the wrong kind is not spent, and does not stand in the way of the right one.
     world.say(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
-    assert_refused(
-        world.say_as(Actor::Joiner, redeem(1, true)),
-        "a token with --external",
-    );
+    assert_refused(world.say_as(Actor::Joiner, redeem(1, true)), "a token with --external");
     world.say(mint(2, "rds-1", "rds", "vn", true)).outcome.unwrap();
     assert_refused(world.say_as(Actor::Joiner, redeem(2, false)), "postgres.mode");
     world.say_as(Actor::Joiner, redeem(2, true)).outcome.unwrap();
@@ -120,10 +106,7 @@ fn the_first_agent_fixes_the_kind_of_a_group() {
 
     assert_refused(world.say_as(Actor::Joiner, redeem(1, false)), "rds is external");
     assert_refused(world.say(mint(3, "rds-2", "rds", "vn", false)), "rds is external");
-    assert_refused(
-        world.say(mint(4, "eu-2", "eu-1", "eu", true)),
-        "eu-1 runs its own",
-    );
+    assert_refused(world.say(mint(4, "eu-2", "eu-1", "eu", true)), "eu-1 runs its own");
     assert_refused(world.up("rds-1", true), "rds is external");
     assert_refused(world.report_external("eu-1", |_| {}), "eu-1 runs its own");
     assert_refused(world.enrol_external("rds-9", "rds", "eu"), "is in region vn");
@@ -135,10 +118,7 @@ fn the_first_agent_fixes_the_kind_of_a_group() {
 
     world.state.cluster.version = version::RELEASE_0_2;
     let refusal = world.say(mint(5, "azure-1", "azure", "vn", true)).outcome;
-    assert!(matches!(
-        refusal,
-        Err(Refusal::ClusterVersionTooLow { needs: 11, .. })
-    ));
+    assert!(matches!(refusal, Err(Refusal::ClusterVersionTooLow { needs: 11, .. })));
 }
 
 #[test]
@@ -163,10 +143,7 @@ fn a_tenant_resolves_to_the_providers_endpoints_and_ca() {
     assert_eq!(resolution(&world.state, 1).trust.pem(&world.state), PROVIDER_CA);
     let applied = world.report_external("rds-1", |facts| server(facts).server_ca_pem = "next".into());
     let changed = resolution(&world.state, 1);
-    assert_eq!(
-        (changed.trust.pem(&world.state), changed.epoch),
-        ("next", Epoch(2))
-    );
+    assert_eq!((changed.trust.pem(&world.state), changed.epoch), ("next", Epoch(2)));
     assert!(applied.events.contains(&Event::Resolves(Box::new(changed))));
 }
 
@@ -185,11 +162,7 @@ fn only_the_acting_agents_new_incarnation_raises_the_epoch() {
             facts.postgres_up = is_up;
             server(facts).incarnation = incarnation.into();
         });
-        assert_eq!(
-            rds(&world.state).epoch,
-            Epoch(epoch),
-            "{agent} {incarnation} {is_up}"
-        );
+        assert_eq!(rds(&world.state).epoch, Epoch(epoch), "{agent} {incarnation} {is_up}");
     }
 }
 
@@ -209,18 +182,13 @@ fn a_spare_takes_over_from_an_agent_that_is_silent_or_cannot_use_the_server() {
         let roles = [("rds-1", acting.0, acting.1), ("rds-2", spare.0, spare.1)];
         assert_eq!(plan(&world, &roles), expected, "{roles:?}");
     }
-    commit(&mut world, hand_over("rds-2", Cause::PrimaryStopped))
-        .outcome
-        .unwrap();
+    commit(&mut world, hand_over("rds-2", Cause::PrimaryStopped)).outcome.unwrap();
     let back = [("rds-2", Stopped, GRACE_MS), ("rds-1", Standby, GRACE_MS)];
     assert_eq!(plan(&world, &back), None);
 
     let mut later = world.clone();
     later.now += REPEAT_MS;
-    assert_eq!(
-        plan(&later, &back),
-        Some(hand_over("rds-1", Cause::PrimaryStopped))
-    );
+    assert_eq!(plan(&later, &back), Some(hand_over("rds-1", Cause::PrimaryStopped)));
 
     silence(&mut world, "rds-2");
     assert_eq!(plan(&world, &[]), None);
@@ -266,17 +234,9 @@ fn open_steps_resume_on_the_new_acting_agent() {
     finish(&mut world, 2);
 
     assert_refused(switch_to(&mut world, "rds-2"), "is the acting agent");
-    assert_refused(
-        manage(&mut world, Action::RemoveMember(name("rds-2"))),
-        "is the acting agent",
-    );
-    assert_refused(
-        manage(&mut world, Action::Reinit(name("rds-1"))),
-        "the provider's",
-    );
-    manage(&mut world, Action::RemoveMember(name("rds-1")))
-        .outcome
-        .unwrap();
+    assert_refused(manage(&mut world, Action::RemoveMember(name("rds-2"))), "is the acting agent");
+    assert_refused(manage(&mut world, Action::Reinit(name("rds-1"))), "the provider's");
+    manage(&mut world, Action::RemoveMember(name("rds-1"))).outcome.unwrap();
     assert_eq!(rds(&world.state).members.len(), 1);
     assert!(world.state.principals["spiffe://hospital/agent/rds-1"].revoked);
     assert!(world.state.replication.is_empty());
@@ -308,10 +268,7 @@ fn an_operation_outlasts_an_outage_of_the_server() {
     else {
         panic!("it does not wait")
     };
-    assert_eq!(
-        reason.to_string(),
-        "the external server of group rds: it is read-only"
-    );
+    assert_eq!(reason.to_string(), "the external server of group rds: it is read-only");
     assert_refused(world.create(3, "hue", "vn", None), "vn");
 
     world.report_external("rds-1", |_| {});
@@ -337,8 +294,7 @@ fn records(state: &State, agent: &str) -> Vec<Statement> {
     let tenants = state.placed[&group.name].iter();
     let tenants = tenants.filter_map(|id| of_tenant(state, &group.name, id));
     let all = of_group(state, group).into_iter().chain(tenants);
-    all.map(|record| state_to(state, &name(agent), state.clock, record))
-        .collect()
+    all.map(|record| state_to(state, &name(agent), state.clock, record)).collect()
 }
 
 #[test]
@@ -361,20 +317,12 @@ fn a_restore_keeps_the_kind_and_the_id_that_marks_the_servers_objects() {
         assert!(rds(&state).epoch > rds(&world.state).epoch && state.replication.is_empty());
         assert_eq!(resolution(&state, 1).serves(), has_ca);
 
-        let mut next = TestCluster {
-            state,
-            ..TestCluster::default()
-        };
+        let mut next = TestCluster { state, ..TestCluster::default() };
         next.report_external(acting, |_| {}).outcome.unwrap();
         let served = resolution(&next.state, 1);
         assert!(served.serves() && served.trust.pem(&next.state) == PROVIDER_CA);
         next.add_external("azure-1", "azure", "eu");
-        let marks: Vec<_> = next
-            .state
-            .external_groups
-            .values()
-            .map(|e| &e.cluster_id)
-            .collect();
+        let marks: Vec<_> = next.state.external_groups.values().map(|e| &e.cluster_id).collect();
         assert_eq!(marks, ["c-1", "c-1"]);
         assert_ne!(next.state.cluster.id, "c-1");
     }

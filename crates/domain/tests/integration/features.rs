@@ -101,10 +101,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
 }
 
 fn queued() -> SchedulingOptions {
-    SchedulingOptions {
-        queue: true,
-        ..SchedulingOptions::default()
-    }
+    SchedulingOptions { queue: true, ..SchedulingOptions::default() }
 }
 
 fn office() -> Vec<Cidr> {
@@ -137,31 +134,20 @@ fn set_quota(world: &mut TestCluster, blocks_growth: bool) -> Result<(), Refusal
         regions: None,
         class: None,
         connections: None,
-        quota: Some(SetQuota {
-            quota: Some(Quota {
-                bytes: 1 << 30,
-                blocks_growth,
-            }),
-            size_bytes: None,
-        }),
+        quota: Some(SetQuota { quota: Some(Quota { bytes: 1 << 30, blocks_growth }), size_bytes: None }),
     };
     say(world, Command::Usage(usage::Order::SetLimits(Box::new(order))))
 }
 
 fn audit_tables(world: &mut TestCluster) -> Result<(), Refusal> {
     let mut push = push_of(VERSIONS);
-    push.settings.options = Some(Box::new(Options {
-        audited_tables: vec!["public.patient".to_owned()],
-        ..Options::default()
-    }));
+    push.settings.options =
+        Some(Box::new(Options { audited_tables: vec!["public.patient".to_owned()], ..Options::default() }));
     world.push(VERSIONS, push).map(drop)
 }
 
 fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
-    let push = Push {
-        large_objects: true,
-        ..push_of(VERSIONS)
-    };
+    let push = Push { large_objects: true, ..push_of(VERSIONS) };
     world.push(VERSIONS, push).map(drop)
 }
 
@@ -176,21 +162,9 @@ const NEEDS: [(Need, Feature, Option<&str>); 5] = [
         None,
     ),
     (audit_tables, Feature::AuditedTables, None),
-    (
-        |world| set_quota(world, true),
-        Feature::BlockingQuotas,
-        Some("event_triggers"),
-    ),
-    (
-        allow_large_objects,
-        Feature::LargeObjects,
-        Some("built_in_privileges"),
-    ),
-    (
-        |world| say(world, create(own(1))),
-        Feature::ChangeStreams,
-        Some("replication"),
-    ),
+    (|world| set_quota(world, true), Feature::BlockingQuotas, Some("event_triggers")),
+    (allow_large_objects, Feature::LargeObjects, Some("built_in_privileges")),
+    (|world| say(world, create(own(1))), Feature::ChangeStreams, Some("replication")),
 ];
 
 fn refusal_of(feature: Feature) -> String {
@@ -200,20 +174,14 @@ fn refusal_of(feature: Feature) -> String {
 #[test]
 fn each_capability_changes_only_its_features() {
     let none = features::support(&BTreeSet::new());
-    assert!(
-        none.iter()
-            .all(|row| row.reason.is_empty() == (row.level == Level::Works))
-    );
+    assert!(none.iter().all(|row| row.reason.is_empty() == (row.level == Level::Works)));
     for (capability, expected) in [
         ("pg_dump", &[Feature::Backups, Feature::Moves][..]),
         ("bypass_rls", &[Feature::ForcedRowSecurity]),
         ("replication", &[Feature::OnlineMovesOut, Feature::ChangeStreams]),
         ("replication_role", &[Feature::OnlineMovesIn]),
         ("log_settings", &[Feature::StatementLogging]),
-        (
-            "event_triggers",
-            &[Feature::PersonalLogins, Feature::BlockingQuotas],
-        ),
+        ("event_triggers", &[Feature::PersonalLogins, Feature::BlockingQuotas]),
         ("built_in_privileges", &[Feature::LargeObjects]),
         ("of_a_later_release", &[]),
     ] {
@@ -250,11 +218,7 @@ fn a_tenant_neither_gets_a_need_that_its_group_cannot_serve_nor_moves_there_with
 fn an_allowlist_that_waited_for_a_move_is_not_reported_as_set() {
     let mut world = world(&["pg_dump"]);
     let scan = world.next_operation();
-    let order = reeve_domain::operation::Scan {
-        tenant: tenant(1),
-        operation: scan.clone(),
-        turn: queued(),
-    };
+    let order = reeve_domain::operation::Scan { tenant: tenant(1), operation: scan.clone(), turn: queued() };
     say(&mut world, Command::ScanTenant(order)).unwrap();
     let moving = start_move(&mut world, EXTERNAL).unwrap();
     let allowing = allow(&mut world).unwrap();
@@ -262,10 +226,7 @@ fn an_allowlist_that_waited_for_a_move_is_not_reported_as_set() {
     assert_eq!(world.finish(&moving), Status::Done);
     let ended = world.op(&allowing);
     assert_eq!(ended.status, Status::Undone);
-    assert!(
-        ended.detail.contains(&refusal_of(Feature::Allowlists)),
-        "{ended:?}"
-    );
+    assert!(ended.detail.contains(&refusal_of(Feature::Allowlists)), "{ended:?}");
     assert!(world.state.tenants[&tenant(1)].allowlist.is_empty());
 }
 
@@ -285,10 +246,7 @@ fn placement_skips_a_group_that_cannot_serve_a_tenant_and_says_why_if_no_other_c
     world.finish(&allowing);
     world.back_up(1);
     world.state.cordoned.insert(name("vn-1"));
-    assert_refused(
-        place(&mut world, 12, office(), false),
-        &refusal_of(Feature::Allowlists),
-    );
+    assert_refused(place(&mut world, 12, office(), false), &refusal_of(Feature::Allowlists));
     let copy = CloneTenant {
         original: tenant(1),
         point: Point::Latest,
@@ -299,14 +257,9 @@ fn placement_skips_a_group_that_cannot_serve_a_tenant_and_says_why_if_no_other_c
     let copied = world.backup(backup::Command::Clone(Box::new(copy)));
     assert_refused(copied, &refusal_of(Feature::Allowlists));
 
-    assert_refused(
-        place(&mut world, 14, Vec::new(), true),
-        "its disks are the provider's",
-    );
-    let attest = encryption::Order::Attest {
-        member: name(EXTERNAL),
-        evidence: Some("the provider's key".to_owned()),
-    };
+    assert_refused(place(&mut world, 14, Vec::new(), true), "its disks are the provider's");
+    let attest =
+        encryption::Order::Attest { member: name(EXTERNAL), evidence: Some("the provider's key".to_owned()) };
     say(&mut world, Command::Encryption(attest)).unwrap();
     assert_eq!(place(&mut world, 14, Vec::new(), true), Ok(EXTERNAL.to_owned()));
 
@@ -320,16 +273,8 @@ fn the_server_is_not_reeves_to_configure() {
     let mut world = world(&["pg_dump"]);
     for (command, feature) in [
         (configure(EXTERNAL, "work_mem=8MB"), Feature::Settings),
-        (
-            Command::RestartGroup {
-                group: name(EXTERNAL),
-            },
-            Feature::Settings,
-        ),
-        (
-            set_policy(EXTERNAL, vec![Edit::AutomaticRestarts(false)]),
-            Feature::Settings,
-        ),
+        (Command::RestartGroup { group: name(EXTERNAL) }, Feature::Settings),
+        (set_policy(EXTERNAL, vec![Edit::AutomaticRestarts(false)]), Feature::Settings),
         (set_policy(EXTERNAL, vec![zone(EXTERNAL, "a")]), Feature::Failover),
     ] {
         assert_refused(say(&mut world, command), &refusal_of(feature));
@@ -357,8 +302,7 @@ fn a_store_that_archives_wal_takes_dumps_of_an_external_group_and_expects_no_arc
 
 fn dumps_are_due(world: &TestCluster) -> bool {
     let due = backup::schedule::plan(&world.state, &world.liveness_of(&[EXTERNAL]), Stamp(world.now));
-    due.iter()
-        .any(|due| due.kind == reeve_domain::operation::Kind::Backup && due.tenant == tenant(1))
+    due.iter().any(|due| due.kind == reeve_domain::operation::Kind::Backup && due.tenant == tenant(1))
 }
 
 #[test]
@@ -401,11 +345,7 @@ fn an_agent_that_has_measured_nothing_does_not_stop_a_stream() {
     say(&mut world, create(own(1))).unwrap();
     measure(&mut world, &[], "connection refused");
     assert!(cdc::status::views(&world.state, None)[0].is_ordered());
-    assert!(features::lacks(
-        &world.state,
-        &name(EXTERNAL),
-        Feature::Allowlists
-    ));
+    assert!(features::lacks(&world.state, &name(EXTERNAL), Feature::Allowlists));
     measure(&mut world, &["pg_dump"], "");
     assert!(!cdc::status::views(&world.state, None)[0].is_ordered());
 }
@@ -414,11 +354,7 @@ fn an_agent_that_has_measured_nothing_does_not_stop_a_stream() {
 fn an_unusable_server_has_one_alert_with_the_agents_reason() {
     let mut world = moved(&["pg_dump"]);
     let group = world.state.groups.get_mut(&name(EXTERNAL)).unwrap();
-    let spare = Member {
-        name: name("spare"),
-        status: MemberStatus::Down,
-        ..group.members[0].clone()
-    };
+    let spare = Member { name: name("spare"), status: MemberStatus::Down, ..group.members[0].clone() };
     group.members.push(spare);
     let alerts = |world: &TestCluster| {
         let inputs = AlertInputs {
@@ -445,10 +381,7 @@ fn the_compliance_report_passes_nothing_that_is_the_providers() {
     let mut world = moved(&["pg_dump"]);
     for (line, evidence) in [
         ("tls", "pg_hba.conf is the provider's"),
-        (
-            "encryption_at_rest",
-            "disks of the external group vn-2 are the provider's",
-        ),
+        ("encryption_at_rest", "disks of the external group vn-2 are the provider's"),
         ("isolation", "F8: pg_hba.conf is the provider's"),
         ("residency", "where the provider keeps them"),
         ("database_audit", "the provider keeps the server's log"),

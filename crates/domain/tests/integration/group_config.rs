@@ -37,10 +37,7 @@ fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
     // After a rejection the same value is a request to try again.
     world.report_config("vn-1", &[("work_mem", SettingState::Rejected)]);
     let again = world.say(configure("vn-1", "work_mem=9MB")).revision;
-    assert_eq!(
-        world.state.group_configs[&name("vn-1")].settings["work_mem"].revision,
-        again
-    );
+    assert_eq!(world.state.group_configs[&name("vn-1")].settings["work_mem"].revision, again);
 
     let many: Vec<String> = (0..SETTINGS_MAX).map(|n| format!("s{n}=1")).collect();
     let refused = world.say(configure("vn-1", &many.join(" "))).outcome.unwrap_err();
@@ -57,10 +54,7 @@ fn a_restart_is_refused_while_an_agent_is_too_old() {
     assert!(refused.to_string().contains("upgrade agent vn-1"), "{refused}");
     world.report_config("vn-1", &[]);
     let applied = world.say(restart());
-    assert_eq!(
-        world.state.group_configs[&name("vn-1")].restart_revision,
-        applied.revision
-    );
+    assert_eq!(world.state.group_configs[&name("vn-1")].restart_revision, applied.revision);
     assert_eq!(audited(&applied).action, "group.restart");
 }
 
@@ -83,10 +77,7 @@ fn settings_need_cluster_version_9_and_stay_out_of_signed_records() {
         world.report_config("vn-1", &[]),
         world.create_with_locale(1, "vi-VN"),
     ] {
-        assert!(matches!(
-            applied.outcome,
-            Err(Refusal::ClusterVersionTooLow { needs: 9, .. })
-        ));
+        assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }
 }
 
@@ -102,10 +93,7 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
         search_path standard_conforming_strings default_transaction_read_only transaction_timeout";
     for setting in protected.split_whitespace() {
         let refused = check_setting(setting, "x").unwrap_err().to_string();
-        assert!(
-            refused.starts_with(&format!("{} cannot be changed", setting.to_lowercase())),
-            "{refused}"
-        );
+        assert!(refused.starts_with(&format!("{} cannot be changed", setting.to_lowercase())), "{refused}");
     }
     let harmless = "work_mem shared_buffers max_connections max_wal_size wal_compression temp_file_limit TimeZone \
         statement_timeout random_page_cost autovacuum_naptime log_lock_waits max_files_per_process pg_stat_statements.max \
@@ -113,10 +101,7 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
     for setting in harmless.split_whitespace() {
         assert_eq!(check_setting(setting, "it's a \\ # value"), Ok(()));
     }
-    assert_eq!(
-        check_setting("shared_preload_libraries", "pg_stat_statements"),
-        Ok(())
-    );
+    assert_eq!(check_setting("shared_preload_libraries", "pg_stat_statements"), Ok(()));
     assert_eq!(check_setting("WAL_LEVEL", "Logical"), Ok(()));
     assert!(check_setting("wal_level", "minimal").is_err());
     assert!(check_setting("shared_preload_libraries", "pg_stat_statements,auto_explain").is_err());
@@ -124,9 +109,6 @@ fn settings_that_guarantees_depend_on_are_refused_by_name() {
         assert_eq!(check_setting(bad, "1"), Err(SettingError::Name), "{bad}");
     }
     for bad in ["8MB\nfsync = off", "8MB\0", &"1".repeat(256)] {
-        assert_eq!(
-            check_setting("work_mem", bad),
-            Err(SettingError::Value("work_mem".into()))
-        );
+        assert_eq!(check_setting("work_mem", bad), Err(SettingError::Value("work_mem".into())));
     }
 }

@@ -9,10 +9,7 @@ use reeve_domain::{Actor, Command, Refusal, Stamp, TenantId};
 use crate::fixture::{ADMIN, TestCluster, name};
 
 const MINUTE: u64 = 60_000;
-const LIMITS: Limits = Limits {
-    idle_ms: 30 * MINUTE,
-    lifetime_ms: 600 * MINUTE,
-};
+const LIMITS: Limits = Limits { idle_ms: 30 * MINUTE, lifetime_ms: 600 * MINUTE };
 const PORTAL: &str = "spiffe://hospital/token/portal";
 const BOB: &str = "spiffe://hospital/person/bob";
 
@@ -35,20 +32,13 @@ fn link(secret: u8, parent: Option<u8>) -> Order {
 }
 
 fn redeem(link: u8, secret: u8) -> Order {
-    Order::RedeemLink(RedeemLink {
-        link_hash: [link; 32],
-        secret_hash: [secret; 32],
-        limits: LIMITS,
-    })
+    Order::RedeemLink(RedeemLink { link_hash: [link; 32], secret_hash: [secret; 32], limits: LIMITS })
 }
 
 pub fn vera(secret: u8, role: Role) -> sso::SignIn {
     sso::SignIn {
         principal: "spiffe://hospital/sso/vera-01010101".into(),
-        person: sso::Person {
-            subject: [1; 32],
-            groups: vec!["dba".into()],
-        },
+        person: sso::Person { subject: [1; 32], groups: vec!["dba".into()] },
         role,
         kind: Kind::Certificate,
         details: None,
@@ -59,14 +49,9 @@ pub fn vera(secret: u8, role: Role) -> sso::SignIn {
 
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let limited = token::Create {
-        tenants: [TenantId::from_random(1)].into(),
-        ..create_token(1, Role::Operator)
-    };
-    let browser = sso::SignIn {
-        kind: Kind::Browser,
-        ..vera(5, Role::Operator)
-    };
+    let limited =
+        token::Create { tenants: [TenantId::from_random(1)].into(), ..create_token(1, Role::Operator) };
+    let browser = sso::SignIn { kind: Kind::Browser, ..vera(5, Role::Operator) };
     let id = |secret: u8| session::id_of(&[secret; 32]);
     let orders = [
         ("Identity", Order::CreateToken(create_token(1, Role::Operator))),
@@ -79,14 +64,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Identity.Touch", Order::Touch(id(3))),
         ("Identity.SignOut", Order::SignOut(Some(id(3)))),
         ("Identity.EndSession", Order::EndSession(id(4))),
-        (
-            "Identity.Reinstate",
-            Order::Reinstate(vera(0, Role::Operator).principal),
-        ),
+        ("Identity.Reinstate", Order::Reinstate(vera(0, Role::Operator).principal)),
     ];
-    orders
-        .map(|(what, order)| (what, Command::Identity(order)))
-        .into()
+    orders.map(|(what, order)| (what, Command::Identity(order))).into()
 }
 
 /// The part of the full log in which tokens and sessions come and go.
@@ -118,21 +98,14 @@ fn revoke(world: &mut TestCluster, id: &str) -> Result<(), Refusal> {
 
 fn enroll_bob(world: &mut TestCluster, token: &str) {
     world.mint(token, Role::Operator, "bob", None).outcome.unwrap();
-    world
-        .redeem(token, 9, 1, JoinKind::ServiceOrPerson)
-        .outcome
-        .unwrap();
+    world.redeem(token, 9, 1, JoinKind::ServiceOrPerson).outcome.unwrap();
 }
 
 #[test]
 fn a_token_name_is_free_again_after_revocation_or_expiry() {
     let mut world = TestCluster::with_regions(&[]);
     let create = |world: &mut TestCluster, secret| {
-        run(
-            world,
-            ADMIN,
-            Order::CreateToken(create_token(secret, Role::Auditor)),
-        )
+        run(world, ADMIN, Order::CreateToken(create_token(secret, Role::Auditor)))
     };
     let active =
         |world: &TestCluster| token::active(&world.state, PORTAL, Stamp(world.now)).map(|t| t.secret_hash[0]);
@@ -150,10 +123,7 @@ fn a_token_name_is_free_again_after_revocation_or_expiry() {
     create(&mut world, 3).unwrap();
 
     world.now += 31 * 24 * 60 * MINUTE;
-    let other = token::Create {
-        name: name("other"),
-        ..create_token(4, Role::Service)
-    };
+    let other = token::Create { name: name("other"), ..create_token(4, Role::Service) };
     run(&mut world, ADMIN, Order::CreateToken(other)).unwrap();
     assert!(!world.state.principals.contains_key(PORTAL));
     assert_eq!(world.state.identities.tokens.len(), 1);
@@ -166,10 +136,7 @@ fn invalid_tokens_are_refused() {
         tenants: [TenantId::from_random(serial)].into(),
         ..create_token(1, role)
     };
-    let lasting = |ttl_ms| token::Create {
-        ttl_ms,
-        ..create_token(1, Role::Auditor)
-    };
+    let lasting = |ttl_ms| token::Create { ttl_ms, ..create_token(1, Role::Auditor) };
     for (order, expected) in [
         (create_token(1, Role::Node), "role:"),
         (create_token(1, Role::Agent), "role:"),
@@ -182,23 +149,14 @@ fn invalid_tokens_are_refused() {
         assert!(refused.to_string().starts_with(expected), "{refused}");
     }
     world.state.cluster.version = 9;
-    let refused = run(
-        &mut world,
-        ADMIN,
-        Order::CreateToken(create_token(1, Role::Auditor)),
-    );
+    let refused = run(&mut world, ADMIN, Order::CreateToken(create_token(1, Role::Auditor)));
     assert!(matches!(refused, Err(Refusal::ClusterVersionTooLow { .. })));
 }
 
 #[test]
 fn tokens_and_single_sign_on_do_not_replace_the_last_enrolled_admin() {
     let mut world = TestCluster::with_regions(&[]);
-    run(
-        &mut world,
-        ADMIN,
-        Order::CreateToken(create_token(1, Role::Admin)),
-    )
-    .unwrap();
+    run(&mut world, ADMIN, Order::CreateToken(create_token(1, Role::Admin))).unwrap();
     run(&mut world, "", Order::SignIn(vera(2, Role::Admin))).unwrap();
     assert_eq!(revoke(&mut world, ADMIN), Err(Refusal::LastAdmin(ADMIN.into())));
     assert_eq!(revoke(&mut world, PORTAL), Ok(()));
@@ -213,15 +171,8 @@ fn a_link_works_once_and_only_until_it_expires() {
     run(&mut world, "", redeem(1, 3)).unwrap();
     assert_eq!(run(&mut world, "", redeem(1, 3)), Ok(()), "a repeated proposal");
     assert_eq!(run(&mut world, "", redeem(1, 4)), Err(Refusal::TokenInvalid));
-    assert_eq!(
-        run(&mut world, "", redeem(3, 4)),
-        Err(Refusal::TokenInvalid),
-        "a cookie is not a link"
-    );
-    assert!(
-        run(&mut world, ADMIN, link(5, Some(3))).is_err(),
-        "a browser session creates no link"
-    );
+    assert_eq!(run(&mut world, "", redeem(3, 4)), Err(Refusal::TokenInvalid), "a cookie is not a link");
+    assert!(run(&mut world, ADMIN, link(5, Some(3))).is_err(), "a browser session creates no link");
     world.now += 2 * MINUTE;
     assert_eq!(run(&mut world, "", redeem(2, 4)), Err(Refusal::TokenInvalid));
     assert!(is_open(&world, Kind::Browser, 3) && !is_open(&world, Kind::Browser, 4));
@@ -277,10 +228,7 @@ fn a_link_from_single_sign_on_neither_outlives_nor_freshens_it() {
     run(&mut world, &id, link(2, Some(1))).unwrap();
     run(&mut world, "", redeem(2, 3)).unwrap();
     let child = &world.state.identities.sessions[&session::id_of(&[3; 32])];
-    assert_eq!(
-        (child.signed_in, child.expires),
-        (Some(Stamp(start)), Stamp(start + LIMITS.lifetime_ms))
-    );
+    assert_eq!((child.signed_in, child.expires), (Some(Stamp(start)), Stamp(start + LIMITS.lifetime_ms)));
     let sign_out = || Order::SignOut(Some(session::id_of(&[1; 32])));
     run(&mut world, ADMIN, sign_out()).unwrap();
     assert!(is_open(&world, Kind::Browser, 3), "only its owner signs out");
@@ -317,11 +265,8 @@ fn a_sign_in_takes_over_no_other_principal() {
 fn other_groups_or_a_revocation_end_earlier_sign_ins() {
     let mut world = TestCluster::with_regions(&[]);
     let id = vera(0, Role::Admin).principal;
-    let open = |world: &TestCluster| {
-        (1..=5)
-            .filter(|n| is_open(world, Kind::Certificate, *n))
-            .collect::<Vec<u8>>()
-    };
+    let open =
+        |world: &TestCluster| (1..=5).filter(|n| is_open(world, Kind::Certificate, *n)).collect::<Vec<u8>>();
     for secret in [1, 1, 2] {
         run(&mut world, "", Order::SignIn(vera(secret, Role::Auditor))).unwrap();
     }
@@ -336,10 +281,7 @@ fn other_groups_or_a_revocation_end_earlier_sign_ins() {
 
     revoke(&mut world, &id).unwrap();
     moved.secret_hash = [5; 32];
-    assert_eq!(
-        run(&mut world, "", Order::SignIn(moved.clone())),
-        Err(Refusal::PrincipalRevoked(id.clone()))
-    );
+    assert_eq!(run(&mut world, "", Order::SignIn(moved.clone())), Err(Refusal::PrincipalRevoked(id.clone())));
     assert!(run(&mut world, ADMIN, Order::Reinstate(ADMIN.into())).is_err());
     run(&mut world, ADMIN, Order::Reinstate(id.clone())).unwrap();
     run(&mut world, "", Order::SignIn(moved)).unwrap();
@@ -368,12 +310,7 @@ fn one_person_has_a_bounded_number_of_sessions() {
 fn creators_are_followed_through_invitations_and_tokens() {
     let mut world = TestCluster::with_regions(&[]);
     enroll_bob(&mut world, "00000000000b");
-    run(
-        &mut world,
-        BOB,
-        Order::CreateToken(create_token(1, Role::Operator)),
-    )
-    .unwrap();
+    run(&mut world, BOB, Order::CreateToken(create_token(1, Role::Operator))).unwrap();
     assert_eq!(identity::creators(&world.state, PORTAL), [ADMIN, BOB].into());
     assert_eq!(identity::creators(&world.state, BOB), [ADMIN].into());
     assert!(identity::creators(&world.state, ADMIN).is_empty());

@@ -23,23 +23,14 @@ fn a_refused_update_leaves_the_state_as_it_was() {
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();
     let too_many = (0..=LABELS_MAX).map(|number| (format!("l{number}"), String::new()));
     let refused = [
-        Update {
-            etag: "another".to_owned(),
-            ..update(&tenant)
-        },
-        Update {
-            labels: Some(too_many.collect()),
-            ..update(&tenant)
-        },
+        Update { etag: "another".to_owned(), ..update(&tenant) },
+        Update { labels: Some(too_many.collect()), ..update(&tenant) },
         update(&TenantId::from_random(77)),
     ];
     for order in refused {
         let mut before = world.state.clone();
         let applied = world.say(Command::UpdateTenant(order));
-        assert!(
-            applied.outcome.is_err() && applied.record.is_none(),
-            "{applied:?}"
-        );
+        assert!(applied.outcome.is_err() && applied.record.is_none(), "{applied:?}");
         // Log time goes on with every entry.
         before.clock = world.state.clock;
         assert_eq!(world.state, before);
@@ -60,8 +51,5 @@ fn an_update_says_what_it_was_before_and_is_after() {
     );
     let record = applied.record.unwrap();
     let shown = reeve_domain::audit::decode(&record.canonical).unwrap();
-    assert_ne!(
-        shown.before, shown.after,
-        "the display name is part of the tenant"
-    );
+    assert_ne!(shown.before, shown.after, "the display name is part of the tenant");
 }

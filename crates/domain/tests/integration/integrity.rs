@@ -19,9 +19,7 @@ const ONE: &str = "t_000000000001";
 const DAY_MS: u64 = 86_400_000;
 
 pub fn command(member: &str, found: &[&str], ended: &[&str]) -> Command {
-    let found = found
-        .iter()
-        .map(|database| (database.to_string(), "index note_pkey".to_owned()));
+    let found = found.iter().map(|database| (database.to_string(), "index note_pkey".to_owned()));
     Command::ReportDamage(ReportDamage {
         member: name(member),
         found: found.collect(),
@@ -58,20 +56,14 @@ fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<Strin
 }
 
 fn checked(at: u64) -> Option<Check> {
-    Some(Check {
-        checked: Some(Stamp(at)),
-        ..Check::default()
-    })
+    Some(Check { checked: Some(Stamp(at)), ..Check::default() })
 }
 
 #[test]
 fn damage_ends_only_with_a_later_clean_check_or_with_its_database() {
     let mut world = cluster();
     let before = world.now;
-    let found = Check {
-        damage: Some("table note".to_owned()),
-        ..Check::default()
-    };
+    let found = Check { damage: Some("table note".to_owned()), ..Check::default() };
     let alert = [format!("{ONE}: table note")];
     assert_eq!(round(&mut world, Some(found.clone()), Kind::DataDamaged), alert);
     // The member is silent, has lost its results, or has older ones.
@@ -93,17 +85,11 @@ fn damage_ends_only_with_a_later_clean_check_or_with_its_database() {
 fn an_overdue_check_raises_an_alert_with_its_reason() {
     let mut world = cluster();
     world.report_member("vn-1", |facts| facts.steps.extend([CAPABILITY.to_owned()]));
-    let overdue = Check {
-        is_overdue: true,
-        error: Some("amcheck is not installed".to_owned()),
-        ..Check::default()
-    };
+    let overdue =
+        Check { is_overdue: true, error: Some("amcheck is not installed".to_owned()), ..Check::default() };
     let kind = Kind::IntegrityCheckOverdue;
     assert!(round(&mut world, Some(Check::default()), kind).is_empty());
-    assert_eq!(
-        round(&mut world, Some(overdue), kind),
-        [format!("{ONE}: amcheck is not installed")]
-    );
+    assert_eq!(round(&mut world, Some(overdue), kind), [format!("{ONE}: amcheck is not installed")]);
 }
 
 #[test]
@@ -135,10 +121,8 @@ fn a_tenants_status_says_where_it_is_damaged_or_that_it_is_not_checked() {
 fn no_command_gives_up_a_healthy_member_for_a_damaged_one() {
     let remove = || Action::RemoveMember(name("vn-2"));
     let reinit = || Action::Reinit(name("vn-2"));
-    let failover = |target: Option<&str>| Action::Failover {
-        target: target.map(name),
-        accept_data_loss: false,
-    };
+    let failover =
+        |target: Option<&str>| Action::Failover { target: target.map(name), accept_data_loss: false };
     // The damaged members, the one that is down, the command, and whether it is refused.
     let cases: [(&[&str], &str, Action, bool); 11] = [
         (&["vn-1"], "", reinit(), true),
@@ -157,19 +141,9 @@ fn no_command_gives_up_a_healthy_member_for_a_damaged_one() {
         let mut world = TestCluster::hospital().with_standbys();
         damaged.iter().for_each(|member| damage(&mut world, member));
         let mut seen = Observation::default();
-        for member in ["vn-1", "vn-2", "vn-3"]
-            .into_iter()
-            .filter(|member| *member != down)
-        {
-            let role = if member == "vn-1" {
-                Role::Primary
-            } else {
-                Role::Standby
-            };
-            let report = replication::Report {
-                role,
-                ..Default::default()
-            };
+        for member in ["vn-1", "vn-2", "vn-3"].into_iter().filter(|member| *member != down) {
+            let role = if member == "vn-1" { Role::Primary } else { Role::Standby };
+            let report = replication::Report { role, ..Default::default() };
             seen.reports.insert(name(member), report);
         }
         let (state, case) = (&world.state, format!("{damaged:?} {down} {action:?}"));
@@ -204,10 +178,7 @@ fn a_damaged_tenant_is_neither_moved_nor_deleted_while_a_standby_has_a_healthy_c
         })
     });
     assert_refused(moved, "vn-2 may have the only healthy copy");
-    assert_refused(
-        world.start_delete(1, false),
-        "vn-2 may have the only healthy copy",
-    );
+    assert_refused(world.start_delete(1, false), "vn-2 may have the only healthy copy");
     world.start_delete(2, false).unwrap();
     world.start_delete(1, true).unwrap();
 }
@@ -256,10 +227,7 @@ fn damage_and_its_alerts_need_the_cluster_version_of_their_release() {
             count: 1,
             detail: String::new(),
         };
-        Command::ReportAlerts(ReportAlerts {
-            raised: vec![raised],
-            resolved: Vec::new(),
-        })
+        Command::ReportAlerts(ReportAlerts { raised: vec![raised], resolved: Vec::new() })
     };
     let alerts = [Kind::DataDamaged, Kind::IntegrityCheckOverdue].map(alert);
     for command in alerts.into_iter().chain([command("vn-1", &[ONE], &[])]) {

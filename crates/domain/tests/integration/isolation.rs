@@ -14,12 +14,7 @@ fn id(serial: u64) -> TenantId {
 }
 
 fn found(rule: Rule, tenant: Option<u64>, subject: &str) -> ObservedFinding {
-    ObservedFinding {
-        rule,
-        tenant: tenant.map(id),
-        subject: subject.to_owned(),
-        detail: String::new(),
-    }
+    ObservedFinding { rule, tenant: tenant.map(id), subject: subject.to_owned(), detail: String::new() }
 }
 
 /// Two hospitals that are served by one instance.
@@ -49,28 +44,16 @@ fn scan(world: &mut TestCluster, serial: u64, operation: u64) -> reeve_domain::A
 #[test]
 fn a_finding_opens_closes_and_comes_back_under_the_same_id() {
     let mut world = two();
-    let grant = found(
-        Rule::Grant,
-        Some(1),
-        "database t_000000000001: CONNECT to t_000000000002_a",
-    );
+    let grant = found(Rule::Grant, Some(1), "database t_000000000001: CONNECT to t_000000000002_a");
     let report = world.find("vn-1", vec![grant.clone()]).unwrap();
     let shown = reeve_domain::audit::decode(&report.record.unwrap().canonical).unwrap();
     let known = world.state.findings.values().next().unwrap().clone();
     assert_eq!(
         (shown.action.as_str(), shown.resource.as_str(), shown.reason),
-        (
-            "isolation.report",
-            "isolation/vn-1",
-            format!("opened {} F1 {}", known.id, grant.subject)
-        )
+        ("isolation.report", "isolation/vn-1", format!("opened {} F1 {}", known.id, grant.subject))
     );
     assert!(known.is_open() && known.times == 1 && known.group == name("vn-1"));
-    assert_eq!(
-        world.find("vn-1", vec![grant.clone()]),
-        None,
-        "it was said already"
-    );
+    assert_eq!(world.find("vn-1", vec![grant.clone()]), None, "it was said already");
 
     world.now += 60_000;
     world.find("vn-1", vec![]).unwrap();
@@ -89,13 +72,9 @@ fn a_finding_opens_closes_and_comes_back_under_the_same_id() {
 fn a_report_that_comes_twice_or_late_changes_nothing() {
     let mut world = two();
     let grant = found(Rule::Grant, Some(1), "x");
-    let order = isolation::delta(
-        &world.state,
-        &name("vn-1"),
-        vec![grant],
-        &isolation::CheckCoverage::default(),
-    )
-    .unwrap();
+    let order =
+        isolation::delta(&world.state, &name("vn-1"), vec![grant], &isolation::CheckCoverage::default())
+            .unwrap();
     assert!(say(&mut world, "vn-1", order.clone()).record.is_some());
     let before = world.state.findings.clone();
     let twice = say(&mut world, "vn-1", order.clone());
@@ -103,10 +82,7 @@ fn a_report_that_comes_twice_or_late_changes_nothing() {
     let gone = ReportFindings {
         agent: name("vn-1"),
         opened: vec![],
-        closed: vec![
-            order.opened[0].id(&name("vn-1")),
-            reeve_domain::ids::FindingId::from_random(9),
-        ],
+        closed: vec![order.opened[0].id(&name("vn-1")), reeve_domain::ids::FindingId::from_random(9)],
     };
     assert_eq!(world.state.findings, before);
     assert!(say(&mut world, "vn-1", gone.clone()).record.is_some());
@@ -120,18 +96,10 @@ fn nobody_closes_what_another_agent_found() {
     world.up("eu-1", true);
     world.find("vn-1", vec![found(Rule::Hba, None, "open")]).unwrap();
     let theirs = world.state.findings.keys().next().unwrap().clone();
-    let order = ReportFindings {
-        agent: name("eu-1"),
-        opened: vec![],
-        closed: vec![theirs],
-    };
+    let order = ReportFindings { agent: name("eu-1"), opened: vec![], closed: vec![theirs] };
     let refused = say(&mut world, "eu-1", order);
     assert!(matches!(refused.outcome, Err(Refusal::Fenced(_))), "{refused:?}");
-    assert_eq!(
-        world.find("eu-1", vec![]),
-        None,
-        "and a clean round of its own says nothing of it"
-    );
+    assert_eq!(world.find("eu-1", vec![]), None, "and a clean round of its own says nothing of it");
     // The same thing on another instance is another finding.
     world.find("eu-1", vec![found(Rule::Hba, None, "open")]).unwrap();
     assert_eq!(world.state.findings.len(), 2);
@@ -141,18 +109,12 @@ fn nobody_closes_what_another_agent_found() {
 fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
     let mut world = two();
     for serial in [1, 2] {
-        let command = Command::SuspendTenant {
-            tenant: id(serial),
-            etag: String::new(),
-        };
+        let command = Command::SuspendTenant { tenant: id(serial), etag: String::new() };
         assert!(world.say(command).outcome.is_ok());
     }
     let resume = |world: &mut TestCluster, serial: u64| {
         let tenant = id(serial);
-        world.say(Command::ResumeTenant {
-            tenant,
-            etag: String::new(),
-        })
+        world.say(Command::ResumeTenant { tenant, etag: String::new() })
     };
     let own = found(Rule::Object, Some(1), "extension dblink in t_000000000001");
     world.find("vn-1", vec![own.clone()]).unwrap();
@@ -161,10 +123,7 @@ fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
     assert!(matches!(&refused, Refusal::NotIsolated { tenant, .. } if *tenant == id(1)));
     assert!(refused.to_string().contains("F13: extension dblink"), "{refused}");
     assert_eq!(world.state, before);
-    assert!(
-        resume(&mut world, 2).outcome.is_ok(),
-        "a neighbour's wall is not its own"
-    );
+    assert!(resume(&mut world, 2).outcome.is_ok(), "a neighbour's wall is not its own");
 
     world.find("vn-1", vec![]).unwrap();
     assert!(resume(&mut world, 1).outcome.is_ok(), "it was mended");
@@ -174,11 +133,7 @@ fn a_suspended_tenant_comes_back_only_behind_its_own_walls() {
 fn what_is_everybodys_bars_everybody_when_it_is_critical_and_nobody_otherwise() {
     for rule in Rule::ALL {
         let everybodys = found(rule, None, "x");
-        assert_eq!(
-            everybodys.bars(&id(1)),
-            rule.severity() == Severity::Critical,
-            "{rule}"
-        );
+        assert_eq!(everybodys.bars(&id(1)), rule.severity() == Severity::Critical, "{rule}");
         let own = found(rule, Some(1), "x");
         assert!(own.bars(&id(1)) && !own.bars(&id(2)), "{rule}");
         assert_eq!(Rule::parse(rule.code()), Some(rule));
@@ -190,30 +145,16 @@ fn what_is_everybodys_bars_everybody_when_it_is_critical_and_nobody_otherwise() 
 #[test]
 fn who_came_while_the_agent_looked_is_not_taken_for_an_intruder() {
     let mut world = two();
-    let unknown = |serial: u64| {
-        found(
-            Rule::Unknown,
-            Some(serial),
-            &format!("{NOBODYS}role t_{serial:012x}"),
-        )
-    };
+    let unknown = |serial: u64| found(Rule::Unknown, Some(serial), &format!("{NOBODYS}role t_{serial:012x}"));
     assert_eq!(world.find("vn-1", vec![unknown(1), unknown(2)]), None);
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
     // Nor when the agent's word comes to a leader that knows more than the node it came by.
-    let order = ReportFindings {
-        agent: name("vn-1"),
-        opened: vec![unknown(2)],
-        closed: vec![],
-    };
+    let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
     assert!(say(&mut world, "vn-1", order).record.is_none());
     // A wrong owner is one, whoever is known.
-    let owner = found(
-        Rule::Unknown,
-        Some(1),
-        "owner of database t_000000000001: somebody",
-    );
+    let owner = found(Rule::Unknown, Some(1), "owner of database t_000000000001: somebody");
     world.find("vn-1", vec![owner, unknown(3)]).unwrap();
     assert_eq!(world.state.findings.len(), 2);
 }
@@ -227,8 +168,7 @@ fn who_has_more_findings_than_are_told_keeps_nobody_elses_open() {
     world.find("vn-1", all.to_vec()).unwrap();
     let open = |world: &TestCluster, of| {
         let all = world.state.findings.values();
-        all.filter(|one| one.is_open() && one.tenant == Some(id(of)))
-            .count()
+        all.filter(|one| one.is_open() && one.tenant == Some(id(of))).count()
     };
     assert_eq!((open(&world, 1), open(&world, 2)), (3, 2));
 
@@ -258,28 +198,14 @@ fn there_is_an_end_to_what_is_kept() {
     )
     .unwrap();
     let refused = say(&mut world, "vn-1", order);
-    assert!(
-        matches!(refused.outcome, Err(Refusal::BadField { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused.outcome, Err(Refusal::BadField { .. })), "{refused:?}");
     for round in 0..5 {
         world.now += 1;
-        world
-            .find("vn-1", many(round * OPEN_MAX, (round + 1) * OPEN_MAX))
-            .unwrap();
+        world.find("vn-1", many(round * OPEN_MAX, (round + 1) * OPEN_MAX)).unwrap();
     }
     let closed = world.state.findings.values().filter(|f| !f.is_open()).count();
-    assert_eq!(
-        (world.state.findings.len() - closed, closed),
-        (OPEN_MAX, CLOSED_MAX)
-    );
-    let oldest = world
-        .state
-        .findings
-        .values()
-        .filter_map(|f| f.closed)
-        .min()
-        .unwrap();
+    assert_eq!((world.state.findings.len() - closed, closed), (OPEN_MAX, CLOSED_MAX));
+    let oldest = world.state.findings.values().filter_map(|f| f.closed).min().unwrap();
     assert_eq!(oldest.0, world.now - 1, "the oldest went first");
     let long = ReportFindings {
         agent: name("vn-1"),
@@ -288,11 +214,7 @@ fn there_is_an_end_to_what_is_kept() {
     };
     let refused = say(&mut world, "vn-1", long);
     assert!(refused.outcome.unwrap_err().to_string().contains("subject"));
-    let report = ReportFindings {
-        agent: name("vn-1"),
-        opened: many(0, 400),
-        closed: vec![],
-    };
+    let report = ReportFindings { agent: name("vn-1"), opened: many(0, 400), closed: vec![] };
     let line = report.summary();
     assert!(line.len() < 4_100 && line.ends_with(" more"), "{line}");
 }
@@ -306,18 +228,12 @@ fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
         resolve::of(&world.state, tenant).status == tenant::Status::Active
     };
     assert!(scan(&mut world, 1, 7).outcome.is_ok());
-    let goals: Vec<Goal> = world.state.operations[&world.operation(7)]
-        .steps
-        .iter()
-        .map(|step| step.goal)
-        .collect();
+    let goals: Vec<Goal> =
+        world.state.operations[&world.operation(7)].steps.iter().map(|step| step.goal).collect();
     assert_eq!(goals, [Goal::Audit, Goal::Probe]);
     assert!(serves(&world));
     let refused = scan(&mut world, 1, 8).outcome.unwrap_err();
-    assert!(
-        matches!(refused, Refusal::OperationInProgress { .. }),
-        "{refused}"
-    );
+    assert!(matches!(refused, Refusal::OperationInProgress { .. }), "{refused}");
     while world.report(&world.operation(7), Outcome::Done).is_some() {}
     assert_eq!(world.state.operations[&world.operation(7)].status, Status::Done);
     assert_eq!(world.state.tenants[&id(1)].operation, None);
@@ -332,14 +248,8 @@ fn a_scan_only_looks_and_the_tenant_is_served_meanwhile() {
         let ended = &world.state.operations[&world.operation(operation)];
         assert_eq!((ended.status, ended.has_ended()), (Status::Undone, true));
         let tenant = &world.state.tenants[&id(1)];
-        assert_eq!(
-            (tenant.status, tenant.operation.clone()),
-            (tenant::Status::Active, None)
-        );
+        assert_eq!((tenant.status, tenant.operation.clone()), (tenant::Status::Active, None));
         assert!(serves(&world));
     }
-    assert!(matches!(
-        scan(&mut world, 3, 11).outcome,
-        Err(Refusal::TenantNotFound(_))
-    ));
+    assert!(matches!(scan(&mut world, 3, 11).outcome, Err(Refusal::TenantNotFound(_))));
 }

@@ -23,12 +23,7 @@ fn say(world: &mut TestCluster, order: Order) -> Result<(), Refusal> {
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
-    let members: Vec<_> = world
-        .state
-        .groups
-        .values()
-        .flat_map(|group| group.members.clone())
-        .collect();
+    let members: Vec<_> = world.state.groups.values().flat_map(|group| group.members.clone()).collect();
     for member in members {
         let (agent, mut facts) = (member.name, member.facts);
         facts.steps.insert(keys::CAPABILITY.to_owned());
@@ -110,11 +105,7 @@ fn report_stores(world: &mut TestCluster, agent: &str, error: &str) {
 
 fn under(kid: &str, old: &Sealed) -> Option<Sealed> {
     let nonce = reeve_domain::digest::of(&kid);
-    Sealed::new(Parts {
-        kid,
-        nonce: &nonce[..12],
-        ..old.parts()
-    })
+    Sealed::new(Parts { kid, nonce: &nonce[..12], ..old.parts() })
 }
 
 /// Calls `commit` for each batch of a whole pass.
@@ -170,44 +161,23 @@ fn vault() -> Provider {
 }
 
 fn recovery() -> Option<Recovery> {
-    Some(Recovery {
-        id: "recovery/1".into(),
-        wrapped_key: "cg==".into(),
-    })
+    Some(Recovery { id: "recovery/1".into(), wrapped_key: "cg==".into() })
 }
 
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let ring = Ring {
         provider: vault(),
-        former_files: vec![FormerFile {
-            id: "k1".into(),
-            path: "/etc/reeve/root.key".into(),
-        }],
+        former_files: vec![FormerFile { id: "k1".into(), path: "/etc/reeve/root.key".into() }],
         recovery: recovery(),
-        ..next(
-            &State::default(),
-            &[
-                ("k2", Kind::Root),
-                ("wal/5", Kind::Wal),
-                ("backup/1", Kind::Backup),
-            ],
-        )
+        ..next(&State::default(), &[("k2", Kind::Root), ("wal/5", Kind::Wal), ("backup/1", Kind::Backup)])
     };
     let (purpose, ring) = (Purpose::Provider, Arc::new(ring));
     let rewrap = Rewrap {
         tenants: vec![TenantId::from_random(1)],
-        secrets: vec![Rewrapped {
-            nonce: vec![1; 12],
-            sealed: sealed("audit_key/t"),
-        }],
+        secrets: vec![Rewrapped { nonce: vec![1; 12], sealed: sealed("audit_key/t") }],
     };
-    let report = NodeReport {
-        staged: 2,
-        active: 1,
-        error: "sealed".into(),
-        key_file: "root.key".into(),
-    };
+    let report = NodeReport { staged: 2, active: 1, error: "sealed".into(), key_file: "root.key".into() };
     let store = Order::ReportStore {
         agent: name("vn-1"),
         store: name("vn"),
@@ -220,21 +190,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keys.activate", Order::Activate { generation: 1 }),
         ("Keys.cancel", Order::Cancel),
         ("Keys.rewrap", Order::Rewrap(rewrap)),
-        (
-            "Keys.node",
-            Order::ReportNode {
-                node: NodeId(1),
-                report,
-            },
-        ),
+        ("Keys.node", Order::ReportNode { node: NodeId(1), report }),
         ("Keys.store", store),
-        (
-            "Keys.provider",
-            Order::ReportProvider {
-                node: NodeId(1),
-                error: "sealed".into(),
-            },
-        ),
+        ("Keys.provider", Order::ReportProvider { node: NodeId(1), error: "sealed".into() }),
         ("Keys.schedule", Order::SetSchedule { every_ms: 60_000 }),
     ];
     orders.map(|(name, order)| (name, Command::Keys(order))).into()
@@ -270,10 +228,7 @@ fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
     }
     // The serializer must see what the stored bytes hold.
     let bytes = rmp_serde::to_vec_named(&state).unwrap();
-    let stored = bytes
-        .windows(11)
-        .filter(|window| *window == b"\xaaciphertext")
-        .count();
+    let stored = bytes.windows(11).filter(|window| *window == b"\xaaciphertext").count();
     assert_eq!(envelopes::count(&state).values().sum::<u64>(), stored as u64);
     assert!(most > 10, "{most}");
 }
@@ -311,19 +266,12 @@ fn every_field_of_a_secret_is_known() {
         }
         let is_field =
             |line: &&str| line.starts_with("    pub") && line.ends_with(',') && line.contains("Sealed");
-        let fields = std::fs::read_to_string(&path)
-            .unwrap()
-            .lines()
-            .filter(is_field)
-            .count();
+        let fields = std::fs::read_to_string(&path).unwrap().lines().filter(is_field).count();
         if fields > 0 {
             found.insert((path.strip_prefix(root).unwrap().display().to_string(), fields));
         }
     }
-    assert_eq!(
-        found,
-        BTreeSet::from(known.map(|(file, fields)| (file.to_owned(), fields)))
-    );
+    assert_eq!(found, BTreeSet::from(known.map(|(file, fields)| (file.to_owned(), fields))));
 }
 
 #[test]
@@ -333,27 +281,12 @@ fn a_ring_takes_effect_when_every_node_has_opened_it() {
     assert_refused(stage(&mut world, ring.clone()), "upgrade it first");
     upgrade_agents(&mut world);
     assert_eq!(waits(&world), "");
-    assert_refused(
-        stage(
-            &mut world,
-            Ring {
-                first: "other".into(),
-                ..ring.clone()
-            },
-        ),
-        "send it again",
-    );
+    assert_refused(stage(&mut world, Ring { first: "other".into(), ..ring.clone() }), "send it again");
     stage(&mut world, ring.clone()).unwrap();
     assert_refused(stage(&mut world, ring.clone()), "reeve key cancel");
 
-    let report = NodeReport {
-        error: "Vault is sealed".into(),
-        ..NodeReport::default()
-    };
-    let of = |node| Order::ReportNode {
-        node: NodeId(node),
-        report: report.clone(),
-    };
+    let report = NodeReport { error: "Vault is sealed".into(), ..NodeReport::default() };
+    let of = |node| Order::ReportNode { node: NodeId(node), report: report.clone() };
     say(&mut world, of(1)).unwrap();
     assert_refused(say(&mut world, of(9)), "no node 9");
     say(&mut world, Order::Activate { generation: 1 }).unwrap();
@@ -367,10 +300,7 @@ fn a_ring_takes_effect_when_every_node_has_opened_it() {
     stage(&mut world, ring).unwrap();
     for generation in [1, 2] {
         say(&mut world, Order::Activate { generation }).unwrap();
-        assert!(
-            world.state.keys.ring.is_none(),
-            "the node opened only the cancelled ring"
-        );
+        assert!(world.state.keys.ring.is_none(), "the node opened only the cancelled ring");
     }
     activate(&mut world);
     let (revision, record) =
@@ -390,10 +320,7 @@ fn a_key_is_retired_only_when_nothing_needs_it() {
     rotate(&mut world, &[("k3", Kind::Root), ("backup/2", Kind::Backup)]);
     let stores = "tenants' keys in store vn, tenants' keys in store wal";
     let secrets = needs::secrets(&world.state)["k2"];
-    assert_eq!(
-        needs_of(&world, "k2"),
-        format!("node 1, {stores}, {secrets} secrets")
-    );
+    assert_eq!(needs_of(&world, "k2"), format!("node 1, {stores}, {secrets} secrets"));
     assert!(waits(&world).contains("node 1 to use") && waits(&world).contains("secrets to be"));
 
     report_nodes(&mut world);
@@ -411,10 +338,7 @@ fn a_key_is_retired_only_when_nothing_needs_it() {
     let mut late = world.order(90, "late", "vn", None);
     late.audit_key = under("k2", &late.audit_key).unwrap();
     retire(&mut world, "k2").unwrap();
-    assert_refused(
-        world.say(Command::CreateTenant(late.clone())).outcome,
-        "k2 was retired",
-    );
+    assert_refused(world.say(Command::CreateTenant(late.clone())).outcome, "k2 was retired");
     activate(&mut world);
     assert_refused(world.say(Command::CreateTenant(late)).outcome, "k2 was retired");
     assert!(world.create(91, "fresh", "vn", None).outcome.is_ok());
@@ -430,11 +354,7 @@ fn a_rewrap_never_undoes_a_later_change() {
     let before = world.state.revision;
     say(&mut world, Order::Rewrap(late)).unwrap();
     assert_eq!(world.state.revision, before);
-    assert!(
-        rewrap::plan(&world.state, "k4", None, |_| None)
-            .secrets
-            .is_empty()
-    );
+    assert!(rewrap::plan(&world.state, "k4", None, |_| None).secrets.is_empty());
 }
 
 #[test]
@@ -447,16 +367,10 @@ fn a_new_archive_begins_once_its_store_holds_the_new_wal_key() {
     report_stores(&mut world, "vn-1", "");
     let second = report(&world, "vn-1", &[(3, 4)]);
     assert_eq!(second.archive.folder(), "vn-1.42.0-5");
-    assert_eq!(
-        [&first, &second].map(|one| wal_archive::wal_key_of(&one.archive.folder())),
-        [0, 5]
-    );
+    assert_eq!([&first, &second].map(|one| wal_archive::wal_key_of(&one.archive.folder())), [0, 5]);
     send(&mut world, second);
     assert!(needs_of(&world, "k1").ends_with("secrets, WAL archive vn-1.42.0, the file provider"));
-    assert_eq!(
-        needs_of(&world, "wal/5"),
-        "new WAL archives, WAL archive vn-1.42.0-5"
-    );
+    assert_eq!(needs_of(&world, "wal/5"), "new WAL archives, WAL archive vn-1.42.0-5");
 
     let mut newer = next(&world.state, &[("k2", Kind::Root)]);
     newer.keys.remove(0);
@@ -468,33 +382,13 @@ fn a_new_archive_begins_once_its_store_holds_the_new_wal_key() {
 #[test]
 fn the_provider_changes_only_after_there_is_a_recovery_key() {
     let mut world = cluster();
-    let moved = |state: &State| Ring {
-        provider: vault(),
-        recovery: recovery(),
-        ..next(state, &[])
-    };
+    let moved = |state: &State| Ring { provider: vault(), recovery: recovery(), ..next(state, &[]) };
     let ring = moved(&world.state);
     assert_refused(stage(&mut world, ring.clone()), "reeve key recovery");
-    stage(
-        &mut world,
-        Ring {
-            provider: Provider::first_file("k1"),
-            ..ring
-        },
-    )
-    .unwrap();
+    stage(&mut world, Ring { provider: Provider::first_file("k1"), ..ring }).unwrap();
     activate(&mut world);
     let ring = moved(&world.state);
-    assert_refused(
-        stage(
-            &mut world,
-            Ring {
-                recovery: None,
-                ..ring.clone()
-            },
-        ),
-        "reeve key recovery",
-    );
+    assert_refused(stage(&mut world, Ring { recovery: None, ..ring.clone() }), "reeve key recovery");
     stage(&mut world, ring).unwrap();
     activate(&mut world);
     assert!(!needs_of(&world, "k1").contains("provider"));
@@ -505,19 +399,13 @@ fn the_provider_changes_only_after_there_is_a_recovery_key() {
 #[test]
 fn the_schedule_counts_from_the_last_rotation() {
     let mut world = cluster();
-    assert_refused(
-        say(&mut world, Order::SetSchedule { every_ms: 1 }),
-        "at least one minute",
-    );
+    assert_refused(say(&mut world, Order::SetSchedule { every_ms: 1 }), "at least one minute");
     say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();
     let due = world.state.clock.plus_millis(60_000);
     world.now += 1_000;
     say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();
     assert_eq!(keys::next_rotation(&world.state), Some(due));
-    assert_eq!(
-        [Stamp(0), due].map(|now| needs::overdue(&world.state, now).len()),
-        [0, 1]
-    );
+    assert_eq!([Stamp(0), due].map(|now| needs::overdue(&world.state, now).len()), [0, 1]);
     rotate(&mut world, &[("k2", Kind::Root)]);
     assert_eq!(keys::next_rotation(&world.state), Some(Stamp(65_000)));
     say(&mut world, Order::SetSchedule { every_ms: 0 }).unwrap();
@@ -531,15 +419,9 @@ fn a_key_file_that_a_node_needs_is_not_listed_for_removal() {
     let spare = "root.key holds a recovery key".to_owned();
     let needed = format!("{spare}; {}", needs::STILL_NEEDED);
     for (key_file, expected) in [(spare, (1, 0)), (needed, (0, 1))] {
-        let report = NodeReport {
-            key_file,
-            ..NodeReport::default()
-        };
+        let report = NodeReport { key_file, ..NodeReport::default() };
         state.keys.nodes.insert(node, report);
-        assert_eq!(
-            (needs::key_files(&state).len(), needs::needed_files(&state).len()),
-            expected
-        );
+        assert_eq!((needs::key_files(&state).len(), needs::needed_files(&state).len()), expected);
         assert_eq!(needs::overdue(&state, state.clock).len(), 1);
     }
 }

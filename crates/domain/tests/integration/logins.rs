@@ -34,18 +34,11 @@ fn create(order: Create) -> Command {
 }
 
 fn report(agent: &str, number: u64, status: Status) -> Command {
-    Command::Login(Order::Report {
-        agent: name(agent),
-        statuses: [(id(number), status)].into(),
-    })
+    Command::Login(Order::Report { agent: name(agent), statuses: [(id(number), status)].into() })
 }
 
 fn upgrade_agents(world: &mut TestCluster) {
-    let members = world
-        .state
-        .groups
-        .values()
-        .flat_map(|group| group.members.clone());
+    let members = world.state.groups.values().flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
         member.facts.steps.insert(login::CAPABILITY.to_owned());
         let (agent, facts) = (member.name, member.facts);
@@ -61,10 +54,7 @@ fn world() -> TestCluster {
 }
 
 fn as_service(world: &mut TestCluster, command: Command) -> Result<(), Refusal> {
-    world
-        .say_as(Actor::Principal(SERVICE.into()), command)
-        .outcome
-        .map(drop)
+    world.say_as(Actor::Principal(SERVICE.into()), command).outcome.map(drop)
 }
 
 fn open(state: &State, group: &str, now: u64) -> usize {
@@ -73,27 +63,15 @@ fn open(state: &State, group: &str, now: u64) -> usize {
 
 /// By the names of their golden files.
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let signed_in = Create {
-        access: Access::ReadWrite,
-        session: Some(SessionId::from_random(1)),
-        ..order(2, HOUR)
-    };
-    let revoke = Order::Revoke {
-        tenant: tenant(1),
-        login: id(1),
-    };
+    let signed_in =
+        Create { access: Access::ReadWrite, session: Some(SessionId::from_random(1)), ..order(2, HOUR) };
+    let revoke = Order::Revoke { tenant: tenant(1), login: id(1) };
     vec![
         ("Login", create(order(1, HOUR))),
         ("Login.signed_in", create(signed_in)),
         ("Login.ready", report("vn-1", 1, Status::Ready)),
-        (
-            "Login.warning",
-            report("vn-1", 1, Status::ReadyWithWarning("f()".into())),
-        ),
-        (
-            "Login.disabled",
-            report("vn-1", 1, Status::Disabled("why".to_owned())),
-        ),
+        ("Login.warning", report("vn-1", 1, Status::ReadyWithWarning("f()".into()))),
+        ("Login.disabled", report("vn-1", 1, Status::Disabled("why".to_owned()))),
         ("Login.release", Command::Login(Order::Release { login: id(2) })),
         ("Login.revoke", Command::Login(revoke)),
     ]
@@ -104,10 +82,7 @@ pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     let served: Vec<_> = world.state.tenants.keys().cloned().collect();
     for (number, tenant) in (10..).zip(served) {
-        world.say(create(Create {
-            tenant,
-            ..order(number, DAY)
-        }));
+        world.say(create(Create { tenant, ..order(number, DAY) }));
     }
     assert!(!world.state.logins.is_empty());
     for (_, command) in commands() {
@@ -136,16 +111,10 @@ fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
     world.say(Command::FenceGroup { group: name("vn-1") });
     assert_refused(world.say(create(order(4, HOUR))).outcome, "fenced");
     let (tenant, etag) = (tenant(1), String::new());
-    world
-        .say(Command::SuspendTenant { tenant, etag })
-        .outcome
-        .unwrap();
+    world.say(Command::SuspendTenant { tenant, etag }).outcome.unwrap();
     assert_refused(world.say(create(order(4, HOUR))).outcome, "is suspended");
     world.state.cluster.version = version::RELEASE_0_1;
-    assert_refused(
-        world.say(create(order(4, HOUR))).outcome,
-        "needs cluster version 10",
-    );
+    assert_refused(world.say(create(order(4, HOUR))).outcome, "needs cluster version 10");
 }
 
 #[test]
@@ -153,10 +122,7 @@ fn a_login_ends_with_its_owners_rights() {
     let mut world = world();
     as_service(&mut world, create(order(1, HOUR))).unwrap();
     let now = world.now;
-    assert_eq!(
-        [open(&world.state, "vn-1", now), open(&world.state, "eu-1", now)],
-        [1, 0]
-    );
+    assert_eq!([open(&world.state, "vn-1", now), open(&world.state, "eu-1", now)], [1, 0]);
     assert_eq!(open(&world.state, "vn-1", now + HOUR), 0);
     let neighbour = Scope::Tenants([tenant(2)].into());
     for (revoked, enrolled, expected) in [
@@ -197,10 +163,7 @@ fn a_login_does_not_outlast_the_session_or_token_that_asked_for_it() {
         last_used: now,
     };
     world.state.identities.sessions.insert(signed_in.clone(), session);
-    let of_session = Create {
-        session: Some(signed_in),
-        ..order(1, DAY)
-    };
+    let of_session = Create { session: Some(signed_in), ..order(1, DAY) };
     as_service(&mut world, create(of_session)).unwrap();
     assert_eq!(world.state.logins[&id(1)].expires, now.plus_millis(HOUR));
     assert_eq!(open(&world.state, "vn-1", world.now), 1);
@@ -224,27 +187,13 @@ fn only_its_primary_reports_a_login_and_only_its_owner_releases_it() {
     for number in [1, 2] {
         as_service(&mut world, create(order(number, HOUR))).unwrap();
     }
-    for (agent, is_recorded) in [
-        ("eu-1", false),
-        ("nobody", false),
-        ("vn-1", true),
-        ("vn-1", false),
-    ] {
-        assert_eq!(
-            world.say(report(agent, 1, Status::Ready)).record.is_some(),
-            is_recorded,
-            "{agent}"
-        );
+    for (agent, is_recorded) in [("eu-1", false), ("nobody", false), ("vn-1", true), ("vn-1", false)] {
+        assert_eq!(world.say(report(agent, 1, Status::Ready)).record.is_some(), is_recorded, "{agent}");
     }
     let release = Command::Login(Order::Release { login: id(1) });
     assert_refused(world.say(release.clone()).outcome, "not an open login");
     as_service(&mut world, release).unwrap();
-    let revoke = |number| {
-        Command::Login(Order::Revoke {
-            tenant: tenant(number),
-            login: id(2),
-        })
-    };
+    let revoke = |number| Command::Login(Order::Revoke { tenant: tenant(number), login: id(2) });
     assert_refused(world.say(revoke(2)).outcome, "not an open login");
     world.say(revoke(1)).outcome.unwrap();
     assert!(world.state.logins.is_empty());

@@ -37,24 +37,13 @@ fn start(number: u64, kind: Kind, tenants: &[u64]) -> Command {
 }
 
 fn manage(order: fn(Manage) -> Order) -> Command {
-    Command::Maintenance(order(Manage {
-        id: id(1),
-        only_tenant: None,
-    }))
+    Command::Maintenance(order(Manage { id: id(1), only_tenant: None }))
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let begin = Begin {
-        id: id(1),
-        tenant: tenant(1),
-        operation: OperationId::from_random(2),
-    };
+    let begin = Begin { id: id(1), tenant: tenant(1), operation: OperationId::from_random(2) };
     let result = TenantResult::new(Outcome::Failed, "DATA_DAMAGED", "damaged on vn-1");
-    let end = EndCheck {
-        id: id(1),
-        tenant: tenant(1),
-        result,
-    };
+    let end = EndCheck { id: id(1), tenant: tenant(1), result };
     vec![
         ("Maintenance.Start", start(1, Kind::Vacuum, &[1, 2])),
         ("Maintenance.Cancel", manage(Order::Cancel)),
@@ -66,14 +55,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn add_to_log(world: &mut TestCluster) {
     assert_refused(world.say(manage(Order::Cancel)).outcome, "no maintenance run");
-    let Command::Maintenance(Order::Start(mut order)) = start(1, Kind::Vacuum, &[]) else {
-        unreachable!()
-    };
+    let Command::Maintenance(Order::Start(mut order)) = start(1, Kind::Vacuum, &[]) else { unreachable!() };
     order.tenants = world.state.tenants.keys().cloned().collect();
-    world
-        .say(Command::Maintenance(Order::Start(order)))
-        .outcome
-        .unwrap();
+    world.say(Command::Maintenance(Order::Start(order))).outcome.unwrap();
     advance(world);
     world.say(manage(Order::Cancel)).outcome.unwrap();
     for operation in run(world).running.values().flatten().cloned().collect::<Vec<_>>() {
@@ -89,15 +73,8 @@ fn run(world: &TestCluster) -> &Run {
 fn advance(world: &mut TestCluster) -> Vec<TenantId> {
     let due = plan::due(&world.state);
     for (id, tenant) in due.clone() {
-        let begin = Begin {
-            id,
-            tenant,
-            operation: world.next_operation(),
-        };
-        world
-            .say_as(Actor::Pilot, Command::Maintenance(Order::Begin(begin)))
-            .outcome
-            .unwrap();
+        let begin = Begin { id, tenant, operation: world.next_operation() };
+        world.say_as(Actor::Pilot, Command::Maintenance(Order::Begin(begin))).outcome.unwrap();
     }
     due.into_iter().map(|(_, tenant)| tenant).collect()
 }
@@ -112,11 +89,7 @@ fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_what_is_unfinishe
     world.say(start(1, Kind::Vacuum, &[1, 2, 3])).outcome.unwrap();
     assert_eq!(advance(&mut world), [tenant(1), tenant(3)]);
     world.say(start(2, Kind::Analyze, &[2])).outcome.unwrap();
-    assert_eq!(
-        advance(&mut world),
-        [],
-        "another run does not double a group's load"
-    );
+    assert_eq!(advance(&mut world), [], "another run does not double a group's load");
 
     let operation = operation_of(&world, 1);
     world.finish(&operation);
@@ -182,14 +155,8 @@ fn maintenance_that_gave_way_and_is_then_cancelled_names_what_it_left() {
 fn maintenance_fails_the_tenants_of_an_old_agent_at_once() {
     let mut world = cluster();
     announce(&mut world, "eu-1", &[]);
-    assert_refused(
-        world.say(start(1, Kind::Vacuum, &[3])).outcome,
-        "upgrade agent eu-1",
-    );
-    assert_refused(
-        world.say(start(1, Kind::Vacuum, &[])).outcome,
-        "no active or suspended tenant",
-    );
+    assert_refused(world.say(start(1, Kind::Vacuum, &[3])).outcome, "upgrade agent eu-1");
+    assert_refused(world.say(start(1, Kind::Vacuum, &[])).outcome, "no active or suspended tenant");
     world.say(start(1, Kind::Vacuum, &[1, 3])).outcome.unwrap();
     assert_eq!(run(&world).results[&tenant(3)].outcome, Outcome::Failed);
     assert_eq!(advance(&mut world), [tenant(1)]);
@@ -209,9 +176,7 @@ fn maintenance_keeps_the_invalid_indexes_for_the_undo_of_a_reindex() {
     assert!(world.op(&id).is_running(Goal::Maintain));
     world.say(manage(Order::Cancel)).outcome.unwrap();
     assert_eq!(world.op(&id).open_step().unwrap().1, Direction::Undo);
-    let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else {
-        panic!("another task")
-    };
+    let Some(Task::Maintain(task)) = world.op(&id).task.as_deref() else { panic!("another task") };
     assert_eq!(task.invalid_before, Some(vec![16_400]));
 }
 
@@ -220,53 +185,18 @@ fn a_maintenance_check_succeeds_only_with_a_result_that_answers_its_request() {
     let mut world = cluster();
     announce(&mut world, "vn-1", &[integrity::CAPABILITY]);
     let (requested, now) = (Stamp(1_000), Stamp(2_000));
-    let fresh = Check {
-        checked: Some(requested),
-        ..Check::default()
-    };
+    let fresh = Check { checked: Some(requested), ..Check::default() };
     let text = || Some("visits".to_owned());
     for (check, is_unanswered, expected) in [
         (fresh.clone(), false, "intact on vn-1"),
         (fresh.clone(), true, "pending"),
-        (
-            Check {
-                is_pending: true,
-                ..fresh.clone()
-            },
-            false,
-            "pending",
-        ),
-        (
-            Check {
-                checked: Some(Stamp(999)),
-                ..fresh.clone()
-            },
-            false,
-            "lost",
-        ),
-        (
-            Check {
-                damage: text(),
-                ..fresh.clone()
-            },
-            false,
-            "damaged on vn-1: visits",
-        ),
-        (
-            Check {
-                error: text(),
-                ..fresh.clone()
-            },
-            false,
-            "not checked on vn-1: visits",
-        ),
+        (Check { is_pending: true, ..fresh.clone() }, false, "pending"),
+        (Check { checked: Some(Stamp(999)), ..fresh.clone() }, false, "lost"),
+        (Check { damage: text(), ..fresh.clone() }, false, "damaged on vn-1: visits"),
+        (Check { error: text(), ..fresh.clone() }, false, "not checked on vn-1: visits"),
     ] {
         let mut reports = Reports::default();
-        reports.insert(
-            crate::fixture::name("vn-1"),
-            [(tenant(1).to_string(), check)].into(),
-            now,
-        );
+        reports.insert(crate::fixture::name("vn-1"), [(tenant(1).to_string(), check)].into(), now);
         let known = &world.state.tenants[&tenant(1)];
         let found = match check::verdict(&world.state, known, &reports, (requested, now), |_| is_unanswered) {
             Verdict::Pending => "pending".to_owned(),

@@ -174,12 +174,8 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let expected = !model.tenants.contains_key(SLUGS[*slug]) && !model.fenced[*region];
             assert_eq!(applied.outcome.is_ok(), expected, "{:?}", applied.outcome);
             if expected {
-                model
-                    .tenants
-                    .insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
-                model
-                    .operations
-                    .insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
+                model.tenants.insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
+                model.operations.insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
             }
         }
         ModelAction::Ask { slug, request, hash } => {
@@ -197,12 +193,8 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             }
             model.requests.insert(*request, *hash);
             if applied.outcome.is_ok() {
-                model
-                    .tenants
-                    .insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
-                model
-                    .operations
-                    .insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
+                model.tenants.insert(SLUGS[*slug].to_owned(), TenantPhase::Coming(0));
+                model.operations.insert(OperationId::from_random(serial), SLUGS[*slug].to_owned());
             }
         }
         ModelAction::Report { nth, outcome } => {
@@ -267,10 +259,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         ModelAction::Retry { nth } => {
             let Some(operation) = pick(nth) else { return };
             let slug = model.operations[&operation].clone();
-            let applied = world.say(Command::RetryOperation(Retry {
-                operation,
-                reason: String::new(),
-            }));
+            let applied = world.say(Command::RetryOperation(Retry { operation, reason: String::new() }));
             let next = match model.tenants.get(&slug) {
                 Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => {
                     Some(TenantPhase::Going(4))
@@ -283,10 +272,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         }
         ModelAction::Scan { slug } => {
             let slug = SLUGS[*slug];
-            let tenant = world
-                .state
-                .find_tenant(slug)
-                .map_or(TenantId::from_random(0), |t| t.id.clone());
+            let tenant = world.state.find_tenant(slug).map_or(TenantId::from_random(0), |t| t.id.clone());
             let operation = OperationId::from_random(serial);
             let applied = world.say(Command::ScanTenant(Scan {
                 tenant,
@@ -329,9 +315,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let operation = OperationId::from_random(serial);
             let credential = known.as_ref().map(|t| &t.credential);
             let applied = world.say(Command::RotateCredential(Rotate {
-                tenant: known
-                    .as_ref()
-                    .map_or_else(|_| TenantId::from_random(0), |t| t.id.clone()),
+                tenant: known.as_ref().map_or_else(|_| TenantId::from_random(0), |t| t.id.clone()),
                 operation: operation.clone(),
                 etag: String::new(),
                 next: NextCredential {
@@ -372,32 +356,20 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         ModelAction::Delete { slug } => {
             let slug = SLUGS[*slug];
             let applied = world.delete(serial, slug, slug);
-            let expected = matches!(
-                model.tenants.get(slug),
-                Some(TenantPhase::Active | TenantPhase::Suspended)
-            );
+            let expected =
+                matches!(model.tenants.get(slug), Some(TenantPhase::Active | TenantPhase::Suspended));
             assert_eq!(applied.outcome.is_ok(), expected, "{:?}", applied.outcome);
             if expected {
                 model.tenants.insert(slug.to_owned(), TenantPhase::Leaving(0));
-                model
-                    .operations
-                    .insert(OperationId::from_random(serial), slug.to_owned());
+                model.operations.insert(OperationId::from_random(serial), slug.to_owned());
             }
         }
-        ModelAction::Suspend { slug } => set(
-            world,
-            model,
-            SLUGS[*slug],
-            TenantPhase::Active,
-            TenantPhase::Suspended,
-        ),
-        ModelAction::Resume { slug } => set(
-            world,
-            model,
-            SLUGS[*slug],
-            TenantPhase::Suspended,
-            TenantPhase::Active,
-        ),
+        ModelAction::Suspend { slug } => {
+            set(world, model, SLUGS[*slug], TenantPhase::Active, TenantPhase::Suspended)
+        }
+        ModelAction::Resume { slug } => {
+            set(world, model, SLUGS[*slug], TenantPhase::Suspended, TenantPhase::Active)
+        }
         ModelAction::Fence { region, on } => {
             let group = name(["vn-1", "eu-1"][*region]);
             world.say(match on {
@@ -409,9 +381,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
         ModelAction::Timeout { nth } => {
             let Some(operation) = pick(nth) else { return };
             // The last try is left alone: the model does not count tries.
-            let tries = world.state.operations[&operation]
-                .open_step()
-                .map_or(0, |(step, _)| step.attempt);
+            let tries = world.state.operations[&operation].open_step().map_or(0, |(step, _)| step.attempt);
             if tries < 5 {
                 world.timeout(&operation);
             }
@@ -466,11 +436,7 @@ fn compare(world: &TestCluster, model: &Model) {
     for (slug, life) in &model.tenants {
         let answer = resolve::by_claim(state, &Claim::Slug(Slug::parse(slug).unwrap())).unwrap();
         let region = usize::from(answer.group == name("eu-1"));
-        assert_eq!(
-            answer.serves(),
-            is_active(life) && !model.fenced[region],
-            "{slug} {life:?}"
-        );
+        assert_eq!(answer.serves(), is_active(life) && !model.fenced[region], "{slug} {life:?}");
         let tenant = state.tenant(&answer.tenant).unwrap();
         let held = !matches!(life, TenantPhase::Active | TenantPhase::Suspended);
         assert_eq!(tenant.operation.is_some(), held, "{slug} {life:?}");
@@ -489,16 +455,10 @@ fn check_audit(world: &TestCluster) {
     let mut revision = 0;
     for applied in &world.applied {
         let changed = applied.revision.0 > revision;
-        assert_eq!(
-            changed,
-            applied.record.is_some(),
-            "a change and its record come together"
-        );
+        assert_eq!(changed, applied.record.is_some(), "a change and its record come together");
         revision = revision.max(applied.revision.0);
         let Some(record) = &applied.record else { continue };
-        let verifier = verifiers
-            .entry(record.shard.clone())
-            .or_insert_with(|| Verifier::new(&record.shard));
+        let verifier = verifiers.entry(record.shard.clone()).or_insert_with(|| Verifier::new(&record.shard));
         let shown = verifier.check(record).unwrap();
         assert_eq!(shown.revision, applied.revision);
     }
@@ -558,20 +518,11 @@ fn an_unknown_field_or_command_is_an_error() {
     let bytes = rmp_serde::to_vec_named(entry).unwrap();
     assert_eq!(&rmp_serde::from_slice::<Entry>(&bytes).unwrap(), entry);
     let text = |from: &str, to: &str| {
-        let at = bytes
-            .windows(from.len())
-            .position(|w| w == from.as_bytes())
-            .unwrap();
+        let at = bytes.windows(from.len()).position(|w| w == from.as_bytes()).unwrap();
         let mut odd = bytes.clone();
         odd[at..at + to.len()].copy_from_slice(to.as_bytes());
         rmp_serde::from_slice::<Entry>(&odd)
     };
-    assert!(
-        text("CreateTenant", "CreateTenent").is_err(),
-        "an unknown command was read"
-    );
-    assert!(
-        text("policy_rev", "polity_rev").is_err(),
-        "an unknown field was read"
-    );
+    assert!(text("CreateTenant", "CreateTenent").is_err(), "an unknown command was read");
+    assert!(text("policy_rev", "polity_rev").is_err(), "an unknown field was read");
 }

@@ -8,10 +8,7 @@ use crate::fixture::{TestCluster, name};
 
 pub fn set(group: &str, limit_ms: u64, services: &[&str]) -> Command {
     let services = services.iter().map(|service| name(service)).collect();
-    Command::SetOfflineLimit(Set {
-        group: name(group),
-        site: Some(Site { limit_ms, services }),
-    })
+    Command::SetOfflineLimit(Set { group: name(group), site: Some(Site { limit_ms, services }) })
 }
 
 #[test]
@@ -19,13 +16,7 @@ fn only_the_members_and_services_of_a_site_get_longer_certificates() {
     let mut world = TestCluster::hospital();
     let cluster = world.state.cluster.name.clone();
     let id = |who: &str| format!("spiffe://{cluster}/{who}");
-    access::admit(
-        &mut world.state,
-        Stamp(1),
-        &id("svc/ward"),
-        Role::Service,
-        Scope::Fleet,
-    );
+    access::admit(&mut world.state, Stamp(1), &id("svc/ward"), Role::Service, Scope::Fleet);
     for (command, expected) in [
         (set("mars-1", 1_000, &[]), "mars-1"),
         (set("vn-1", 999, &[]), "between 1 s and 30 days"),
@@ -46,10 +37,7 @@ fn only_the_members_and_services_of_a_site_get_longer_certificates() {
     assert_eq!(extra(&world), [10_000, 0, 10_000, 0]);
     world.say(set("eu-1", 7_000, &["ward"])).outcome.unwrap();
     assert_eq!(extra(&world), [10_000, 14_000, 14_000, 0]);
-    let off = Set {
-        group: name("eu-1"),
-        site: None,
-    };
+    let off = Set { group: name("eu-1"), site: None };
     world.say(Command::SetOfflineLimit(off)).outcome.unwrap();
     assert_eq!(extra(&world), [10_000, 0, 10_000, 0]);
 }

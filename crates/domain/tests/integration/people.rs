@@ -12,10 +12,7 @@ use crate::fixture::{ADMIN, TestCluster, sealed};
 const VERA: &str = "spiffe://hospital/sso/vera-01010101";
 
 fn profile(email: &str) -> Profile {
-    Profile {
-        display_name: "Вера".into(),
-        email: email.into(),
-    }
+    Profile { display_name: "Вера".into(), email: email.into() }
 }
 
 /// The number is the session's secret, its `sid` and its time at the provider.
@@ -29,19 +26,13 @@ fn sign_in(number: u8, email: &str) -> Command {
         groups_in_user_info: false,
     };
     Command::Identity(Order::SignIn(sso::SignIn {
-        details: Some(Box::new(sso::Details {
-            profile: profile(email),
-            session,
-        })),
+        details: Some(Box::new(sso::Details { profile: profile(email), session })),
         ..crate::identity::vera(number, Role::Admin)
     }))
 }
 
 fn describe_admin(email: &str) -> Command {
-    Command::Identity(Order::UpdateProfile(Update {
-        principal: ADMIN.into(),
-        profile: profile(email),
-    }))
+    Command::Identity(Order::UpdateProfile(Update { principal: ADMIN.into(), profile: profile(email) }))
 }
 
 fn refresh(is_confirmed: bool) -> Command {
@@ -86,48 +77,27 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
         (vec![], "entered the address"),
         (vec![], "has no e-mail address"),
         (vec![describe_admin(own)], "your own request"),
-        (
-            vec![describe_admin(own), describe_admin(other)],
-            "your own request",
-        ),
+        (vec![describe_admin(own), describe_admin(other)], "your own request"),
         (vec![describe_admin(own), sign_in(2, other)], "your own request"),
     ];
-    let of_approvals = |name| {
-        crate::approvals::commands()
-            .into_iter()
-            .find(|(known, _)| *known == name)
-            .unwrap()
-            .1
-    };
+    let of_approvals =
+        |name| crate::approvals::commands().into_iter().find(|(known, _)| *known == name).unwrap().1;
     for (commands, expected) in cases {
         for (requester, approver) in [(ADMIN, VERA), (VERA, ADMIN)] {
             let mut world = cluster_after([sign_in(1, own)].into_iter().chain(commands.clone()));
             if expected == "Ok" {
                 let third = "spiffe://hospital/person/third".to_owned();
-                world
-                    .state
-                    .identities
-                    .email_setters
-                    .insert(ADMIN.into(), [third].into());
+                world.state.identities.email_setters.insert(ADMIN.into(), [third].into());
             } else if expected == "entered the address" {
-                world
-                    .say_as(Actor::Principal(approver.into()), describe_admin(other))
-                    .outcome
-                    .unwrap();
+                world.say_as(Actor::Principal(approver.into()), describe_admin(other)).outcome.unwrap();
             }
-            world
-                .say_as(Actor::Principal(requester.into()), of_approvals("Policy.request"))
-                .outcome
-                .unwrap();
+            world.say_as(Actor::Principal(requester.into()), of_approvals("Policy.request")).outcome.unwrap();
             let mut approve = of_approvals("Policy.decide");
             if let Command::Policy(PolicyOrder::Decide(decision)) = &mut approve {
                 decision.approve = true;
             }
             let outcome = world.say_as(Actor::Principal(approver.into()), approve).outcome;
-            assert!(
-                format!("{outcome:?}").contains(expected),
-                "{expected}: {outcome:?}"
-            );
+            assert!(format!("{outcome:?}").contains(expected), "{expected}: {outcome:?}");
             if outcome.is_ok() && approver == VERA {
                 let refusal = Withdraw::all(&world.state, VERA, "left".into(), true);
                 world.say(Command::Identity(Order::Withdraw(refusal)));
@@ -152,11 +122,8 @@ fn a_logout_ends_the_sessions_that_it_names_and_no_later_ones() {
         (Some(8), None, 9, vec![1, 2]),
     ] {
         let mut world = cluster_after([sign_in(1, ""), sign_in(2, "")]);
-        let logout = Logout {
-            subject: subject.map(|byte| [byte; 32]),
-            sid: sid.map(|byte| [byte; 32]),
-            issued_s,
-        };
+        let logout =
+            Logout { subject: subject.map(|byte| [byte; 32]), sid: sid.map(|byte| [byte; 32]), issued_s };
         for withdrawal in logout.withdrawals(&world.state) {
             world.say(Command::Identity(Order::Withdraw(withdrawal)));
         }

@@ -20,10 +20,7 @@ use crate::fixture::{self, TestCluster, name};
 #[test]
 fn stories_go_as_they_are_told() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories");
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|e| e.unwrap().path())
-        .collect();
+    let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() >= 8, "the stories are missing");
     for path in paths {
@@ -40,10 +37,7 @@ fn stories_go_as_they_are_told() {
 
 fn tell(script: &str) -> String {
     let mut teller = ScriptRunner {
-        world: TestCluster {
-            now: 1_000,
-            ..TestCluster::default()
-        },
+        world: TestCluster { now: 1_000, ..TestCluster::default() },
         ..ScriptRunner::default()
     };
     for line in script.lines().filter(|l| !l.is_empty() && !l.starts_with('#')) {
@@ -87,12 +81,7 @@ impl ScriptRunner {
                 self.liveness.agents.insert(name(words[1]), heartbeat);
                 return;
             }
-            "create" => world.create(
-                serial(1),
-                words[2],
-                option("region").unwrap_or("vn"),
-                option("domain"),
-            ),
+            "create" => world.create(serial(1), words[2], option("region").unwrap_or("vn"), option("domain")),
             "ask" => {
                 let order = world.order(serial(1), words[2], "vn", None);
                 world.ask(
@@ -108,10 +97,7 @@ impl ScriptRunner {
                     tenant: known.unwrap_or_else(|_| TenantId::from_random(0)),
                     operation: world.operation(serial(1)),
                     etag: option("etag").unwrap_or("").to_owned(),
-                    allowlist: words[3]
-                        .split(',')
-                        .map(|cidr| Cidr::parse(cidr).unwrap())
-                        .collect(),
+                    allowlist: words[3].split(',').map(|cidr| Cidr::parse(cidr).unwrap()).collect(),
                     turn: SchedulingOptions::default(),
                     ends_all: words.contains(&"ends_all"),
                 }))
@@ -123,11 +109,7 @@ impl ScriptRunner {
                     tenant: tenant.id.clone(),
                     operation: world.operation(serial(1)),
                     etag: String::new(),
-                    next: NextCredential {
-                        version,
-                        slot,
-                        sealed: fixture::sealed("next"),
-                    },
+                    next: NextCredential { version, slot, sealed: fixture::sealed("next") },
                     leaked: words.contains(&"leaked"),
                     grace_ms: 60_000,
                     turn: SchedulingOptions::default(),
@@ -165,16 +147,12 @@ impl ScriptRunner {
                 world.say_report(report)
             }
             "report_stale_epoch" => {
-                let mut report = world
-                    .report_of(&world.operation(serial(1)), Outcome::Done)
-                    .unwrap();
+                let mut report = world.report_of(&world.operation(serial(1)), Outcome::Done).unwrap();
                 report.epoch = reeve_domain::Epoch(report.epoch.0 - 1);
                 world.say_report(report)
             }
             "report_as" => {
-                let mut report = world
-                    .report_of(&world.operation(serial(1)), Outcome::Done)
-                    .unwrap();
+                let mut report = world.report_of(&world.operation(serial(1)), Outcome::Done).unwrap();
                 report.agent = name(words[2]);
                 world.say_report(report)
             }
@@ -184,12 +162,8 @@ impl ScriptRunner {
                 operation: world.operation(serial(1)),
                 reason: "looked at".into(),
             })),
-            "fence" => world.say(Command::FenceGroup {
-                group: name(words[1]),
-            }),
-            "unfence" => world.say(Command::UnfenceGroup {
-                group: name(words[1]),
-            }),
+            "fence" => world.say(Command::FenceGroup { group: name(words[1]) }),
+            "unfence" => world.say(Command::UnfenceGroup { group: name(words[1]) }),
             "up" => world.up(words[1], true),
             "down" => world.up(words[1], false),
             "mint" => {
@@ -204,9 +178,7 @@ impl ScriptRunner {
                 };
                 world.redeem(words[1], number("secret", 9), number("csr", 1), expect)
             }
-            "revoke" => world.say(Command::RevokePrincipal {
-                principal: words[1].to_owned(),
-            }),
+            "revoke" => world.say(Command::RevokePrincipal { principal: words[1].to_owned() }),
             "witness" => {
                 let tenant = world.state.find_tenant(words[1]).unwrap().id.clone();
                 world.witness(&tenant)
@@ -231,17 +203,8 @@ impl ScriptRunner {
             .record
             .as_ref()
             .map_or_else(String::new, |r| format!(" audit={}/{}", r.shard, r.sequence));
-        let events = if events.is_empty() {
-            String::new()
-        } else {
-            format!(" [{}]", events.join(", "))
-        };
-        writeln!(
-            self.out,
-            "> {line}\n  r{} {outcome}{record}{events}",
-            applied.revision
-        )
-        .unwrap();
+        let events = if events.is_empty() { String::new() } else { format!(" [{}]", events.join(", ")) };
+        writeln!(self.out, "> {line}\n  r{} {outcome}{record}{events}", applied.revision).unwrap();
     }
 
     fn show(&mut self, words: &[&str]) {
@@ -255,11 +218,8 @@ impl ScriptRunner {
                 }
             }
             _ => {
-                let tenants: Vec<String> = state
-                    .tenants
-                    .values()
-                    .map(|t| format!("{} {}", t.slug, t.status.as_str()))
-                    .collect();
+                let tenants: Vec<String> =
+                    state.tenants.values().map(|t| format!("{} {}", t.slug, t.status.as_str())).collect();
                 writeln!(self.out, "  tenants: {}", tenants.join(", ")).unwrap();
                 let claims: Vec<String> = state.claims.keys().map(ToString::to_string).collect();
                 writeln!(self.out, "  claims: {}", claims.join(", ")).unwrap();
@@ -288,12 +248,8 @@ impl ScriptRunner {
         let Some(operation) = self.world.state.operations.get(&self.world.operation(serial)) else {
             return;
         };
-        let decision = match decide_next(
-            &self.world.state,
-            operation,
-            &self.liveness,
-            Stamp(self.world.now),
-        ) {
+        let decision = match decide_next(&self.world.state, operation, &self.liveness, Stamp(self.world.now))
+        {
             None => "nothing to do".to_owned(),
             Some(OperationDecision::AtWork { agent }) => format!("{agent} is at work"),
             Some(OperationDecision::Wait(reason)) => format!("waits for {reason}"),
@@ -344,11 +300,7 @@ fn role(word: &str) -> Role {
 
 fn event(event: &Event) -> String {
     match event {
-        Event::Resolves(r) => format!(
-            "{} {}",
-            r.slug,
-            if r.serves() { "serves" } else { r.status.as_str() }
-        ),
+        Event::Resolves(r) => format!("{} {}", r.slug, if r.serves() { "serves" } else { r.status.as_str() }),
         Event::Gone(id) => format!("{id} gone"),
         Event::Operation(id) => format!("op #{}", u64::from_str_radix(&id.as_str()[3..], 16).unwrap()),
         Event::Group(group) => format!("group {group}"),
@@ -365,14 +317,8 @@ fn show_operation(operation: &Operation) -> String {
     out.push('\n');
     for (i, step) in operation.steps.iter().enumerate() {
         let mark = if i == operation.cursor { '>' } else { ' ' };
-        writeln!(
-            out,
-            "  {mark} {:<16} {:?} attempt {}",
-            step.goal.as_str(),
-            step.state,
-            step.attempt
-        )
-        .unwrap();
+        writeln!(out, "  {mark} {:<16} {:?} attempt {}", step.goal.as_str(), step.state, step.attempt)
+            .unwrap();
     }
     out
 }

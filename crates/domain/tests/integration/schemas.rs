@@ -17,9 +17,7 @@ fn contents(list: &[schema::Migration]) -> String {
 
 fn stored_chunks(world: &TestCluster) -> String {
     let chunks = world.state.schema_chunks.values();
-    let mut texts: Vec<_> = chunks
-        .map(|stored| String::from_utf8_lossy(stored.chunk.bytes()))
-        .collect();
+    let mut texts: Vec<_> = chunks.map(|stored| String::from_utf8_lossy(stored.chunk.bytes())).collect();
     texts.sort();
     texts.join(" ")
 }
@@ -33,16 +31,9 @@ fn pushed_world() -> TestCluster {
 }
 
 fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String, Refusal> {
-    let order = Create {
-        channel: name(channel),
-        target,
-        ..world.order(1, "cho-ray", "vn", None)
-    };
+    let order = Create { channel: name(channel), target, ..world.order(1, "cho-ray", "vn", None) };
     world.say(Command::CreateTenant(order)).outcome?;
-    Ok(world.state.tenants[&TenantId::from_random(1)]
-        .placement
-        .group
-        .to_string())
+    Ok(world.state.tenants[&TenantId::from_random(1)].placement.group.to_string())
 }
 
 #[test]
@@ -52,33 +43,17 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
         ("a c e", "", Ok("a c e")),
         ("a~ c~ e~", "", Ok("a c e")),
         ("a c e f g", "applied-2", Ok("a c e f g")),
-        (
-            "a c2 e",
-            "",
-            Err("version 2 of ehr, c, has changed since it was pushed; restore c.sql"),
-        ),
+        ("a c2 e", "", Err("version 2 of ehr, c, has changed since it was pushed; restore c.sql")),
         ("a c2 e", "", Err("you can also push with --replace")),
-        (
-            "a e",
-            "any-order",
-            Err("version 2 of ehr, c, is missing from the folder"),
-        ),
+        ("a e", "any-order", Err("version 2 of ehr, c, is missing from the folder")),
         ("a c", "", Err("version 3 of ehr, e, is missing")),
         ("a b c e", "", Err("b sorts before version 2 of ehr, c,")),
         ("a b c e f", "any-order", Ok("a c e b f")),
         ("a b c e", "replace", Ok("a b c e")),
         ("a c2 e", "replace", Ok("a c2 e")),
         ("a c e2", "replace applied-2", Ok("a c e2")),
-        (
-            "a c2 e",
-            "replace applied-2",
-            Err("tenant cho-ray has applied it"),
-        ),
-        (
-            "a c e2",
-            "replace onboarding",
-            Err("tenant cho-ray may be applying it"),
-        ),
+        ("a c2 e", "replace applied-2", Err("tenant cho-ray has applied it")),
+        ("a c e2", "replace onboarding", Err("tenant cho-ray may be applying it")),
         ("a c e", "layout", Err("has layout flyway, not goose")),
         ("x", "layout replace", Ok("x")),
         ("a c e", "layout replace applied-2", Err("cannot be replaced")),
@@ -93,22 +68,11 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
         if flags.contains("applied-2") {
             create(&mut world, "ehr", 2).unwrap();
             while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
-                world
-                    .say_report(Report {
-                        schema_version: 2,
-                        ..report
-                    })
-                    .outcome
-                    .unwrap();
+                world.say_report(Report { schema_version: 2, ..report }).outcome.unwrap();
             }
         }
         let push = Push {
-            layout: if flags.contains("layout") {
-                "goose"
-            } else {
-                "flyway"
-            }
-            .into(),
+            layout: if flags.contains("layout") { "goose" } else { "flyway" }.into(),
             allow_out_of_order: flags.contains("any-order"),
             replace: flags.contains("replace"),
             ..push_of(versions)
@@ -120,18 +84,11 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
             (Ok(pushed), Ok(expected)) => {
                 assert_eq!(after, expected, "{versions} {flags}");
                 assert_eq!(pushed.changed, expected != "a c e", "{versions} {flags}");
-                assert_eq!(
-                    pushed.changed,
-                    world.state.schemas != before,
-                    "{versions} {flags}"
-                );
+                assert_eq!(pushed.changed, world.state.schemas != before, "{versions} {flags}");
                 assert_eq!(pushed.out_of_order, u32::from(flags == "any-order"));
             }
             (Err(refusal), Err(expected)) => {
-                assert!(
-                    refusal.to_string().contains(expected),
-                    "{versions} {flags}: {refusal}"
-                );
+                assert!(refusal.to_string().contains(expected), "{versions} {flags}: {refusal}");
                 assert_eq!(world.state.schemas, before);
             }
             (outcome, _) => panic!("{versions} {flags}: {outcome:?}"),
@@ -145,10 +102,7 @@ fn a_first_push_must_reach_the_version_that_tenants_have_from_a_folder() {
     world.report_folders("vn-1", &[("ehr", 3)]);
     create(&mut world, "ehr", 0).unwrap();
     while let Some(report) = world.report_of(&world.operation(1), Outcome::Done) {
-        let report = Report {
-            schema_version: 3,
-            ..report
-        };
+        let report = Report { schema_version: 3, ..report };
         world.say_report(report).outcome.unwrap();
     }
     let refusal = world.push("x y", push_of("x y")).unwrap_err().to_string();
@@ -161,10 +115,7 @@ fn replace_is_not_suggested_when_a_tenant_prevents_it() {
     let mut world = pushed_world();
     create(&mut world, "ehr", 0).unwrap();
     let refusal = world.push("a2", push_of("a2 c e")).unwrap_err().to_string();
-    assert!(
-        refusal.contains("has changed") && !refusal.contains("--replace"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("has changed") && !refusal.contains("--replace"), "{refusal}");
 }
 
 #[test]
@@ -185,10 +136,7 @@ fn down_scripts_repeatables_and_seeds_follow_later_pushes() {
         assert!(world.push("d1 d2 r1 r2 q s1 t", push).unwrap().changed);
         let channel = &world.state.schemas[&name("ehr")];
         let down = channel.versions[0].down_file.as_ref().unwrap().checksum.as_str();
-        assert_eq!(
-            (down, &*contents(&channel.repeatables), &*contents(&channel.seeds)),
-            expected
-        );
+        assert_eq!((down, &*contents(&channel.repeatables), &*contents(&channel.seeds)), expected);
     }
 }
 
@@ -208,10 +156,7 @@ fn unused_chunks_are_dropped_after_an_hour() {
     let mut world = pushed_world();
     world.say(upload("x y"));
     world.now += UNUSED_KEEP_MS - 1;
-    let replace = Push {
-        replace: true,
-        ..push_of("a c e2")
-    };
+    let replace = Push { replace: true, ..push_of("a c e2") };
     world.push("e2 y", replace).unwrap();
     assert_eq!(stored_chunks(&world), "a c e e2 x y");
     world.now += 1;
@@ -236,27 +181,14 @@ fn storage_is_limited_and_expired_chunks_make_room() {
         unused_since: Some(world.state.clock),
     };
     for number in 0..STORED_BYTES_MAX / CHUNK_BYTES_MAX {
-        world
-            .state
-            .schema_chunks
-            .insert(schema::ChunkHash(digest::of(&number)), filler.clone());
+        world.state.schema_chunks.insert(schema::ChunkHash(digest::of(&number)), filler.clone());
     }
-    assert!(
-        world
-            .say(upload("x"))
-            .outcome
-            .unwrap_err()
-            .to_string()
-            .contains("at most 256 MiB")
-    );
+    assert!(world.say(upload("x")).outcome.unwrap_err().to_string().contains("at most 256 MiB"));
     world.now += UNUSED_KEEP_MS;
     world.say(upload("x")).outcome.unwrap();
 
     for number in 1..=schema::CHANNELS_MAX {
-        let push = Push {
-            channel: name(&format!("c{number}")),
-            ..push_of("a")
-        };
+        let push = Push { channel: name(&format!("c{number}")), ..push_of("a") };
         assert_eq!(world.push("", push).is_ok(), number < schema::CHANNELS_MAX);
     }
 }
@@ -270,10 +202,7 @@ fn the_audit_record_of_a_push_depends_on_the_content() {
         reeve_domain::audit::decode(&record.canonical).unwrap()
     };
     let (one, other) = (record("a c e f1"), record("a c e f2"));
-    assert_eq!(
-        (one.action.as_str(), one.resource.as_str()),
-        ("schema.push", "schema/ehr")
-    );
+    assert_eq!((one.action.as_str(), one.resource.as_str()), ("schema.push", "schema/ehr"));
     assert_eq!(one.before, other.before);
     assert_ne!(one.after, other.after);
 }
@@ -292,21 +221,9 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
         (EMPTY, EMPTY, "ehr", 4, Err("has no version 4, its newest is e")),
         (EMPTY, LAB_2, "lab", 0, Ok("vn-2")),
         (LAB_2, LAB_5, "lab", 3, Ok("vn-2")),
-        (
-            EMPTY,
-            LAB_2,
-            "lab",
-            3,
-            Err("at agent vn-2 has no version 3, its newest is 2"),
-        ),
+        (EMPTY, LAB_2, "lab", 3, Err("at agent vn-2 has no version 3, its newest is 2")),
         (EMPTY, OLD, "lab", 9, Ok("vn-2")),
-        (
-            LAB_2,
-            EMPTY,
-            "lap",
-            0,
-            Err("(existing: ehr, lab); create it with `reeve schema push lap DIR`"),
-        ),
+        (LAB_2, EMPTY, "lap", 0, Err("(existing: ehr, lab); create it with `reeve schema push lap DIR`")),
     ];
     for (first, second, channel, target, expected) in cases {
         let mut world = TestCluster::with_regions(&["vn"]);
@@ -332,10 +249,7 @@ fn a_pushed_channel_wins_over_an_unusable_folder() {
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.unusable_channels = [(name("ehr"), "version 2 is missing".to_owned())].into();
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
     assert_eq!(create(&mut world, "ehr", 0).unwrap(), "vn-1");
 }
 
@@ -349,10 +263,7 @@ fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
         world.report_folders("vn-1", &[]),
     ];
     for applied in refused {
-        assert!(matches!(
-            applied.outcome,
-            Err(Refusal::ClusterVersionTooLow { needs: 9, .. })
-        ));
+        assert!(matches!(applied.outcome, Err(Refusal::ClusterVersionTooLow { needs: 9, .. })));
     }
     let state = pushed_world().state;
     let Some((_, StatementBody::Group(hosting))) =
@@ -370,10 +281,7 @@ fn a_long_migration_error_is_kept_whole_since_version_9() {
         world.state.cluster.version = cluster_version;
         create(&mut world, "ehr", 0).unwrap();
         let report = world.report_of(&world.operation(1), Outcome::Failed).unwrap();
-        world.say_report(Report {
-            error: "e".repeat(1_500),
-            ..report
-        });
+        world.say_report(Report { error: "e".repeat(1_500), ..report });
         let detail = &world.state.operations[&world.operation(1)].detail;
         assert_eq!(detail.split_once(": ").unwrap().1.len(), kept);
     }

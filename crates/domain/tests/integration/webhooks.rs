@@ -39,17 +39,11 @@ fn create(hook: &str) -> Order {
 
 fn hosts(add: &[&str], remove: &[&str]) -> Order {
     let owned = |rules: &[&str]| rules.iter().map(|rule| (*rule).to_owned()).collect();
-    Order::ChangeAllowedHosts {
-        add: owned(add),
-        remove: owned(remove),
-    }
+    Order::ChangeAllowedHosts { add: owned(add), remove: owned(remove) }
 }
 
 fn replay(since: u64) -> Order {
-    Order::Replay {
-        name: name("billing"),
-        since: Stamp(since),
-    }
+    Order::Replay { name: name("billing"), since: Stamp(since) }
 }
 
 fn failing_report(revision: Revision) -> Order {
@@ -62,10 +56,7 @@ fn failing_report(revision: Revision) -> Order {
             blocked: BTreeMap::from([("vn-1".to_owned(), 1)]),
             delivered: 1,
             missed: 0,
-            failing: Some(Failing {
-                since: Stamp(1_000),
-                error: "it is down".into(),
-            }),
+            failing: Some(Failing { since: Stamp(1_000), error: "it is down".into() }),
         },
     })
 }
@@ -106,14 +97,8 @@ fn hook(world: &TestCluster) -> &Webhook {
 fn news(world: &TestCluster, seen: &mut u64) -> Vec<String> {
     let log = &world.state.webhooks.log;
     let line = |event: &Event| {
-        let subject = event
-            .data
-            .slug
-            .as_ref()
-            .map_or(event.subject(), |slug| slug.as_str());
-        format!("{} {subject} {}", event.event_type.as_str(), event.data.cause)
-            .trim_end()
-            .to_owned()
+        let subject = event.data.slug.as_ref().map_or(event.subject(), |slug| slug.as_str());
+        format!("{} {subject} {}", event.event_type.as_str(), event.data.cause).trim_end().to_owned()
     };
     let lines = log.after(*seen).map(|(_, event)| line(event)).collect();
     *seen = log.last();
@@ -138,12 +123,7 @@ fn a_tenant_s_events_appear_when_the_change_has_happened() {
     assert_eq!(newest(&world).changed, ["legal_hold"]);
     assert_eq!(
         news(&world, seen),
-        [
-            "tenant.created hue create",
-            "tenant.suspended hue",
-            "tenant.resumed hue",
-            "tenant.changed hue"
-        ]
+        ["tenant.created hue create", "tenant.suspended hue", "tenant.resumed hue", "tenant.changed hue"]
     );
 
     world.back_up(1);
@@ -176,13 +156,8 @@ fn a_tenant_s_events_appear_when_the_change_has_happened() {
     let delete = world.start_delete(2, true).unwrap();
     world.finish(&delete);
     let confirm = erase::confirmation(&world.state, &tenant(2));
-    let erase = world.start(|operation| {
-        backup::Command::Erase(erase::Start {
-            tenant: tenant(2),
-            operation,
-            confirm,
-        })
-    });
+    let erase = world
+        .start(|operation| backup::Command::Erase(erase::Start { tenant: tenant(2), operation, confirm }));
     assert_eq!(world.finish(&erase.unwrap()), Status::Done);
     let erased = format!("tenant.erased {}", tenant(2));
     assert_eq!(
@@ -229,23 +204,14 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
     let moved = world.start(relocate).unwrap();
     world.finish(&moved);
     let data = newest(&world);
-    assert_eq!(
-        (data.previous_group, data.group),
-        (Some(name("vn-1")), Some(name("vn-2")))
-    );
+    assert_eq!((data.previous_group, data.group), (Some(name("vn-1")), Some(name("vn-2"))));
     world.say(Command::FenceGroup { group: name("vn-1") });
     let undone = world.start(recover).unwrap();
     world.fail_at(&undone, Goal::LoadDatabase, "BROKEN");
     assert_eq!(news(&world, seen), ["tenant.moved cho-ray"]);
     let recovered = world.start(recover).unwrap();
     world.finish(&recovered);
-    assert_eq!(
-        news(&world, seen),
-        [
-            "tenant.moved bach-mai recover",
-            "tenant.restored bach-mai recover"
-        ]
-    );
+    assert_eq!(news(&world, seen), ["tenant.moved bach-mai recover", "tenant.restored bach-mai recover"]);
 }
 
 #[test]
@@ -259,10 +225,7 @@ fn a_rollout_has_one_event_for_each_tenant_and_a_failover_one_for_the_group() {
     let expected: Vec<String> = (1..=6).map(|n| format!("tenant.migrated clinic-{n}")).collect();
     assert_eq!(events, expected);
     let (data, to) = (newest(&world), migrations::versions(&world)[0]);
-    assert_eq!(
-        (data.previous_schema_version, data.schema_version),
-        (Some(from), Some(to))
-    );
+    assert_eq!((data.previous_schema_version, data.schema_version), (Some(from), Some(to)));
 
     let (mut world, seen) = (subscribed(TestCluster::hospital().with_standbys()), &mut 0);
     world.advance(elect());
@@ -282,36 +245,21 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert_refused(say(&mut world, hosts(&many, &[])), "at most 200");
     let mut world = subscribed(world);
-    assert!(
-        world
-            .say(Command::Webhook(hosts(&["billing.example.com"], &[])))
-            .record
-            .is_none()
-    );
+    assert!(world.say(Command::Webhook(hosts(&["billing.example.com"], &[]))).record.is_none());
     assert_refused(say(&mut world, create("billing")), "exists already");
     assert_refused(say(&mut world, Order::Test(name("erp"))), "no webhook erp");
 
     let bob = "spiffe://hospital/person/bob";
     access::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
-    let mut as_bob = |order| {
-        world
-            .say_as(Actor::Principal(bob.into()), Command::Webhook(order))
-            .outcome
-    };
-    for order in [
-        Order::Test(name("billing")),
-        Order::Remove(name("billing")),
-        replay(0),
-    ] {
+    let mut as_bob = |order| world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome;
+    for order in [Order::Test(name("billing")), Order::Remove(name("billing")), replay(0)] {
         assert_refused(as_bob(order), "belongs to");
     }
     as_bob(create("erp")).unwrap();
     as_bob(Order::Test(name("erp"))).unwrap();
     let erp = world.state.webhooks.hooks[&name("erp")].clone();
     assert!(erp.principal(&world.state, Stamp(world.now)).is_ok());
-    world.say(Command::RevokePrincipal {
-        principal: bob.into(),
-    });
+    world.say(Command::RevokePrincipal { principal: bob.into() });
     assert!(erp.principal(&world.state, Stamp(world.now)).is_err());
     access::admit(&mut world.state, Stamp(9_000), bob, Role::Operator, Scope::Fleet);
     assert!(erp.principal(&world.state, Stamp(9_000)).is_err());
@@ -330,9 +278,7 @@ fn a_webhook_needs_an_allowed_host_and_belongs_to_its_creator() {
 #[test]
 fn its_url_secrets_and_credentials_are_rewrapped() {
     let count = |world: &TestCluster| {
-        let batch = keys::rewrap::plan(&world.state, "k2", Some(&tenant(u64::MAX)), |old| {
-            Some(old.clone())
-        });
+        let batch = keys::rewrap::plan(&world.state, "k2", Some(&tenant(u64::MAX)), |old| Some(old.clone()));
         batch.secrets.len()
     };
     assert_eq!(count(&subscribed(cluster())), count(&cluster()) + 2);
@@ -357,10 +303,7 @@ fn reported_failures_raise_the_alert_and_a_replay_outdates_a_report() {
     assert_eq!(hook(&world).progress.scanned, 2);
     say(&mut world, replay(0)).unwrap();
     say(&mut world, report).unwrap();
-    assert_eq!(
-        hook(&world).progress.pending(&world.state.webhooks.log, |_| true),
-        2
-    );
+    assert_eq!(hook(&world).progress.pending(&world.state.webhooks.log, |_| true), 2);
 }
 
 /// A log with one event for each letter, which is its subject.
@@ -376,10 +319,7 @@ fn extend(log: &mut EventLog, subjects: &str) {
             event_type: EventType::GroupFailover,
             revision: Revision(1),
             at: Stamp(1),
-            data: Data {
-                group: Some(name(&subject.to_string())),
-                ..Data::default()
-            },
+            data: Data { group: Some(name(&subject.to_string())), ..Data::default() },
         });
     }
 }
@@ -402,10 +342,7 @@ fn deliver(
 }
 
 fn down(retry_after_ms: u64) -> Outcome {
-    Outcome::Unavailable {
-        error: "down".into(),
-        retry_after_ms,
-    }
+    Outcome::Unavailable { error: "down".into(), retry_after_ms }
 }
 
 #[test]
@@ -422,19 +359,10 @@ fn a_rejected_event_blocks_only_its_subject_also_under_a_new_leader() {
     assert_eq!(delivery.progress.failing.as_ref().unwrap().since, Stamp(0));
 
     let mut successor = Delivery::new(delivery.progress);
-    assert_eq!(
-        deliver(&mut successor, &log, 10..11, |_| Outcome::Delivered),
-        [(10, 1), (10, 4), (10, 6)]
-    );
-    assert_eq!(
-        (successor.progress.delivered, &successor.progress.failing),
-        (5, &None)
-    );
+    assert_eq!(deliver(&mut successor, &log, 10..11, |_| Outcome::Delivered), [(10, 1), (10, 4), (10, 6)]);
+    assert_eq!((successor.progress.delivered, &successor.progress.failing), (5, &None));
     successor.rewind(3);
-    assert_eq!(
-        deliver(&mut successor, &log, 11..12, |_| Outcome::Delivered),
-        [(11, 4), (11, 5), (11, 6)]
-    );
+    assert_eq!(deliver(&mut successor, &log, 11..12, |_| Outcome::Delivered), [(11, 4), (11, 5), (11, 6)]);
 }
 
 #[test]
@@ -444,15 +372,9 @@ fn an_endpoint_that_is_down_is_tried_less_and_less_often() {
     let requests = deliver(&mut delivery, &log, 0..200, |_| down(0));
     let times: Vec<u64> = requests.iter().map(|(time, _)| *time).collect();
     assert_eq!(times, [0, 1, 3, 7, 15, 31, 63, 123, 183]);
-    assert!(
-        requests.iter().all(|(_, position)| *position <= 2),
-        "{requests:?}"
-    );
+    assert!(requests.iter().all(|(_, position)| *position <= 2), "{requests:?}");
     assert_eq!(deliver(&mut delivery, &log, 243..400, |_| down(100_000)).len(), 2);
-    assert_eq!(
-        deliver(&mut delivery, &log, 443..444, |_| Outcome::Delivered).len(),
-        4
-    );
+    assert_eq!(deliver(&mut delivery, &log, 443..444, |_| Outcome::Delivered).len(), 4);
     assert_eq!(delivery.progress.pending(&log, |_| true), 0);
 }
 
@@ -464,13 +386,7 @@ fn events_that_leave_the_log_undelivered_are_counted_and_alerted() {
     extend(&mut log, &"b".repeat(EVENTS_MAX + 2));
     assert_eq!(log.after(0).count(), EVENTS_MAX);
     delivery.hold(&log, "the host is not allowed", Stamp(1_000));
-    assert_eq!(
-        (
-            delivery.progress.missed,
-            delivery.progress.pending(&log, |_| true)
-        ),
-        (3, EVENTS_MAX)
-    );
+    assert_eq!((delivery.progress.missed, delivery.progress.pending(&log, |_| true)), (3, EVENTS_MAX));
 
     let mut world = subscribed(cluster());
     let report = Report {
@@ -575,31 +491,18 @@ fn an_edited_webhook_has_the_view_of_the_principal_that_chose_its_url() {
     let (bob, admin) = ("spiffe://hospital/person/bob", hook(&world).creator.clone());
     access::admit(&mut world.state, Stamp(1), bob, Role::Operator, Scope::Fleet);
     let as_bob = |world: &mut TestCluster, order| {
-        world
-            .say_as(Actor::Principal(bob.into()), Command::Webhook(order))
-            .outcome
+        world.say_as(Actor::Principal(bob.into()), Command::Webhook(order)).outcome
     };
-    assert_refused(
-        as_bob(&mut world, edit(|update| update.take_over = true)),
-        "belongs to",
-    );
+    assert_refused(as_bob(&mut world, edit(|update| update.take_over = true)), "belongs to");
     say(&mut world, Order::Remove(name("billing"))).unwrap();
     as_bob(&mut world, create("billing")).unwrap();
 
     say(&mut world, edit(|update| update.secret = Some(sealed("secret")))).unwrap();
     assert_refused(say(&mut world, edit_everything()), "--take-over");
-    assert_eq!(
-        (hook(&world).creator.as_str(), hook(&world).spec.groups.len()),
-        (bob, 1)
-    );
-    world.say(Command::RevokePrincipal {
-        principal: bob.into(),
-    });
+    assert_eq!((hook(&world).creator.as_str(), hook(&world).spec.groups.len()), (bob, 1));
+    world.say(Command::RevokePrincipal { principal: bob.into() });
     assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_err());
     say(&mut world, edit(|update| update.take_over = true)).unwrap();
-    assert_eq!(
-        (&hook(&world).creator, hook(&world).spec.groups.len()),
-        (&admin, 0)
-    );
+    assert_eq!((&hook(&world).creator, hook(&world).spec.groups.len()), (&admin, 0));
     assert!(hook(&world).principal(&world.state, Stamp(world.now)).is_ok());
 }

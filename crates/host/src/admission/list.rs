@@ -31,10 +31,7 @@ pub async fn fetch(api: &Api) -> Result<List, Error> {
     let answer = (api.agents().get_admission(request).await)
         .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?
         .into_inner();
-    let mut list = List {
-        version: answer.admission_version,
-        ..List::default()
-    };
+    let mut list = List { version: answer.admission_version, ..List::default() };
     list.blocked.all = answer.fenced;
     let invalid = |why: String| Error::permanent("REGISTRY", format!("GetAdmission: {why}"));
     for tenant in &answer.tenants {

@@ -62,24 +62,14 @@ impl Admission {
         let confirmed = Arc::new(AtomicU64::new(0));
         let (publish, applied) = watch::channel(None);
         let tasks = host.tasks();
-        tasks.spawn(
-            "admission",
-            follow(api, host.clone(), offers, publish, confirmed.clone()),
-        );
+        tasks.spawn("admission", follow(api, host.clone(), offers, publish, confirmed.clone()));
         tasks.spawn("admission sweep", sweep(host.clone(), applied.clone()));
-        Admission {
-            offered: Arc::new(offered),
-            applied,
-            confirmed,
-        }
+        Admission { offered: Arc::new(offered), applied, confirmed }
     }
 
     /// Passes on the version in an answer of the registry. Call it for every answer: a failed fetch is repeated only then.
     pub fn offer(&self, version: u64, awaited_revision: u64) {
-        self.offered.send_replace(Offer {
-            version,
-            awaited_revision,
-        });
+        self.offered.send_replace(Offer { version, awaited_revision });
     }
 
     /// The last awaited revision whose admission PostgreSQL enforces as the primary.
@@ -89,9 +79,7 @@ impl Admission {
 
     /// Whether this version, or one fetched after it was offered, has been applied.
     pub fn is_current(&self, version: u64) -> bool {
-        self.applied
-            .borrow()
-            .is_some_and(|applied| applied.covers(version))
+        self.applied.borrow().is_some_and(|applied| applied.covers(version))
     }
 
     /// Returns once [`Admission::is_current`] holds, which needs the registry.
@@ -117,10 +105,7 @@ async fn follow(
     while offers.changed().await.is_ok() {
         let offer = *offers.borrow_and_update();
         let requested = offer.version;
-        if publish
-            .borrow()
-            .is_some_and(|applied| applied.version == requested)
-        {
+        if publish.borrow().is_some_and(|applied| applied.version == requested) {
             // In this task, so that no other version can be applied between the check and the confirmation.
             let is_new = offer.awaited_revision != confirmed.load(Ordering::SeqCst);
             if is_new && (offer.awaited_revision == 0 || is_enforced(&host).await) {

@@ -42,10 +42,7 @@ impl SessionSweeper {
         {
             return Ok(0);
         }
-        let sessions = sqlx::query_as(SESSIONS)
-            .bind(PROBE)
-            .fetch_all(host.server())
-            .await;
+        let sessions = sqlx::query_as(SESSIONS).bind(PROBE).fetch_all(host.server()).await;
         let sessions: Vec<Session> = sessions.inspect_err(|_| self.passwords.clone_from(&earlier))?;
         // Read after the sessions, so that none is judged by rules that are older than it is.
         let (mode, blocked) = (host.mode(), host.hba().blocked());
@@ -82,8 +79,5 @@ fn is_allowed(host: &Host, tenant: &TenantId, address: &str) -> bool {
     let (Some(allowlist), Ok(address)) = (host.hba().allowlist_of(tenant), address.parse::<IpAddr>()) else {
         return false;
     };
-    host.hba()
-        .allowed_ranges(&allowlist)
-        .iter()
-        .any(|range| range.contains(address))
+    host.hba().allowed_ranges(&allowlist).iter().any(|range| range.contains(address))
 }

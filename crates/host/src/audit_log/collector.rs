@@ -92,11 +92,7 @@ impl Saved {
         let newest = spool.newest().and_then(|sequence| spool.read(sequence).ok()?);
         let head = newest.and_then(|segment| {
             let header = AuditSegmentHeader::decode(segment.header.as_slice()).ok()?;
-            Some((
-                header.chain_id,
-                header.sequence,
-                audit_segment::hash(&segment.header),
-            ))
+            Some((header.chain_id, header.sequence, audit_segment::hash(&segment.header)))
         });
         let new_chain = || (format!("{:032x}", rand::random::<u128>()), 0, Vec::new());
         let (chain_id, sequence, hash) = head.unwrap_or_else(new_chain);
@@ -184,13 +180,8 @@ impl Collector {
         auditing: &Auditing,
     ) -> bool {
         let is_full = self.spool.bytes() >= self.spool_bytes_max;
-        let result = self.collect(
-            logs,
-            current,
-            is_full,
-            Redactor::new(&auditing.names, read_catalog),
-            auditing,
-        );
+        let result =
+            self.collect(logs, current, is_full, Redactor::new(&auditing.names, read_catalog), auditing);
         let obstacle = match &result {
             Err(error) => Some(format!("the log cannot be read into the spool: {}", error.kind())),
             Ok(_) if is_full => Some("the spool is full; PostgreSQL's log files are kept unread".to_owned()),
@@ -251,9 +242,7 @@ impl Collector {
         }
         let taken = reported.len();
         found.records.extend(reported);
-        let is_due = self
-            .unsaved_since
-            .is_some_and(|since| since.elapsed() >= SAVE_EVERY);
+        let is_due = self.unsaved_since.is_some_and(|since| since.elapsed() >= SAVE_EVERY);
         if is_due || has_new_owner || !found.records.is_empty() {
             next.problems = auditing.shared.lock().problems.clone();
             self.save(&mut next, found.records)?;
@@ -263,9 +252,7 @@ impl Collector {
         if let Some(unsaved) = &mut shared.owners {
             unsaved.retain(|role, _| !owners.contains_key(role));
         }
-        shared
-            .requesters
-            .retain(|id, requester| owners.get(id) != Some(requester));
+        shared.requesters.retain(|id, requester| owners.get(id) != Some(requester));
         shared.changed.extend(found.changed);
         shared.read_until_ms = next.interpreter.last_ms;
         if !is_full && !has_more {
@@ -276,11 +263,8 @@ impl Collector {
     }
 
     fn save(&mut self, next: &mut Saved, records: Vec<Record>) -> io::Result<()> {
-        let mut head = Head {
-            chain_id: next.chain_id.clone(),
-            sequence: next.sequence,
-            hash: next.hash.clone(),
-        };
+        let mut head =
+            Head { chain_id: next.chain_id.clone(), sequence: next.sequence, hash: next.hash.clone() };
         let mut sizes = Vec::new();
         for records in segments(records) {
             let (segment, sealed) = audit_segment::seal(&self.member, &head, now(), records, rand::random);
@@ -321,10 +305,7 @@ mod tests {
     fn the_chains_of_releases_are_continued() {
         for (release, sequence) in [(RELEASE_0_2, 12), (RELEASE_0_3, 23)] {
             let saved = Saved::read(&agent_folder(release, "vn-1").path().join("audit")).unwrap();
-            assert_eq!(
-                (saved.sequence, saved.hash.len(), saved.was_lost),
-                (sequence, 32, false)
-            );
+            assert_eq!((saved.sequence, saved.hash.len(), saved.was_lost), (sequence, 32, false));
         }
     }
 }

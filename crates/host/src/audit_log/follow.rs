@@ -73,9 +73,7 @@ impl Cursor {
         self.0.retain(|name, position| {
             let is_there = names.contains(name);
             if !is_there && !position.is_finished {
-                batch
-                    .lines
-                    .push(Err(format!("{name} was removed before all of it was read")));
+                batch.lines.push(Err(format!("{name} was removed before all of it was read")));
             }
             is_there
         });
@@ -107,9 +105,7 @@ impl Position {
         let file = File::open(path)?;
         let found = tail(&file, self.offset);
         if found.is_none() || self.tail.is_some_and(|known| Some(known) != found) {
-            batch
-                .lines
-                .push(Err(format!("{name} was truncated or rewritten")));
+            batch.lines.push(Err(format!("{name} was truncated or rewritten")));
             (self.offset, self.skip_until_ms) = (0, self.last_ms);
         }
         let mut reader = BufReader::new(&file);
@@ -144,10 +140,7 @@ fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
     let (mut bytes, mut start, mut length) = (Vec::new(), None, 0);
     loop {
         bytes.clear();
-        let read = reader
-            .by_ref()
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut bytes)? as u64;
+        let read = reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)? as u64;
         length += read;
         let is_complete = bytes.ends_with(b"\n");
         if is_complete || read < LINE_BYTES_MAX {

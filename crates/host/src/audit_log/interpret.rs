@@ -88,27 +88,14 @@ pub(super) struct Found {
 impl Found {
     /// Counts equal records instead of repeating them, since any client can cause thousands.
     pub(super) fn push_counted(&mut self, record: Record) {
-        let who = (
-            &record.role,
-            &record.database,
-            &record.client,
-            &record.application_user,
-            &record.operation_id,
-        );
-        let key = hash((
-            who,
-            &record.action,
-            &record.object,
-            &record.statement,
-            &record.detail,
-        ));
+        let who =
+            (&record.role, &record.database, &record.client, &record.application_user, &record.operation_id);
+        let key = hash((who, &record.action, &record.object, &record.statement, &record.detail));
         let (index, count) = self.repeats.entry(key).or_insert((self.records.len(), 0));
         *count += 1;
         match self.records.get_mut(*index) {
             Some(first) => {
-                first.detail = format!("{} ({count} times)", record.detail)
-                    .trim_start()
-                    .to_owned()
+                first.detail = format!("{} ({count} times)", record.detail).trim_start().to_owned()
             }
             None => self.records.push(record),
         }
@@ -117,10 +104,7 @@ impl Found {
 
 impl Interpreter {
     pub(super) fn new(since_ms: i64) -> Interpreter {
-        Interpreter {
-            since_ms,
-            ..Interpreter::default()
-        }
+        Interpreter { since_ms, ..Interpreter::default() }
     }
 
     /// Returns whether any was new.
@@ -130,8 +114,7 @@ impl Interpreter {
         self.owners.retain(|_, (_, expires)| is_needed(expires.0));
         let known = self.owners.len();
         let needed = owners.iter().filter(|(_, (_, expires))| is_needed(expires.0));
-        self.owners
-            .extend(needed.map(|(role, owner)| (role.clone(), owner.clone())));
+        self.owners.extend(needed.map(|(role, owner)| (role.clone(), owner.clone())));
         self.owners.len() > known
     }
 
@@ -341,11 +324,8 @@ impl Interpreter {
         session.logged.clear();
         session.logged_texts.clear();
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
-        let statement = Statement {
-            command: Command::of(&words, false),
-            is_ambiguous: true,
-            ..Statement::default()
-        };
+        let statement =
+            Statement { command: Command::of(&words, false), is_ambiguous: true, ..Statement::default() };
         record_all(&self.base(line, session), session, "", &[statement], found);
     }
 
@@ -353,17 +333,10 @@ impl Interpreter {
     fn base(&self, line: &Line, session: &Session) -> Record {
         let tenant = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
         let login = Ident::parse_login(&line.user).and_then(|_| line.user.get(17..));
-        let person = match self
-            .owners
-            .get(&line.user)
-            .or_else(|| self.owners.get(&session.operation))
-        {
+        let person = match self.owners.get(&line.user).or_else(|| self.owners.get(&session.operation)) {
             Some((owner, _)) => owner.clone(),
             None if session.is_own || session.os_user.is_empty() => String::new(),
-            None => format!(
-                "os:{}",
-                session.emergency_user.as_ref().unwrap_or(&session.os_user)
-            ),
+            None => format!("os:{}", session.emergency_user.as_ref().unwrap_or(&session.os_user)),
         };
         Record {
             time: Some(time::from_micros(line.time_ms * 1_000)),
@@ -435,12 +408,8 @@ fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
 
 /// A read or a write of an audited table.
 fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Record {
-    let statements = redactor.statements(
-        &base.database,
-        &entry.text,
-        !entry.text.ends_with("<REDACTED>"),
-        true,
-    );
+    let statements =
+        redactor.statements(&base.database, &entry.text, !entry.text.ends_with("<REDACTED>"), true);
     let texts: Vec<String> = statements.into_iter().map(|one| one.text).collect();
     Record {
         kind: "access".to_owned(),
@@ -477,23 +446,14 @@ fn record_nested(
         session.logged_texts.insert(hash(text));
     }
     statements.retain(|one| one.command.kind != Kind::Statement && !session.logged.contains(&identity(one)));
-    let base = Record {
-        object: printable(&entry.object),
-        source: "pgaudit".to_owned(),
-        ..base
-    };
+    let base = Record { object: printable(&entry.object), source: "pgaudit".to_owned(), ..base };
     record_all(&base, session, text, &statements, found);
 }
 
 fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statement], found: &mut Found) {
     if statements.len() >= sql::STATEMENTS_MAX {
-        let detail = format!(
-            "only the first {} statements of a query are recorded",
-            sql::STATEMENTS_MAX
-        );
-        found
-            .records
-            .push(Problem::LogLost.record_from(base.clone(), detail));
+        let detail = format!("only the first {} statements of a query are recorded", sql::STATEMENTS_MAX);
+        found.records.push(Problem::LogLost.record_from(base.clone(), detail));
     }
     let is_tenants = tenant_of(&base.role).is_some();
     let mut words = statements.iter().flat_map(|one| &one.words);
@@ -522,9 +482,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
         }
         let at_ms = base.time.as_ref().and_then(time::micros).unwrap_or_default() / 1_000;
         let scopes = scopes(base, session, statement, &tenants);
-        found
-            .changed
-            .extend(scopes.into_iter().map(|scope| (scope, at_ms)));
+        found.changed.extend(scopes.into_iter().map(|scope| (scope, at_ms)));
 
         // PostgreSQL refuses these settings to a tenant's role.
         let setting = changed_setting(statement, text).filter(|_| !is_tenants && !session.is_own);
@@ -541,10 +499,9 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
         });
         for action in std::iter::once(action).chain(&statement.other_actions) {
             record.action.clone_from(action);
-            found.records.extend(tenants.iter().map(|tenant| Record {
-                tenant_id: tenant.to_string(),
-                ..record.clone()
-            }));
+            found.records.extend(
+                tenants.iter().map(|tenant| Record { tenant_id: tenant.to_string(), ..record.clone() }),
+            );
             found.records.extend(tenants.is_empty().then(|| record.clone()));
         }
         found.records.extend(tampering);

@@ -7,17 +7,8 @@ use jiff::tz::TimeZone;
 use serde::Deserialize;
 
 /// The source files that raise errors on behalf of a function's code, or of another server.
-const RELAYS: [&str; 9] = [
-    "pl_",
-    "plperl",
-    "plpy_",
-    "pltcl",
-    "plv8",
-    "SPI.",
-    "Util.",
-    "dblink.",
-    "connection.",
-];
+const RELAYS: [&str; 9] =
+    ["pl_", "plperl", "plpy_", "pltcl", "plv8", "SPI.", "Util.", "dblink.", "connection."];
 /// A statement that begins with one of these has a command tag that begins otherwise.
 const OTHER_TAGS: [&str; 6] = ["with", "values", "table", "end", "abort", "analyse"];
 
@@ -113,9 +104,7 @@ impl Line {
     /// The user that an application has put into `application_name`, as `user:` and the percent-encoded id.
     pub(super) fn application_user(&self) -> String {
         let encoded = self.application_name.strip_prefix("user:").unwrap_or_default();
-        percent_encoding::percent_decode_str(encoded)
-            .decode_utf8_lossy()
-            .into_owned()
+        percent_encoding::percent_decode_str(encoded).decode_utf8_lossy().into_owned()
     }
 
     pub(super) fn ends_session(&self) -> bool {
@@ -132,11 +121,7 @@ impl Line {
     }
 
     pub(super) fn event(&self) -> Event<'_> {
-        let event = if self.is_error() {
-            self.error()
-        } else {
-            self.notice()
-        };
+        let event = if self.is_error() { self.error() } else { self.notice() };
         event.unwrap_or(Event::Other)
     }
 
@@ -178,17 +163,8 @@ impl Line {
             }
             // Several objects are listed in the detail.
             ("dependency.c", "reportDependentObjects") => {
-                let list = if self.detail.is_empty() {
-                    message
-                } else {
-                    &self.detail
-                };
-                Event::Cascade(
-                    list.split("drop cascades to ")
-                        .skip(1)
-                        .map(str::trim_end)
-                        .collect(),
-                )
+                let list = if self.detail.is_empty() { message } else { &self.detail };
+                Event::Cascade(list.split("drop cascades to ").skip(1).map(str::trim_end).collect())
             }
             ("pl_exec.c", "exec_stmt_raise") => Event::Raised,
             ("xlog.c", "StartupXLOG") if message.starts_with("database system was ") => Event::Started,
@@ -211,20 +187,14 @@ impl Line {
         let tag = self.ps.split(' ').next().unwrap_or_default();
         let fits = |rest: &&str| {
             let code = rest.trim_start_matches(|c: char| c.is_whitespace() || c == '(' || c == ';');
-            let word = code
-                .split(|c: char| !c.is_ascii_alphabetic())
-                .next()
-                .unwrap_or_default();
+            let word = code.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
             let is_verb = |verb: &&str| !verb.is_empty() && verb.eq_ignore_ascii_case(word);
             code.starts_with("--")
                 || code.starts_with("/*")
                 || is_verb(&tag)
                 || OTHER_TAGS.iter().any(is_verb)
         };
-        let mut candidates = text
-            .match_indices(": ")
-            .map(|(at, _)| &text[at + 2..])
-            .filter(fits);
+        let mut candidates = text.match_indices(": ").map(|(at, _)| &text[at + 2..]).filter(fits);
         match (candidates.next(), candidates.next()) {
             (Some(statement), None) => Event::Statement(statement),
             _ => Event::Ambiguous,

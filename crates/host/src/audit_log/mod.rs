@@ -75,12 +75,7 @@ impl Problem {
             Problem::LoggingChanged | Problem::UnloggedChange => "tampering",
             Problem::LogLost | Problem::SpoolFull => "gap",
         };
-        Record {
-            kind: kind.to_owned(),
-            action: self.name().to_owned(),
-            detail,
-            ..base
-        }
+        Record { kind: kind.to_owned(), action: self.name().to_owned(), detail, ..base }
     }
 }
 
@@ -160,23 +155,12 @@ impl Auditing {
     /// Reports the problem or the emergency access that a record describes, if it describes one.
     fn note(&self, record: &Record) {
         if record.action == EMERGENCY_ACCESS && record.kind == "login" {
-            warn!(
-                person = record.person,
-                database = record.database,
-                "a person opened psql as superuser"
-            );
+            warn!(person = record.person, database = record.database, "a person opened psql as superuser");
             // The reason may name a tenant, so it stays in the record.
-            self.renew(
-                EMERGENCY_ACCESS,
-                &format!("the latest use was by {}", record.person),
-            );
+            self.renew(EMERGENCY_ACCESS, &format!("the latest use was by {}", record.person));
         }
         if matches!(record.kind.as_str(), "tampering" | "gap") {
-            warn!(
-                kind = record.action,
-                detail = record.detail,
-                "audit records may be incomplete"
-            );
+            warn!(kind = record.action, detail = record.detail, "audit records may be incomplete");
             self.renew(&record.action, &record.detail);
         }
     }
@@ -190,14 +174,11 @@ impl Auditing {
     fn problems(&self) -> Vec<AuditLogProblem> {
         let (mut shared, now) = (self.shared.lock(), now_ms());
         shared.problems.retain(|_, (_, at)| now - *at < REPORT_FOR_MS);
-        let problems = shared
-            .problems
-            .iter()
-            .map(|(kind, (detail, at))| AuditLogProblem {
-                kind: kind.clone(),
-                detail: detail.clone(),
-                time: Some(time::from_micros(at * 1_000)),
-            });
+        let problems = shared.problems.iter().map(|(kind, (detail, at))| AuditLogProblem {
+            kind: kind.clone(),
+            detail: detail.clone(),
+            time: Some(time::from_micros(at * 1_000)),
+        });
         problems.collect()
     }
 }
@@ -211,10 +192,7 @@ pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
 
 /// Whether it is a role of a migration or a restore, which runs only the SQL of files.
 fn runs_files(role: &str) -> bool {
-    tenant_of(role).is_some()
-        && role
-            .get(14..)
-            .is_some_and(|end| end == "_mig" || end.starts_with("_new_"))
+    tenant_of(role).is_some() && role.get(14..).is_some_and(|end| end == "_mig" || end.starts_with("_new_"))
 }
 
 /// Whether Reeve logs in as this role to work in a tenant's database.

@@ -75,11 +75,7 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
     let read = async move {
         let mut session = server.control(&name).await?;
         let mut names = catalog_names(&mut session).await?;
-        names.extend(
-            sqlx::query_scalar::<_, String>(SHARED_NAMES)
-                .fetch_all(&mut session)
-                .await?,
-        );
+        names.extend(sqlx::query_scalar::<_, String>(SHARED_NAMES).fetch_all(&mut session).await?);
         let _ = sqlx::Connection::close(session).await;
         Ok::<_, Error>(names)
     };
@@ -89,10 +85,7 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
     match tokio::task::block_in_place(|| runtime.block_on(task)) {
         Ok(Ok(Ok(names))) => names,
         _ => {
-            debug!(
-                database,
-                "the catalog was not read, so audit records may lack names"
-            );
+            debug!(database, "the catalog was not read, so audit records may lack names");
             Vec::new()
         }
     }
@@ -108,19 +101,13 @@ pub(super) struct Redactor<'a> {
 
 impl<'a> Redactor<'a> {
     pub(super) fn new(names: &'a Names, read_catalog: &'a dyn Fn(&str) -> Vec<String>) -> Redactor<'a> {
-        Redactor {
-            names,
-            read_catalog,
-            fresh: HashSet::new(),
-        }
+        Redactor { names, read_catalog, fresh: HashSet::new() }
     }
 
     /// For the agent's scripts, migration files and dumps, whose names are no data.
     pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
         let statements = sql::statements(text, true, &|_| true);
-        let changes = statements
-            .iter()
-            .filter(|one| one.command.kind != Kind::Statement);
+        let changes = statements.iter().filter(|one| one.command.kind != Kind::Statement);
         self.names.add(changes.flat_map(|one| &one.words));
         statements
     }
@@ -145,8 +132,7 @@ impl<'a> Redactor<'a> {
 
     pub(super) fn message(&mut self, line: &Line) -> String {
         self.refresh(&line.dbname, true);
-        self.names
-            .with(|known| known.message(&line.state_code, &line.message))
+        self.names.with(|known| known.message(&line.state_code, &line.message))
     }
 
     /// Returns whether it has read the catalog now.
@@ -180,10 +166,7 @@ mod tests {
             port: 5432,
             account: "admin".to_owned(),
             major: 18,
-            programs: Programs {
-                bin_dir: Default::default(),
-                run_as: None,
-            },
+            programs: Programs { bin_dir: Default::default(), run_as: None },
         };
         // The runtime stops its timers just before its sockets, so most rounds miss the moment.
         for _ in 0..500 {

@@ -31,10 +31,7 @@ impl Spool {
             let sequence: u64 = name.strip_suffix(".segment")?.parse().ok()?;
             Some((sequence, entry.metadata().ok()?.len())).filter(|_| sequence <= committed)
         });
-        Spool {
-            folder: folder.to_owned(),
-            sizes: Arc::new(Mutex::new(sizes.collect())),
-        }
+        Spool { folder: folder.to_owned(), sizes: Arc::new(Mutex::new(sizes.collect())) }
     }
 
     /// Writes a segment's file, and returns its size. It is not sent before `commit`.
@@ -68,10 +65,7 @@ impl Spool {
 
     pub fn bytes(&self) -> u64 {
         let sizes = self.sizes.lock();
-        sizes
-            .values()
-            .map(|bytes| bytes.next_multiple_of(BLOCK_BYTES))
-            .sum()
+        sizes.values().map(|bytes| bytes.next_multiple_of(BLOCK_BYTES)).sum()
     }
 
     /// An unsigned segment. `None` if its file is missing or damaged.

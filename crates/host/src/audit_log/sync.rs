@@ -73,10 +73,7 @@ pub(super) fn request(
 ) -> (SyncAuditLogRequest, Vec<u64>) {
     let (mut request, mut sent) = (SyncAuditLogRequest::default(), Vec::new());
     if let Err(error) = add_segments(&mut request, &mut sent, auditing, spool, agent) {
-        auditing.renew(
-            Problem::SpoolFull.name(),
-            &format!("the spool cannot be sent: {error}"),
-        );
+        auditing.renew(Problem::SpoolFull.name(), &format!("the spool cannot be sent: {error}"));
     }
     let mode = match auditing.has_pgaudit.load(Ordering::Relaxed) {
         true => "pgaudit",
@@ -96,10 +93,7 @@ pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec
         let checked = audit_segment::check(&segment, None).ok()?;
         (checked.is_complete() && checked.header.sequence == sequence).then_some(segment)
     };
-    let unsent = spool
-        .latest(SEGMENTS_MAX)
-        .into_iter()
-        .filter(|sequence| *sequence > sent);
+    let unsent = spool.latest(SEGMENTS_MAX).into_iter().filter(|sequence| *sequence > sent);
     let mut bytes = 0;
     let fits = |segment: &AuditSegment| {
         bytes += segment.encoded_len();

@@ -27,13 +27,9 @@ fn credentials(agent: &str) -> Credentials {
     let root = ca::root("test", now).unwrap();
     let issuing = ca::issuing(&root, "test", now).unwrap();
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
-    let (key, id) = (
-        KeyRequest::generate().unwrap(),
-        SpiffeId::new("test", Kind::Agent(agent.into())).unwrap(),
-    );
-    let issued = issuer
-        .issue(&key.csr_pem, &id, &Usage::Client, ca::AGENT_TTL, now)
-        .unwrap();
+    let (key, id) =
+        (KeyRequest::generate().unwrap(), SpiffeId::new("test", Kind::Agent(agent.into())).unwrap());
+    let issued = issuer.issue(&key.csr_pem, &id, &Usage::Client, ca::AGENT_TTL, now).unwrap();
     Credentials::from_pem(&issued.chain_pem, &key.key_pem, &root.cert_pem).unwrap()
 }
 
@@ -87,11 +83,7 @@ impl Member {
     }
 
     fn append(&self, bytes: &[u8]) {
-        let mut file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.log())
-            .unwrap();
+        let mut file = OpenOptions::new().create(true).append(true).open(self.log()).unwrap();
         file.write_all(bytes).unwrap();
     }
 
@@ -128,22 +120,14 @@ impl Member {
     fn log_in(&mut self, role: &str, application_name: &str) -> Session {
         let mut session = session(role, TENANT);
         let message = format!("connection authorized: user={role} application_name={application_name}");
-        self.write(
-            &mut session,
-            "postinit.c:PerformAuthentication",
-            &message,
-            json!({}),
-        );
+        self.write(&mut session, "postinit.c:PerformAuthentication", &message, json!({}));
         session
     }
 
     fn collect(&mut self) {
         let logs = self.path("log");
         let catalog = |_: &str| "a b c d e f g h i j note".split(' ').map(str::to_owned).collect();
-        while self
-            .collector
-            .round_in(&|| logs.clone(), self.current, &catalog, &self.auditing)
-        {}
+        while self.collector.round_in(&|| logs.clone(), self.current, &catalog, &self.auditing) {}
     }
 
     /// Empties the spool, and checks that the chain has no gap.
@@ -165,20 +149,12 @@ impl Member {
     /// The action and the statement of each new record.
     fn read(&mut self) -> Vec<String> {
         self.collect();
-        let text = |record: Record| {
-            format!("{} {}", record.action, record.statement)
-                .trim_end()
-                .to_owned()
-        };
+        let text = |record: Record| format!("{} {}", record.action, record.statement).trim_end().to_owned();
         self.receive().into_iter().map(text).collect()
     }
 
     fn problems(&self) -> Vec<String> {
-        self.auditing
-            .problems()
-            .into_iter()
-            .map(|problem| problem.kind)
-            .collect()
+        self.auditing.problems().into_iter().map(|problem| problem.kind).collect()
     }
 }
 
@@ -194,12 +170,7 @@ fn session(role: &str, database: &str) -> Session {
 fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
     let mut member = Member::new();
     let mut app = member.log_in(APP, "x");
-    let line = member.line(
-        &mut app,
-        "postgres.c:exec_simple_query",
-        "statement: DROP TABLE a",
-        json!({}),
-    );
+    let line = member.line(&mut app, "postgres.c:exec_simple_query", "statement: DROP TABLE a", json!({}));
     member.append(&line.as_bytes()[..40]);
     assert_eq!(member.read(), [""; 0]);
     member.append(&line.as_bytes()[40..]);
@@ -213,10 +184,7 @@ fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
     member.restart();
     member.collect();
     member.restart();
-    assert_eq!(
-        member.read(),
-        ["DROP TABLE DROP TABLE a", "DROP TABLE DROP TABLE b"]
-    );
+    assert_eq!(member.read(), ["DROP TABLE DROP TABLE a", "DROP TABLE DROP TABLE b"]);
 
     let is_unread = unread_files(Some(&member.path("audit")));
     let size = |name: &str| fs::metadata(member.path("log").join(name)).unwrap().len();
@@ -265,16 +233,12 @@ fn every_loss_is_recorded_and_reported() {
             member.current = SECOND;
             member.append(b"");
         }),
-        ("too long", |member, app| {
-            member.run(app, &" ".repeat(LINE_BYTES_MAX as usize))
-        }),
+        ("too long", |member, app| member.run(app, &" ".repeat(LINE_BYTES_MAX as usize))),
         ("lines of a session", |member, app| {
             app.line_num += 1;
             member.run(app, "SELECT 1");
         }),
-        ("lines of a session", |member, _| {
-            member.run(&mut session(APP, TENANT), "SELECT 1")
-        }),
+        ("lines of a session", |member, _| member.run(&mut session(APP, TENANT), "SELECT 1")),
         ("lost its position", |member, _| {
             fs::write(member.path("audit/state.json"), "{").unwrap();
             member.restart();
@@ -291,10 +255,7 @@ fn every_loss_is_recorded_and_reported() {
         let records = member.receive();
         let actions: Vec<&str> = records.iter().map(|record| record.action.as_str()).collect();
         assert_eq!(actions, ["DROP TABLE", "LOG_LOST"], "{detail}");
-        assert!(
-            records[1].kind == "gap" && records[1].detail.contains(detail),
-            "{records:?}"
-        );
+        assert!(records[1].kind == "gap" && records[1].detail.contains(detail), "{records:?}");
         assert_eq!(member.problems(), ["LOG_LOST"], "{detail}");
         if detail == "too long" {
             assert_eq!([&*records[1].tenant_id, &*records[1].role], [TENANT, APP]);
@@ -333,10 +294,7 @@ fn a_full_or_unwritable_spool_is_reported_and_loses_nothing() {
     member.run(&mut app, "DROP TABLE c");
     assert_eq!(member.read(), [""; 0]);
     let problem = member.auditing.problems().remove(0);
-    assert!(
-        problem.kind == "SPOOL_FULL" && problem.detail.contains("cannot be read"),
-        "{problem:?}"
-    );
+    assert!(problem.kind == "SPOOL_FULL" && problem.detail.contains("cannot be read"), "{problem:?}");
     fs::remove_dir_all(blocked).unwrap();
     assert_eq!(member.read(), ["SPOOL_FULL", "DROP TABLE DROP TABLE c"]);
 
@@ -350,14 +308,8 @@ fn a_full_or_unwritable_spool_is_reported_and_loses_nothing() {
 
 #[test]
 fn a_segment_is_checked_with_any_of_its_parts() {
-    let record = |tenant_id: &str| Record {
-        tenant_id: tenant_id.to_owned(),
-        ..Record::default()
-    };
-    let start = Head {
-        chain_id: "0".repeat(32),
-        ..Head::default()
-    };
+    let record = |tenant_id: &str| Record { tenant_id: tenant_id.to_owned(), ..Record::default() };
+    let start = Head { chain_id: "0".repeat(32), ..Head::default() };
     let (agent, records) = (credentials("a"), vec![record(TENANT), record("")]);
     let (mut segment, head) = audit_segment::seal("a", &start, Stamp(1), records, rand::random);
     let unsigned = segment.clone();
@@ -371,20 +323,14 @@ fn a_segment_is_checked_with_any_of_its_parts() {
         audit_segment::check(&changed, Some(&agent.roots_pem())).map(|checked| checked.is_complete())
     };
     assert_eq!(check(&|segment| drop(segment.parts.pop())), Ok(false));
-    assert_eq!(
-        check(&|segment| segment.parts[1].records[2] ^= 1),
-        Err(Error::Part(TENANT.into()))
-    );
+    assert_eq!(check(&|segment| segment.parts[1].records[2] ^= 1), Err(Error::Part(TENANT.into())));
     assert_eq!(
         check(&|segment| segment.parts[1] = segment.parts[0].clone()),
         Err(Error::Part(String::new()))
     );
     assert_eq!(check(&|segment| segment.sign_time_ms += 1), Err(Error::Signature));
     assert_eq!(check(&|segment| segment.header.clear()), Err(Error::Header));
-    assert_eq!(
-        check(&|segment| *segment = unsigned.clone()),
-        Err(Error::Signature)
-    );
+    assert_eq!(check(&|segment| *segment = unsigned.clone()), Err(Error::Signature));
     for (signer, error) in [("a", Error::Issuer), ("b", Error::Signature)] {
         let signer = credentials(signer);
         assert_eq!(
@@ -421,26 +367,15 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
         ("DELETE", "execute x: DROP TABLE b; --: (DELETE FROM c)"),
         ("DELETE", "execute x: DELETE FROM d --: DELETE FROM e"),
         ("SELECT", "execute <unnamed>: /* */ TABLE f"),
-        (
-            "INSERT",
-            "execute S_2: WITH g AS (DELETE FROM h) INSERT INTO i TABLE j",
-        ),
+        ("INSERT", "execute S_2: WITH g AS (DELETE FROM h) INSERT INTO i TABLE j"),
     ] {
-        member.write(
-            &mut person,
-            "postgres.c:exec_execute_message",
-            message,
-            json!({"ps": tag}),
-        );
+        member.write(&mut person, "postgres.c:exec_execute_message", message, json!({"ps": tag}));
     }
     let call = "fastpath function call: \"lo_open\" (OID 952)";
     member.write(&mut person, "fastpath.c:HandleFunctionRequest", call, json!({}));
     member.collect();
     let records = member.receive();
-    let found: Vec<(&str, &str)> = records
-        .iter()
-        .map(|one| (&*one.action, &*one.statement))
-        .collect();
+    let found: Vec<(&str, &str)> = records.iter().map(|one| (&*one.action, &*one.statement)).collect();
     let expected = [
         ("LOGIN", ""),
         ("DELETE", "DELETE FROM a WHERE note = ?"),
@@ -453,11 +388,7 @@ fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
     ];
     assert_eq!(found, expected);
     assert!(records[3].detail.contains("several readings"));
-    assert!(
-        records
-            .iter()
-            .all(|one| one.person == "person/lan" && one.login_id == "l_0123456789ab")
-    );
+    assert!(records.iter().all(|one| one.person == "person/lan" && one.login_id == "l_0123456789ab"));
 }
 
 #[test]
@@ -471,10 +402,7 @@ fn a_failed_login_names_no_person_and_repeats_are_counted() {
     }
     member.collect();
     let records = member.receive();
-    let found: Vec<[&str; 3]> = records
-        .iter()
-        .map(|one| [&*one.role, &*one.person, &*one.detail])
-        .collect();
+    let found: Vec<[&str; 3]> = records.iter().map(|one| [&*one.role, &*one.person, &*one.detail]).collect();
     let expected = [
         [PERSON, "", "the password is wrong or has expired (2 times)"],
         ["?", "", "the HBA rules do not admit it"],
@@ -486,13 +414,8 @@ fn a_failed_login_names_no_person_and_repeats_are_counted() {
 fn pgaudit_joins_the_groups_own_libraries() {
     let auditing = Auditing::default();
     assert_eq!(auditing.libraries("a"), "a");
-    auditing
-        .wants_pgaudit
-        .store(true, std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(
-        [auditing.libraries(""), auditing.libraries("a")],
-        ["pgaudit", "a,pgaudit"]
-    );
+    auditing.wants_pgaudit.store(true, std::sync::atomic::Ordering::Relaxed);
+    assert_eq!([auditing.libraries(""), auditing.libraries("a")], ["pgaudit", "a,pgaudit"]);
     assert_eq!(settings::other_libraries("a, pgaudit"), "a");
     assert!(!auditing.give_up_pgaudit("out of memory"));
     assert!(auditing.give_up_pgaudit("could not access file \"pgaudit\": No such file or directory"));

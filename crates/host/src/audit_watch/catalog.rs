@@ -105,11 +105,7 @@ impl Comparison {
     ) -> Result<(), Error> {
         let (taken, since_ms) = (Instant::now(), oldest_work(session, true).await?);
         let entries: Vec<Entry> = sqlx::query_as(SHARED).fetch_all(&mut *session).await?;
-        let now = Snapshot {
-            state: entries.into_iter().collect::<BTreeSet<Entry>>(),
-            taken,
-            since_ms,
-        };
+        let now = Snapshot { state: entries.into_iter().collect::<BTreeSet<Entry>>(), taken, since_ms };
         if let Some(before) = &self.shared {
             let touched = locks.touched_since(before.taken);
             let changed = before.state.symmetric_difference(&now.state);
@@ -159,14 +155,7 @@ impl Comparison {
                 since_ms: before.since_ms,
             });
         }
-        self.inside.insert(
-            tenant.clone(),
-            Snapshot {
-                state,
-                taken,
-                since_ms,
-            },
-        );
+        self.inside.insert(tenant.clone(), Snapshot { state, taken, since_ms });
         Ok(())
     }
 
@@ -181,16 +170,10 @@ impl Comparison {
         }
         let mut unexplained = std::mem::take(&mut self.differences);
         unexplained.retain(|difference| {
-            let mut times = difference
-                .explained_by
-                .iter()
-                .filter_map(|scope| shared.changed.get(scope));
+            let mut times = difference.explained_by.iter().filter_map(|scope| shared.changed.get(scope));
             !times.any(|at_ms| *at_ms >= difference.since_ms)
         });
-        let oldest_ms = self
-            .shared
-            .as_ref()
-            .map_or(0, |shared| shared.since_ms - NAMES_KEPT_MS);
+        let oldest_ms = self.shared.as_ref().map_or(0, |shared| shared.since_ms - NAMES_KEPT_MS);
         let is_needed =
             |scope: &Scope, at_ms: &mut i64| !matches!(scope, Scope::Named(_)) || *at_ms > oldest_ms;
         shared.changed.retain(is_needed);

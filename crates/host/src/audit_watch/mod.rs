@@ -90,10 +90,7 @@ impl Watcher {
                 }
             }
             self.report_unlogged_changes();
-            if timeout(CHECK_EVERY.min(compare_every), mode.changed())
-                .await
-                .is_ok()
-            {
+            if timeout(CHECK_EVERY.min(compare_every), mode.changed()).await.is_ok() {
                 // What another primary changes is in that member's log.
                 (compared, self.logged_roles) = (None, BTreeSet::new());
                 self.comparison.forget_snapshots();
@@ -121,35 +118,24 @@ impl Watcher {
         let auditing = host.auditing();
         let loaded = sqlx::query_scalar("SELECT current_setting('shared_preload_libraries')");
         let loaded: String = loaded.fetch_one(host.server()).await?;
-        auditing
-            .has_pgaudit
-            .store(settings::has_pgaudit(&loaded), Ordering::Relaxed);
+        auditing.has_pgaudit.store(settings::has_pgaudit(&loaded), Ordering::Relaxed);
         reopen_removed_log(&host).await?;
 
         let mut wrong = wrong_settings(&host).await?;
         if !settings::has_pgaudit(&loaded)
-            && sqlx::query_scalar(HAS_AUDITED_TABLES)
-                .bind(AUDIT_ROLE)
-                .fetch_one(host.server())
-                .await?
+            && sqlx::query_scalar(HAS_AUDITED_TABLES).bind(AUDIT_ROLE).fetch_one(host.server()).await?
         {
             wrong.insert("a channel audits tables on this server, which runs without pgaudit".to_owned());
         }
-        let roles = sqlx::query_as(ROLES)
-            .bind(EVERY_STATEMENT)
-            .bind(FAILED_STATEMENTS);
+        let roles = sqlx::query_as(ROLES).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
         let roles: Vec<(String, bool)> = roles.fetch_all(host.server()).await?;
         let (logged, unlogged): (Vec<_>, Vec<_>) = roles.into_iter().partition(|(_, is_logged)| *is_logged);
-        let reset = unlogged
-            .iter()
-            .filter(|(role, _)| self.logged_roles.contains(role));
+        let reset = unlogged.iter().filter(|(role, _)| self.logged_roles.contains(role));
         wrong
             .extend(reset.map(|(role, _)| format!("role {} lost its settings for logging", printable(role))));
         self.logged_roles = logged.into_iter().map(|(role, _)| role).collect();
 
-        let named = wrong
-            .difference(&self.wrong)
-            .chain(wrong.intersection(&self.wrong));
+        let named = wrong.difference(&self.wrong).chain(wrong.intersection(&self.wrong));
         let detail = named.take(NAMED_MAX).cloned().collect::<Vec<_>>().join("; ");
         if !wrong.is_subset(&self.wrong) {
             auditing.report(Problem::LoggingChanged.record(detail));
@@ -161,14 +147,9 @@ impl Watcher {
         if host.mode() == Mode::Primary && !unlogged.is_empty() {
             // It must not wait for a standby.
             let mut statements = vec!["SET LOCAL synchronous_commit = local".to_owned()];
-            statements.extend(
-                unlogged
-                    .iter()
-                    .flat_map(|(role, _)| roles::log_every_statement(role)),
-            );
+            statements.extend(unlogged.iter().flat_map(|(role, _)| roles::log_every_statement(role)));
             host.server().in_one_transaction("postgres", &statements).await?;
-            self.logged_roles
-                .extend(unlogged.into_iter().map(|(role, _)| role));
+            self.logged_roles.extend(unlogged.into_iter().map(|(role, _)| role));
         }
         Ok(())
     }
@@ -186,9 +167,7 @@ async fn wrong_settings(host: &Host) -> Result<BTreeSet<String>, Error> {
     if wants_pgaudit && !settings::has_pgaudit(value(PRELOADED)) {
         wrong.insert("the configuration files do not load pgaudit".to_owned());
     }
-    let in_catalog = sqlx::query_as(IN_CATALOG)
-        .bind(EVERY_STATEMENT)
-        .bind(FAILED_STATEMENTS);
+    let in_catalog = sqlx::query_as(IN_CATALOG).bind(EVERY_STATEMENT).bind(FAILED_STATEMENTS);
     let in_catalog: Vec<(String, String)> = in_catalog.fetch_all(host.server()).await?;
     for (name, owner) in in_catalog {
         let name = settings::watched(&name);
@@ -204,12 +183,9 @@ async fn reopen_removed_log(host: &Host) -> Result<(), Error> {
     let file = current.lines().find_map(|line| line.strip_prefix("jsonlog "));
     if file.is_some_and(|file| !data_dir.join(file).exists()) {
         if !data_dir.join("log").exists() {
-            host.installation()
-                .make_owned_folder(&data_dir.join("log"), 0o700)?;
+            host.installation().make_owned_folder(&data_dir.join("log"), 0o700)?;
         }
-        sqlx::query("SELECT pg_rotate_logfile()")
-            .execute(host.server())
-            .await?;
+        sqlx::query("SELECT pg_rotate_logfile()").execute(host.server()).await?;
     }
     Ok(())
 }

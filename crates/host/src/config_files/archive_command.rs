@@ -30,19 +30,13 @@ pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, S
         format!("wal=$PWD/%p; test ! -s {file} || {{ {enter}; }} && {pgbackrest} archive-push \"$wal\"");
     [
         ("archive_mode", "on".to_owned()),
-        (
-            "archive_command",
-            format!("test ! -e {switch} && test ! -e {copy} || {{ {push}; }}"),
-        ),
+        ("archive_command", format!("test ! -e {switch} && test ! -e {copy} || {{ {push}; }}")),
     ]
 }
 
 /// The start of a shell command for PostgreSQL's settings, in which `%` is special.
 pub(crate) fn shell_command(folder: &Path) -> String {
-    format!(
-        "pgbackrest --config={} --stanza={STANZA}",
-        shell_quote(&folder.join(CONFIG_FILE))
-    )
+    format!("pgbackrest --config={} --stanza={STANZA}", shell_quote(&folder.join(CONFIG_FILE)))
 }
 
 pub(crate) fn shell_quote(path: &Path) -> String {

@@ -70,15 +70,7 @@ impl ConfigFiles {
         postmaster: Arc<Postmaster>,
         server: Server,
     ) -> ConfigFiles {
-        ConfigFiles {
-            installation,
-            members,
-            tuning,
-            auditing,
-            hba,
-            postmaster,
-            server,
-        }
+        ConfigFiles { installation, members, tuning, auditing, hba, postmaster, server }
     }
 
     /// Writes the configuration and the TLS files where the instance may read them.
@@ -86,10 +78,7 @@ impl ConfigFiles {
         let (settings, owner) = (&self.installation.settings, &self.installation.owner);
         self.install_tls()?;
         self.write_conf()?;
-        owner.file(
-            &settings.data_dir.join("pg_ident.conf"),
-            self.idents()?.as_bytes(),
-        )?;
+        owner.file(&settings.data_dir.join("pg_ident.conf"), self.idents()?.as_bytes())?;
         self.hba.write_file()
     }
 
@@ -103,10 +92,7 @@ impl ConfigFiles {
     fn install_tls(&self) -> Result<(), Error> {
         let settings = &self.installation.settings;
         let install = |from: &Path, to: &str| -> Result<(), Error> {
-            Ok(self
-                .installation
-                .owner
-                .file(&settings.data_dir.join(to), &read_pem(from)?)?)
+            Ok(self.installation.owner.file(&settings.data_dir.join(to), &read_pem(from)?)?)
         };
         install(&settings.tls.cert, "reeve_server.crt")?;
         install(&settings.tls.ca, "reeve_root.crt")?;
@@ -263,8 +249,7 @@ impl ConfigFiles {
         let _files = self.lock().await;
         let before = kept.swap(megabytes, Ordering::SeqCst);
         if self.installation.has_data() {
-            self.write_conf()
-                .inspect_err(|_| kept.store(before, Ordering::SeqCst))?;
+            self.write_conf().inspect_err(|_| kept.store(before, Ordering::SeqCst))?;
         }
         // A server that is down reads the file when it starts.
         let _ = self.postmaster.signal_reload();
@@ -285,9 +270,7 @@ impl ConfigFiles {
             return Ok(());
         }
         self.install_tls()?;
-        sqlx::query("SELECT pg_reload_conf()")
-            .execute(&self.server)
-            .await?;
+        sqlx::query("SELECT pg_reload_conf()").execute(&self.server).await?;
         Ok(())
     }
 
@@ -297,10 +280,8 @@ impl ConfigFiles {
             return Ok(());
         }
         let _files = self.lock().await;
-        let (logical, path) = (
-            &self.tuning.logical,
-            self.installation.settings().state_dir.join(STREAMS_FILE),
-        );
+        let (logical, path) =
+            (&self.tuning.logical, self.installation.settings().state_dir.join(STREAMS_FILE));
         let was_wanted = self.tuning.wants_logical_wal();
         if has_streams {
             disk::write_durably(&path, b"")?;
@@ -321,10 +302,7 @@ impl ConfigFiles {
         // A server that is down reads the file when it starts.
         let _ = self.postmaster.signal_reload();
         logical.reloads.fetch_add(1, Ordering::SeqCst);
-        info!(
-            is_wanted,
-            "wal_level = logical changes with PostgreSQL's next start"
-        );
+        info!(is_wanted, "wal_level = logical changes with PostgreSQL's next start");
         Ok(())
     }
 }

@@ -52,10 +52,7 @@ pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::
     }
     let failed = |error: io::Error| {
         let next = "if the disk is sound, delete the file, and the agent rebuilds it";
-        io::Error::new(
-            error.kind(),
-            format!("cannot read {}: {error}; {next}", path.display()),
-        )
+        io::Error::new(error.kind(), format!("cannot read {}: {error}; {next}", path.display()))
     };
     let Some(bytes) = read_if_there(path).map_err(failed)? else {
         return Ok(None);
@@ -63,10 +60,7 @@ pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::
     if let (Some(known), Ok(Header { format })) = (format, serde_json::from_slice(&bytes))
         && format > known
     {
-        let why = format!(
-            "{} has format {format}; run the newer release that wrote it",
-            path.display()
-        );
+        let why = format!("{} has format {format}; run the newer release that wrote it", path.display());
         return Err(io::Error::other(why));
     }
     match serde_json::from_slice(&bytes) {
@@ -94,9 +88,7 @@ fn drafts(folder: &Path) -> io::Result<Vec<PathBuf>> {
         let entry = entry?;
         let name = entry.file_name();
         // Only the names that `write_durably` makes: the operator may keep other files here.
-        let id = name
-            .to_str()
-            .and_then(|name| name.strip_prefix('.')?.strip_suffix(DRAFT));
+        let id = name.to_str().and_then(|name| name.strip_prefix('.')?.strip_suffix(DRAFT));
         let is_draft = id.is_some_and(|id| id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()));
         if is_draft && !entry.file_type()?.is_dir() {
             found.push(entry.path());
@@ -145,11 +137,7 @@ mod tests {
         assert_eq!(fs::read(at("vn-1.records")).unwrap(), b"ours");
         assert!(fs::symlink_metadata(at("vn-1.records")).unwrap().is_file());
         assert_eq!(mode(&at("vn-1.records")), 0o600);
-        assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
-            4,
-            "no draft is left"
-        );
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4, "no draft is left");
     }
 
     #[test]
@@ -186,42 +174,26 @@ mod tests {
             fs::write(&path, text).unwrap();
             read_state::<State>(&path, Some(1))
         };
-        assert_eq!(
-            read(r#"{"format":1,"epoch":3}"#).unwrap(),
-            Some(State { epoch: 3 })
-        );
+        assert_eq!(read(r#"{"format":1,"epoch":3}"#).unwrap(), Some(State { epoch: 3 }));
         for damaged in ["", "\0\0\0\0", "{", "{}", r#"{"format":1}"#] {
             assert_eq!(read(damaged).unwrap(), None, "{damaged:?}");
             assert!(!path.exists());
-            assert_eq!(
-                fs::read_to_string(path.with_extension("json.damaged")).unwrap(),
-                damaged
-            );
+            assert_eq!(fs::read_to_string(path.with_extension("json.damaged")).unwrap(), damaged);
         }
         let error = read(r#"{"format":2}"#).unwrap_err().to_string();
-        assert!(
-            error.contains("state.json has format 2") && path.exists(),
-            "{error}"
-        );
+        assert!(error.contains("state.json has format 2") && path.exists(), "{error}");
     }
 
     #[test]
     fn a_sweep_removes_only_temporary_files() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        for name in [
-            &format!(".{:032x}.draft", 7),
-            "notes.draft",
-            "fence.json",
-            "draft",
-        ] {
+        for name in [&format!(".{:032x}.draft", 7), "notes.draft", "fence.json", "draft"] {
             fs::write(at(name), "").unwrap();
         }
         sweep(folder.path()).unwrap();
-        let mut left: Vec<_> = fs::read_dir(folder.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name())
-            .collect();
+        let mut left: Vec<_> =
+            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, ["draft", "fence.json", "notes.draft"]);
     }

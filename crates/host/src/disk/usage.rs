@@ -45,11 +45,7 @@ impl Disks {
             (Purpose::Wal, self.data_dir.join("pg_wal")),
         ]);
         for (name, path) in store_folders {
-            folders.extend(
-                Name::parse(name)
-                    .ok()
-                    .map(|name| (Purpose::Store(name), PathBuf::from(path))),
-            );
+            folders.extend(Name::parse(name).ok().map(|name| (Purpose::Store(name), PathBuf::from(path))));
         }
         self.watched.retain(|purpose, _| folders.contains_key(purpose));
         for (purpose, folder) in folders {
@@ -106,14 +102,7 @@ mod tests {
         let measured = disks.measure(&stores.into()).await;
         let has_size: Vec<bool> = measured.iter().map(|disk| disk.size_bytes > 0).collect();
         assert_eq!(has_size, [true, true, true, false], "{measured:?}");
-        assert_eq!(
-            measured[0].min_free_bytes,
-            default_min_free(measured[0].size_bytes)
-        );
-        assert_eq!(
-            disks.measure(&HashMap::new()).await.len(),
-            2,
-            "removed stores are forgotten"
-        );
+        assert_eq!(measured[0].min_free_bytes, default_min_free(measured[0].size_bytes));
+        assert_eq!(disks.measure(&HashMap::new()).await.len(), 2, "removed stores are forgotten");
     }
 }

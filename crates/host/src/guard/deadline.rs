@@ -79,11 +79,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = DeadlineFile::open(folder.path()).unwrap();
         assert_eq!(file.read().unwrap(), None);
-        for deadline in [
-            Some(Duration::from_millis(1_234)),
-            None,
-            Some(Duration::from_secs(9)),
-        ] {
+        for deadline in [Some(Duration::from_millis(1_234)), None, Some(Duration::from_secs(9))] {
             file.write(deadline).unwrap();
             assert_eq!(file.read().unwrap(), deadline);
         }
@@ -92,9 +88,7 @@ mod tests {
         rebooted.prefix = format!("{FORMAT} {} ", uuid::Uuid::nil());
         assert_eq!(rebooted.read().unwrap(), None);
 
-        file.file
-            .write_all_at(b"7", file.prefix.len() as u64 + 10)
-            .unwrap();
+        file.file.write_all_at(b"7", file.prefix.len() as u64 + 10).unwrap();
         assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);
         file.file.set_len(0).unwrap();
         assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData);

@@ -81,11 +81,8 @@ impl Guard {
         // Waits for a guard that has already decided to exit.
         lock(file.as_file(), FlockOperation::LockShared)?;
         let child = launcher.spawn_unless_running()?;
-        let shared = Arc::new(Shared {
-            deadline: Mutex::new(file.read()?),
-            file,
-            is_running: AtomicBool::new(true),
-        });
+        let shared =
+            Arc::new(Shared { deadline: Mutex::new(file.read()?), file, is_running: AtomicBool::new(true) });
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new()
             .name("guard-supervisor".to_owned())

@@ -99,10 +99,7 @@ impl DataDir {
         let real = real.or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)));
         let mut deleted = real.unwrap_or_default().into_os_string();
         deleted.push(" (deleted)");
-        Ok(DataDir {
-            id,
-            deleted: deleted.into(),
-        })
+        Ok(DataDir { id, deleted: deleted.into() })
     }
 
     fn is_cwd_of(&self, process: &Path, cwd: &Metadata) -> bool {

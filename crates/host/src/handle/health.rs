@@ -60,12 +60,7 @@ impl Host {
             Err(_) => CheckResult::Silent,
         };
         let (version, system_identifier) = self.facts.lock().clone().unwrap_or_default();
-        ServerHealth {
-            check,
-            version,
-            system_identifier,
-            ..ServerHealth::default()
-        }
+        ServerHealth { check, version, system_identifier, ..ServerHealth::default() }
     }
 
     async fn query_health(&self) -> Result<ServerHealth, Error> {

@@ -62,8 +62,7 @@ impl Host {
     pub async fn start(settings: HostSettings, tasks: Tasks) -> Result<Host, Error> {
         let host = Host::open_dir(settings, false, tasks).await?;
         if !host.installation.has_data() {
-            host.installation
-                .check_nothing_is_missing(host.hba.file_with_tenants())?;
+            host.installation.check_nothing_is_missing(host.hba.file_with_tenants())?;
             host.supervisor.initdb().await?;
         }
         host.config_files.configure()?;
@@ -104,23 +103,11 @@ impl Host {
         let server = Server::new(connector, capabilities);
         let members = Arc::new(Members::new(installation.clone()));
         let tuning = Arc::new(Tuning::open(installation.clone())?);
-        let postmaster = Arc::new(Postmaster::new(
-            installation.clone(),
-            tuning.clone(),
-            tasks.clone(),
-        ));
-        let hba = HbaRules::open(
-            installation.clone(),
-            members.clone(),
-            postmaster.clone(),
-            server.clone(),
-        );
+        let postmaster = Arc::new(Postmaster::new(installation.clone(), tuning.clone(), tasks.clone()));
+        let hba = HbaRules::open(installation.clone(), members.clone(), postmaster.clone(), server.clone());
         let hba = Arc::new(hba.await?);
-        let auditing = Arc::new(Auditing::new(
-            &settings.audit,
-            &installation.bin_dir,
-            server.names().clone(),
-        ));
+        let auditing =
+            Arc::new(Auditing::new(&settings.audit, &installation.bin_dir, server.names().clone()));
         let config_files = Arc::new(ConfigFiles::new(
             installation.clone(),
             members.clone(),

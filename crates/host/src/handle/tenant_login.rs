@@ -23,11 +23,7 @@ impl Host {
     ) -> Result<PgConnection, Error> {
         let settings = &self.installation.settings;
         let options = SessionSettings::unprivileged(self.server.connector().major)
-            .with([
-                ("role", "none"),
-                ("statement_timeout", "5s"),
-                ("lock_timeout", "2s"),
-            ])
+            .with([("role", "none"), ("statement_timeout", "5s"), ("lock_timeout", "2s")])
             .connect_options()
             .host(settings.own_host())
             .port(settings.port)
@@ -37,10 +33,8 @@ impl Host {
             .application_name(PROBE)
             .ssl_mode(PgSslMode::VerifyFull)
             .ssl_root_cert(&settings.tls.ca);
-        let as_agent = options
-            .clone()
-            .ssl_client_cert(&settings.tls.agent_cert)
-            .ssl_client_key(&settings.tls.agent_key);
+        let as_agent =
+            options.clone().ssl_client_cert(&settings.tls.agent_cert).ssl_client_key(&settings.tls.agent_key);
         if self.hba.is_blocked(tenant) {
             return Ok(connect(&as_agent).await?);
         }

@@ -74,11 +74,7 @@ mod tests {
             let folder = release_data::agent_folder(release, "vn-1");
             let saved =
                 SavedAccess::read(&folder.path().join("doors"), &Allowlists::new(), |_| true).unwrap();
-            assert_eq!(
-                saved.blocked.tenants.len(),
-                1,
-                "{release} has one suspended tenant"
-            );
+            assert_eq!(saved.blocked.tenants.len(), 1, "{release} has one suspended tenant");
         }
     }
 
@@ -87,10 +83,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [active, suspended, unlisted] = [1, 2, 3].map(TenantId::from_random);
         let mut tenants = Allowlists::from([(active, vec![]), (suspended.clone(), vec![])]);
-        let blocked = Blocked {
-            all: false,
-            tenants: [suspended.clone()].into(),
-        };
+        let blocked = Blocked { all: false, tenants: [suspended.clone()].into() };
         let text = hba::render(&tenants, &blocked, &[], "127.0.0.1/32", &[], "");
         tenants.insert(unlisted.clone(), vec![]);
         let saved = SavedAccess::read(folder.path(), &tenants, |id| hba::admits(&text, id)).unwrap();

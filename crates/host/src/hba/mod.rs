@@ -47,10 +47,7 @@ pub fn render(
             true => (&[][..], " clientcert=verify-ca"),
             false => (from, ""),
         };
-        let _ = writeln!(
-            text,
-            "hostssl {tenant} {a},{b},+{personal} {own} scram-sha-256{option}"
-        );
+        let _ = writeln!(text, "hostssl {tenant} {a},{b},+{personal} {own} scram-sha-256{option}");
         for cidr in from.iter().filter(|cidr| cidr.to_string() != own) {
             let _ = writeln!(text, "hostssl {tenant} {a},{b},+{personal} {cidr} scram-sha-256");
         }
@@ -81,18 +78,12 @@ mod tests {
         let allowlists = Allowlists::from([
             (TenantId::from_random(3), vec![cidr("10.3.0.0/16")]),
             (TenantId::from_random(1), vec![]),
-            (
-                TenantId::from_random(2),
-                vec![cidr("10.1.0.0/16"), cidr("2001:db8::/32")],
-            ),
+            (TenantId::from_random(2), vec![cidr("10.1.0.0/16"), cidr("2001:db8::/32")]),
         ]);
         assert_eq!(
             render(
                 &allowlists,
-                &Blocked {
-                    all: false,
-                    tenants: [TenantId::from_random(3)].into()
-                },
+                &Blocked { all: false, tenants: [TenantId::from_random(3)].into() },
                 &[cidr("127.0.0.1/32")],
                 "127.0.0.1/32",
                 &[cidr("10.9.0.7/32")],

@@ -70,10 +70,7 @@ impl HbaProbe {
     pub async fn response(&self) -> Result<Option<HbaProbeResult>, Error> {
         match tokio::time::timeout(TIMEOUT, self.connect()).await {
             Ok(response) => response,
-            Err(_) => Err(Error::retry(
-                "KNOCK",
-                "PostgreSQL did not answer the connection probe",
-            )),
+            Err(_) => Err(Error::retry("KNOCK", "PostgreSQL did not answer the connection probe")),
         }
     }
 

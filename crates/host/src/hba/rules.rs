@@ -118,10 +118,7 @@ impl HbaRules {
     }
 
     fn save_allowlists(&self, allowlists: &Allowlists) -> io::Result<()> {
-        disk::write_durably(
-            &self.folder.join(ALLOWLISTS_FILE),
-            &serde_json::to_vec(allowlists)?,
-        )
+        disk::write_durably(&self.folder.join(ALLOWLISTS_FILE), &serde_json::to_vec(allowlists)?)
     }
 
     fn save(&self) -> io::Result<()> {
@@ -149,9 +146,7 @@ impl HbaRules {
         let mut writer = disk::lock(&self.writer);
         // A suspended tenant whose deletion has begun, or that a restored registry lacks, is not admitted by that.
         let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.allowlist_of(id).is_some();
-        blocked
-            .tenants
-            .extend(self.blocked().tenants.into_iter().filter(is_unlisted));
+        blocked.tenants.extend(self.blocked().tenants.into_iter().filter(is_unlisted));
         if std::mem::take(&mut writer.are_allowlists_lost) && !allowlists.is_empty() {
             let mut wanted = self.wanted.lock();
             for (id, cidrs) in &allowlists {
@@ -178,9 +173,7 @@ impl HbaRules {
     pub(crate) fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         self.follow_registry(&mut writer);
-        writer.is_write_due |= self
-            .mode
-            .send_if_modified(|now| std::mem::replace(now, mode) != mode);
+        writer.is_write_due |= self.mode.send_if_modified(|now| std::mem::replace(now, mode) != mode);
         match mode {
             Mode::Primary => self.set_following(&mut writer, false),
             _ => self.follow_registry(&mut writer),
@@ -196,11 +189,7 @@ impl HbaRules {
         }
         let is_following = mode != Mode::Primary && self.follows_registry();
         let mut wanted = self.wanted.lock();
-        if let Some(listed) = writer
-            .listed
-            .as_ref()
-            .filter(|listed| is_following && **listed != *wanted)
-        {
+        if let Some(listed) = writer.listed.as_ref().filter(|listed| is_following && **listed != *wanted) {
             wanted.clone_from(listed);
             writer.is_save_due = true;
             writer.is_write_due |= mode != Mode::Closed;
@@ -218,9 +207,7 @@ impl HbaRules {
         }
         // A member that has not been cloned yet has no data directory, and `configure` writes the file afterwards.
         if writer.is_write_due && self.path().exists() {
-            self.installation
-                .owner
-                .file(&self.path(), self.text().as_bytes())?;
+            self.installation.owner.file(&self.path(), self.text().as_bytes())?;
             // It fails if PostgreSQL is down, which then reads the file when it starts.
             let _ = self.postmaster.signal_reload();
         }
@@ -252,10 +239,7 @@ impl HbaRules {
     /// Writes `pg_hba.conf` for the current mode, without a reload.
     pub(crate) fn write_file(&self) -> Result<(), Error> {
         let _writer = disk::lock(&self.writer);
-        Ok(self
-            .installation
-            .owner
-            .file(&self.path(), self.text().as_bytes())?)
+        Ok(self.installation.owner.file(&self.path(), self.text().as_bytes())?)
     }
 
     /// A tenant's allowlist, if it has HBA rules.
@@ -266,11 +250,7 @@ impl HbaRules {
     /// The ranges that a tenant with this allowlist may connect from: the list or else the default, and the local
     /// probe's.
     pub fn allowed_ranges(&self, listed: &[Cidr]) -> Vec<Cidr> {
-        let from = if listed.is_empty() {
-            &self.installation.settings.default_cidrs
-        } else {
-            listed
-        };
+        let from = if listed.is_empty() { &self.installation.settings.default_cidrs } else { listed };
         from.iter().chain(&self.own_ranges).cloned().collect()
     }
 
@@ -346,15 +326,10 @@ impl HbaRules {
                 .await?;
         if let Some(row) = bad {
             let (line, error): (i32, String) = (row.try_get(0)?, row.try_get(1)?);
-            return Err(Error::permanent(
-                "HBA",
-                format!("pg_hba.conf line {line}: {error}"),
-            ));
+            return Err(Error::permanent("HBA", format!("pg_hba.conf line {line}: {error}")));
         }
         let written: i64 = sqlx::query_scalar(NOW).fetch_one(&self.server).await?;
-        sqlx::query("SELECT pg_reload_conf()")
-            .execute(&self.server)
-            .await?;
+        sqlx::query("SELECT pg_reload_conf()").execute(&self.server).await?;
         self.wait_until_loaded(written).await
     }
 

@@ -38,10 +38,7 @@ mod tests {
     #[test]
     fn lines_written_by_hand_are_read_too() {
         let found = parse("# fsync = on\n\na = '1'\n  FSYNC off # why\nnames=''\na\t=2\r\n");
-        let found: Vec<String> = found
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
+        let found: Vec<String> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(found, ["a=2", "fsync=off", "names="]);
     }
 }

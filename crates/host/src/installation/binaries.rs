@@ -39,10 +39,7 @@ pub(crate) async fn find(bin_dir: Option<&Path>, version: Option<&str>) -> Resul
 }
 
 async fn major_version(bin_dir: &Path) -> std::io::Result<Option<String>> {
-    let output = Command::new(bin_dir.join("postgres"))
-        .arg("--version")
-        .output()
-        .await?;
+    let output = Command::new(bin_dir.join("postgres")).arg("--version").output().await?;
     // "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
     let text = String::from_utf8_lossy(&output.stdout);
     let mut numbers = text.split(|c: char| !c.is_ascii_digit());
@@ -59,12 +56,9 @@ impl Installation {
 /// Searches where Debian's and Red Hat's packages install.
 fn installed(usr: &Path, version: Option<&str>) -> Option<PathBuf> {
     let versions = version.map_or(VERSIONS.to_vec(), |version| vec![version]);
-    let folders = versions
-        .into_iter()
-        .flat_map(|v| [format!("lib/postgresql/{v}/bin"), format!("pgsql-{v}/bin")]);
-    folders
-        .map(|folder| usr.join(folder))
-        .find(|dir| has_programs(dir))
+    let folders =
+        versions.into_iter().flat_map(|v| [format!("lib/postgresql/{v}/bin"), format!("pgsql-{v}/bin")]);
+    folders.map(|folder| usr.join(folder)).find(|dir| has_programs(dir))
 }
 
 fn has_programs(dir: &Path) -> bool {

@@ -68,16 +68,11 @@ impl Installation {
         let mut command = self.command("pg_controldata");
         command.env_remove("LANGUAGE").arg(&self.settings.data_dir);
         let output = command.output().await?;
-        let (text, errors) = (
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr),
-        );
+        let (text, errors) =
+            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         // A read during a write fails the checksum, which is only a warning.
         if !output.status.success() || text.contains("CRC") || errors.contains("CRC") {
-            let message = format!(
-                "pg_control cannot be read or fails its checksum: {}",
-                errors.trim()
-            );
+            let message = format!("pg_control cannot be read or fails its checksum: {}", errors.trim());
             return Err(Error::retry("CONTROL_FILE", message));
         }
         let fields = text.lines().filter_map(|line| line.split_once(':'));

@@ -65,9 +65,7 @@ pub async fn prepare(
     reason: &str,
 ) -> anyhow::Result<Command> {
     let version = data_version(instance.data_dir)?;
-    let program = binaries::find(instance.bin_dir, Some(&version))
-        .await?
-        .join("psql");
+    let program = binaries::find(instance.bin_dir, Some(&version)).await?.join("psql");
     let owner = OsUser::find(instance.run_as)?;
     // The agent's settings keep the group's timeouts and the tenant's search path away from a superuser.
     let settings = SessionSettings::superuser(version.parse().unwrap_or_default()).with([
@@ -139,11 +137,8 @@ fn data_version(data_dir: &Path) -> anyhow::Result<String> {
 
 fn application_name(person: &str) -> String {
     // Usual names stay readable in pg_stat_activity, and take less room.
-    const ENCODED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'.')
-        .remove(b'-')
-        .remove(b'_')
-        .remove(b'@');
+    const ENCODED: &percent_encoding::AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'@');
     let mut name = format!("{EMERGENCY_SESSION}{}", utf8_percent_encode(person, ENCODED));
     name.truncate(APPLICATION_NAME_MAX);
     name
@@ -181,13 +176,7 @@ mod tests {
     fn a_reason_is_one_line_and_cannot_hide_a_statement() {
         let query = |rest: &str| reason_in(&format!("{EMERGENCY_REASON}{rest}"));
         assert_eq!(query("sự cố 'A'; 4411").as_deref(), Some("sự cố 'A'; 4411"));
-        for rest in [
-            "x\nDROP TABLE a",
-            "x\rDROP TABLE a",
-            "\nDROP TABLE a",
-            " ",
-            &"x".repeat(501),
-        ] {
+        for rest in ["x\nDROP TABLE a", "x\rDROP TABLE a", "\nDROP TABLE a", " ", &"x".repeat(501)] {
             assert_eq!(query(rest), None, "{rest:?}");
         }
     }

@@ -17,9 +17,7 @@ const INITDB_MARKER: &str = "initdb-running";
 
 /// Removes the instance's lock files, unless one of its processes exists. After a failure PostgreSQL judges them itself.
 pub(crate) fn remove_stale_locks(settings: &HostSettings) {
-    let socket_lock = settings
-        .socket_dir
-        .join(format!(".s.PGSQL.{}.lock", settings.port));
+    let socket_lock = settings.socket_dir.join(format!(".s.PGSQL.{}.lock", settings.port));
     if let Err(error) = remove_locks(&settings.data_dir, &socket_lock) {
         warn!(%error, "PostgreSQL's stale lock files could not be removed");
     }
@@ -66,9 +64,7 @@ pub(crate) fn undo_interrupted_initdb(settings: &HostSettings) -> io::Result<()>
         return Ok(());
     };
     // A start leaves the first file, and a base backup has the second.
-    let is_used = ["postmaster.opts", "backup_label"]
-        .iter()
-        .any(|name| data_dir.join(name).exists());
+    let is_used = ["postmaster.opts", "backup_label"].iter().any(|name| data_dir.join(name).exists());
     if named == data_dir.as_os_str().as_bytes() && data_dir.exists() && !is_used {
         for entry in fs::read_dir(data_dir)? {
             let entry = entry?;

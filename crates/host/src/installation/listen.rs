@@ -48,10 +48,7 @@ mod tests {
             ("::1", "::1", "::1"),
             ("db.example, 10.0.0.7", "db.example,10.0.0.7", "db.example"),
         ] {
-            assert_eq!(
-                (addresses(listen).as_str(), probe_host(listen)),
-                (listen_addresses, probed)
-            );
+            assert_eq!((addresses(listen).as_str(), probe_host(listen)), (listen_addresses, probed));
         }
     }
 }

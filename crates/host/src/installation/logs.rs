@@ -27,10 +27,7 @@ impl Installation {
     /// Deletes the log files that are beyond the limits. `is_unread` takes a file's name and size.
     pub(crate) fn try_prune_logs(&self, is_unread: impl Fn(&str, u64) -> bool) -> io::Result<()> {
         let settings = &self.settings;
-        let LogRetention {
-            max_size_mb,
-            max_age_s,
-        } = settings.logs;
+        let LogRetention { max_size_mb, max_age_s } = settings.logs;
         // Lines such as "jsonlog log/postgresql-2024-06-11_000000.json".
         let current = fs::read_to_string(settings.data_dir.join("current_logfiles")).unwrap_or_default();
         let is_current = |path: &Path| {
@@ -56,9 +53,7 @@ impl Installation {
     /// Those that have its messages, newest first.
     pub(crate) fn json_logs(&self) -> io::Result<Vec<PathBuf>> {
         let paths = self.log_files()?.into_iter().map(|file| file.path);
-        Ok(paths
-            .filter(|path| path.extension().is_some_and(|end| end == "json"))
-            .collect())
+        Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "json")).collect())
     }
 
     /// The files that PostgreSQL wrote, newest first.
@@ -74,11 +69,7 @@ impl Installation {
                 continue;
             }
             if let Some(file) = entry.metadata().ok().filter(fs::Metadata::is_file) {
-                files.push(LogFile {
-                    path: entry.path(),
-                    bytes: file.len(),
-                    modified: file.modified()?,
-                });
+                files.push(LogFile { path: entry.path(), bytes: file.len(), modified: file.modified()? });
             }
         }
         files.sort_by(|a, b| (b.modified, &b.path).cmp(&(a.modified, &a.path)));
@@ -131,19 +122,12 @@ impl Installation {
         // "2024-06-11 09:00:00.000 UTC [4711] FATAL:  XX000: message"
         let prefix = format!(" [{pid}] ");
         for line in tail(&self.startup_log()).unwrap_or_default().lines() {
-            let line = line
-                .split_once(&prefix)
-                .and_then(|(_, rest)| rest.split_once(":  "));
+            let line = line.split_once(&prefix).and_then(|(_, rest)| rest.split_once(":  "));
             let cause = line.filter(|(severity, message)| is_cause(severity, message));
             causes.extend(cause.map(|(_, message)| message.to_owned()));
         }
         let files = self.json_logs().unwrap_or_default();
-        for line in files
-            .first()
-            .and_then(|path| tail(path).ok())
-            .unwrap_or_default()
-            .lines()
-        {
+        for line in files.first().and_then(|path| tail(path).ok()).unwrap_or_default().lines() {
             let line = serde_json::from_str::<Line>(line).ok();
             let cause = line.filter(|line| line.pid == pid && is_cause(&line.error_severity, &line.message));
             causes.extend(cause.map(|line| line.message));
@@ -158,10 +142,7 @@ impl Installation {
 /// Whether a name has the form of `log_filename`. Copies that someone made or compressed are not the agent's to delete.
 pub(crate) fn is_log_name(name: &str) -> bool {
     let shape = name.replace(|c: char| c.is_ascii_digit(), "0");
-    matches!(
-        shape.strip_prefix("postgresql-0000-00-00_000000."),
-        Some("json" | "log")
-    )
+    matches!(shape.strip_prefix("postgresql-0000-00-00_000000."), Some("json" | "log"))
 }
 
 fn tail(path: &Path) -> io::Result<String> {

@@ -38,11 +38,7 @@ impl Installation {
         leftovers::undo_interrupted_initdb(&settings)?;
         let version = data_dir::inspect(&settings.data_dir, may_be_standby)?;
         let bin_dir = binaries::find(settings.bin_dir.as_deref(), version.as_deref()).await?;
-        Ok(Installation {
-            settings,
-            owner,
-            bin_dir,
-        })
+        Ok(Installation { settings, owner, bin_dir })
     }
 
     pub fn settings(&self) -> &HostSettings {
@@ -53,12 +49,7 @@ impl Installation {
     pub(crate) async fn connector(&self) -> Connector {
         let major = match self.data_version() {
             // Whatever fills the directory later must fit the programs.
-            0 => self
-                .major_version()
-                .await
-                .unwrap_or_default()
-                .parse()
-                .unwrap_or(0),
+            0 => self.major_version().await.unwrap_or_default().parse().unwrap_or(0),
             major => major,
         };
         Connector {
@@ -76,10 +67,7 @@ impl Installation {
     }
 
     fn programs(&self) -> Programs {
-        Programs {
-            bin_dir: self.bin_dir.clone(),
-            run_as: self.owner.ids,
-        }
+        Programs { bin_dir: self.bin_dir.clone(), run_as: self.owner.ids }
     }
 
     /// The major version of the data directory. 0: there is none.
@@ -111,15 +99,11 @@ impl Installation {
             Error::permanent("SOCKET_DIR", message)
         };
         if !folder.exists() {
-            owner
-                .folder(folder, 0o755)
-                .map_err(|error| refused(error.to_string()))?;
+            owner.folder(folder, 0o755).map_err(|error| refused(error.to_string()))?;
         }
         // Asked as that user, so that ACLs and the parent directories count.
         let mut writable = self.command("/bin/sh");
-        writable
-            .args(["-c", r#"test -d "$0" && test -w "$0""#])
-            .arg(folder);
+        writable.args(["-c", r#"test -d "$0" && test -w "$0""#]).arg(folder);
         match writable.status().await {
             Ok(status) if !status.success() => Err(refused(format!(
                 "the user {} cannot write to this directory, and the agent does not change an existing one. \
@@ -160,9 +144,6 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
 
 /// Quotes a value. Unlike in SQL, a backslash in a configuration file is always an escape.
 pub(crate) fn quote_setting(value: &str) -> String {
-    let escaped = value
-        .replace('\\', r"\\")
-        .replace('\'', "''")
-        .replace('\n', r"\n");
+    let escaped = value.replace('\\', r"\\").replace('\'', "''").replace('\n', r"\n");
     format!("'{escaped}'")
 }

@@ -24,10 +24,7 @@ impl OsUser {
     pub(crate) fn find(run_as: Option<&str>) -> Result<OsUser, Error> {
         let me = rustix::process::geteuid();
         if !me.is_root() {
-            return Ok(OsUser {
-                ids: None,
-                name: user_of(me.as_raw())?,
-            });
+            return Ok(OsUser { ids: None, name: user_of(me.as_raw())? });
         }
         let name = run_as.unwrap_or(USER_DEFAULT);
         let users = fs::read_to_string("/etc/passwd")?;
@@ -41,10 +38,7 @@ impl OsUser {
                 "RUN_AS",
                 format!("postgres.run_as: {name} is not an unprivileged user on this machine"),
             )),
-            Some(ids) => Ok(OsUser {
-                ids: Some(ids),
-                name: name.to_owned(),
-            }),
+            Some(ids) => Ok(OsUser { ids: Some(ids), name: name.to_owned() }),
         }
     }
 
@@ -96,10 +90,7 @@ mod tests {
     #[test]
     fn two_files_of_one_stem_are_written_side_by_side() {
         let folder = tempfile::tempdir().unwrap();
-        let owner = OsUser {
-            ids: None,
-            name: String::new(),
-        };
+        let owner = OsUser { ids: None, name: String::new() };
         let write = |name: &str| {
             let path = folder.path().join(name);
             for _ in 0..20 {

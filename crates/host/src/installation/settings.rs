@@ -63,10 +63,7 @@ impl HostSettings {
         if name.parse::<std::net::IpAddr>().is_err() {
             ranges.extend(["127.0.0.0/8", "::1/128"].map(str::to_owned));
         }
-        Ok(ranges
-            .iter()
-            .filter_map(|range| Cidr::parse(range).ok())
-            .collect())
+        Ok(ranges.iter().filter_map(|range| Cidr::parse(range).ok()).collect())
     }
 }
 
@@ -94,10 +91,7 @@ pub struct LogRetention {
 
 impl Default for LogRetention {
     fn default() -> LogRetention {
-        LogRetention {
-            max_size_mb: 1_024,
-            max_age_s: 86_400,
-        }
+        LogRetention { max_size_mb: 1_024, max_age_s: 86_400 }
     }
 }
 
@@ -115,11 +109,7 @@ pub struct AuditSettings {
 
 impl Default for AuditSettings {
     fn default() -> AuditSettings {
-        AuditSettings {
-            pgaudit: true,
-            max_spool_mb: 1_024,
-            compare_every_s: 60,
-        }
+        AuditSettings { pgaudit: true, max_spool_mb: 1_024, compare_every_s: 60 }
     }
 }
 

@@ -29,9 +29,7 @@ impl Installation {
 
     /// Whether the work folder exists, and is the agent's own.
     pub(crate) fn has_work_folder(&self) -> bool {
-        [MARKER, SERVER_KEY]
-            .iter()
-            .any(|name| self.work_folder().join(name).exists())
+        [MARKER, SERVER_KEY].iter().any(|name| self.work_folder().join(name).exists())
     }
 
     pub(crate) fn make_work_folder(&self, purpose: &str) -> Result<PathBuf, Error> {
@@ -44,17 +42,12 @@ impl Installation {
             Error::retry("DATA_DIR", message)
         };
         if fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(refuse(
-                "which holds files that the agent did not create; move them".to_owned(),
-            ));
+            return Err(refuse("which holds files that the agent did not create; move them".to_owned()));
         }
         let made = self.owner.folder(&folder, 0o700);
-        made.and_then(|()| fs::write(folder.join(MARKER), ""))
-            .map_err(|error| {
-                refuse(format!(
-                    "which cannot be created: {error}. Let the agent write to its parent directory"
-                ))
-            })?;
+        made.and_then(|()| fs::write(folder.join(MARKER), "")).map_err(|error| {
+            refuse(format!("which cannot be created: {error}. Let the agent write to its parent directory"))
+        })?;
         Ok(folder)
     }
 }

@@ -72,9 +72,7 @@ async fn check_tenant(
     let relations = match list(host.server(), database).await {
         Ok(relations) => relations,
         Err(error) => {
-            outcome
-                .on_disk
-                .extend(damaged.iter().map(|path| format!("file {path}")));
+            outcome.on_disk.extend(damaged.iter().map(|path| format!("file {path}")));
             if ["XX001", "XX002"].contains(&error.code()) {
                 outcome.on_disk.insert("a system catalog".to_owned());
             }
@@ -82,38 +80,19 @@ async fn check_tenant(
         }
     };
     // A file without a relation is what a dropped one, or a failed transaction, has left.
-    let with_damage = relations
-        .iter()
-        .filter(|relation| damaged.contains(&relation.path));
-    outcome
-        .on_disk
-        .extend(with_damage.map(|relation| relation.name.clone()));
-    outcome
-        .on_disk
-        .extend(without_file(host, database, &relations).await?);
+    let with_damage = relations.iter().filter(|relation| damaged.contains(&relation.path));
+    outcome.on_disk.extend(with_damage.map(|relation| relation.name.clone()));
+    outcome.on_disk.extend(without_file(host, database, &relations).await?);
 
-    let is_standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
-        .fetch_one(host.server())
-        .await?;
+    let is_standby: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()").fetch_one(host.server()).await?;
     let shortened = shortened::in_database(host.server(), database, is_standby).await?;
-    outcome
-        .on_disk
-        .extend(shortened.iter().map(|name| format!("table {name}")));
+    outcome.on_disk.extend(shortened.iter().map(|name| format!("table {name}")));
     if is_standby {
         return Ok(());
     }
-    let unharmed = relations
-        .iter()
-        .filter(|relation| !outcome.on_disk.contains(&relation.name));
+    let unharmed = relations.iter().filter(|relation| !outcome.on_disk.contains(&relation.name));
     let unharmed: Vec<&Relation> = unharmed.collect();
-    amcheck::run(
-        host.server(),
-        database,
-        &unharmed,
-        bytes_per_s,
-        &mut outcome.inconsistent,
-    )
-    .await?;
+    amcheck::run(host.server(), database, &unharmed, bytes_per_s, &mut outcome.inconsistent).await?;
     outcome.has_amcheck = true;
     Ok(())
 }
@@ -148,10 +127,7 @@ impl Outcome {
         let inconsistent = self.inconsistent.iter().map(|name| (name, "fails amcheck"));
         let mut all: Vec<_> = on_disk.chain(inconsistent).collect();
         all.sort_by_key(|(name, _)| name.starts_with("index "));
-        let named = all
-            .iter()
-            .take(NAMES_MAX)
-            .map(|(name, what)| format!("{name} {what}"));
+        let named = all.iter().take(NAMES_MAX).map(|(name, what)| format!("{name} {what}"));
         let mut parts: Vec<String> = named.collect();
         if all.len() > NAMES_MAX {
             parts.push(format!("{} more", all.len() - NAMES_MAX));

@@ -77,9 +77,7 @@ pub(super) async fn scan(host: &Host, folder: &str, bytes_per_s: u64) -> Result<
 /// After a crash or a clone, a page on disk may be torn until the next checkpoint writes what the WAL has restored.
 async fn confirm(host: &Host, suspects: BTreeMap<Segment, Vec<u32>>) -> Result<BTreeSet<String>, Error> {
     let mut session = host.server().control("postgres").await?;
-    sqlx::raw_sql("SET statement_timeout = 0; CHECKPOINT")
-        .execute(&mut session)
-        .await?;
+    sqlx::raw_sql("SET statement_timeout = 0; CHECKPOINT").execute(&mut session).await?;
     let (from, to): (i64, i64) = sqlx::query_as(REPLAYED).fetch_one(&mut session).await?;
     let replayed = from.unsigned_abs()..=to.unsigned_abs();
     blocking(&host.settings().data_dir, move |dir| {
@@ -154,12 +152,7 @@ impl Segment {
         });
         match result {
             // The relation was dropped or truncated.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
-                ) =>
-            {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
                 Ok(false)
             }
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => Ok(true),

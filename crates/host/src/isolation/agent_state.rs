@@ -16,9 +16,7 @@ pub(super) fn check(host: &Host, target: CheckTarget<'_>) -> Vec<ObservedFinding
         return Vec::new();
     };
     let logins = host.desired_logins().checksums();
-    let with_login = logins
-        .keys()
-        .filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
+    let with_login = logins.keys().filter_map(|role| TenantId::parse(role.rsplit_once('_')?.0).ok());
     let kept: BTreeSet<TenantId> = host.hba().allowlists().into_keys().chain(with_login).collect();
     let strange = kept.difference(known).map(|tenant| {
         let subject = format!("{NOBODYS}HBA rules or login of {tenant}, in the agent's own files");

@@ -42,11 +42,7 @@ pub async fn check(
     found.retain(|found| !registered.has_slot(&found.subject));
     let wanted = host.desired_logins().checksums();
     // The superuser leaves nothing unchecked.
-    found.extend(
-        logins::check(host.server(), &wanted, &mut session, target)
-            .await?
-            .findings,
-    );
+    found.extend(logins::check(host.server(), &wanted, &mut session, target).await?.findings);
     found.extend(settings::check(host, &mut session).await?);
     found.extend(hba::check(host, &mut session, target).await?);
     found.extend(agent_state::check(host, target));

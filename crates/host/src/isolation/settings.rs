@@ -58,17 +58,9 @@ async fn compare(host: &Host, session: &mut PgConnection) -> Result<Vec<Observed
     all.extend(beside.into_iter().map(|(name, value)| {
         let (rule, detail) = match protection(&name, &value) {
             Some(_) => (Rule::Setting, ""),
-            None => (
-                Rule::RoleSetting,
-                "use `reeve group config set`, then ALTER SYSTEM RESET",
-            ),
+            None => (Rule::RoleSetting, "use `reeve group config set`, then ALTER SYSTEM RESET"),
         };
-        found(
-            rule,
-            None,
-            format!("setting {name}: set by ALTER SYSTEM or another file"),
-            detail,
-        )
+        found(rule, None, format!("setting {name}: set by ALTER SYSTEM or another file"), detail)
     }));
     Ok(all)
 }

@@ -81,11 +81,7 @@ mod tests {
             ("5:10:5,7", "5:13:5", true),
             ("10:10:", "unreadable", true),
         ] {
-            assert_eq!(
-                heartbeats.have_others_ended(earlier, later),
-                expected,
-                "{earlier} to {later}"
-            );
+            assert_eq!(heartbeats.have_others_ended(earlier, later), expected, "{earlier} to {later}");
         }
         let running = heartbeats.begin();
         assert!(!heartbeats.have_others_ended("10:10:", "14:14:"));

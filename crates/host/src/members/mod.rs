@@ -66,9 +66,7 @@ impl Members {
     pub(crate) fn new(installation: Arc<Installation>) -> Members {
         // A restart of the agent must not release the WAL.
         let conf = read_conf(&installation.settings.data_dir);
-        let kept = conf
-            .split_once(KEPT_WAL)
-            .and_then(|(_, rest)| rest.lines().next()?.parse().ok());
+        let kept = conf.split_once(KEPT_WAL).and_then(|(_, rest)| rest.lines().next()?.parse().ok());
         Members {
             installation,
             settings: Mutex::default(),
@@ -136,22 +134,15 @@ impl Members {
     /// The value of `ssl_key_file`.
     pub(crate) fn server_key_file(&self) -> String {
         match self.has_standbys() {
-            true => self
-                .installation
-                .work_folder()
-                .join(SERVER_KEY)
-                .display()
-                .to_string(),
+            true => self.installation.work_folder().join(SERVER_KEY).display().to_string(),
             false => SERVER_KEY.to_owned(),
         }
     }
 
     /// Installs what `libpq` and the server need in the work folder, and removes the key from the data directory.
     pub(crate) fn install_member_tls(&self) -> Result<(), Error> {
-        let (settings, folder) = (
-            &self.installation.settings,
-            self.installation.make_work_folder("a group with standbys")?,
-        );
+        let (settings, folder) =
+            (&self.installation.settings, self.installation.make_work_folder("a group with standbys")?);
         for (from, to) in [
             (&settings.tls.agent_cert, "client.crt"),
             (&settings.tls.agent_key, "client.key"),

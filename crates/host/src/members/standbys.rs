@@ -57,11 +57,7 @@ pub(crate) async fn lags(server: &Server, standbys: &StandbyConfig) -> Result<Ve
 pub async fn wait_for_quorum(server: &Server) -> Result<(), Error> {
     let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
     let flushed: String = flushed.fetch_one(server).await?;
-    while !sqlx::query_scalar(QUORUM_HAS)
-        .bind(&flushed)
-        .fetch_one(server)
-        .await?
-    {
+    while !sqlx::query_scalar(QUORUM_HAS).bind(&flushed).fetch_one(server).await? {
         tokio::time::sleep(QUORUM_POLL).await;
     }
     Ok(())

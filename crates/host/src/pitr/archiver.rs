@@ -79,9 +79,7 @@ async fn term(pitr: &Pitr) {
 
 async fn sync(pitr: Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchiveResponse> {
     let mut agents = pitr.api.agents();
-    let response = tokio::time::timeout(SYNC_TIMEOUT, agents.sync_wal_archive(request))
-        .await
-        .ok()?;
+    let response = tokio::time::timeout(SYNC_TIMEOUT, agents.sync_wal_archive(request)).await.ok()?;
     let response = response.inspect_err(|status| debug!(error = status.message(), "SyncWalArchive failed"));
     Some(response.ok()?.into_inner())
 }
@@ -92,13 +90,7 @@ async fn follow(
     writer: &mut Option<Writer>,
     wanted: Option<WalRepository>,
 ) -> Option<WalArchiveReport> {
-    if let Some((
-        Writer {
-            repository: known, ..
-        },
-        wanted,
-    )) = writer.as_mut().zip(wanted.as_ref())
-    {
+    if let Some((Writer { repository: known, .. }, wanted)) = writer.as_mut().zip(wanted.as_ref()) {
         known.exists = wanted.exists;
         known.store_has_backups = wanted.store_has_backups;
         known.store_has_archives = wanted.store_has_archives;
@@ -108,10 +100,7 @@ async fn follow(
         }
     }
     let name = wanted.as_ref().map(name_of);
-    let report = match writer
-        .take()
-        .filter(|former| Some(name_of(&former.repository)) != name)
-    {
+    let report = match writer.take().filter(|former| Some(name_of(&former.repository)) != name) {
         Some(former) => former.finish(wanted.as_ref()).await,
         None => None,
     };

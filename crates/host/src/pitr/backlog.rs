@@ -80,9 +80,7 @@ async fn release_discarded(host: &Host) -> Result<(), Error> {
     while waiting_segments(host).next().is_some() && Instant::now() < until {
         tokio::time::sleep(DISCARD_POLL).await;
     }
-    sqlx::query("CHECKPOINT")
-        .execute(&mut host.server().control("postgres").await?)
-        .await?;
+    sqlx::query("CHECKPOINT").execute(&mut host.server().control("postgres").await?).await?;
     Ok(())
 }
 

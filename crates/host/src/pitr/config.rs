@@ -16,12 +16,7 @@ use crate::installation::settings::HostSettings;
 pub(super) type Version = [u32; 3];
 
 /// The first pgBackRest for each PostgreSQL, newest first.
-const NEEDED: [(u32, Version); 4] = [
-    (18, [2, 55, 0]),
-    (17, [2, 53, 1]),
-    (16, [2, 46, 0]),
-    (15, [2, 41, 0]),
-];
+const NEEDED: [(u32, Version); 4] = [(18, [2, 55, 0]), (17, [2, 53, 1]), (16, [2, 46, 0]), (15, [2, 41, 0])];
 const PLAIN_HTTP: Version = [2, 58, 0];
 
 /// A base backup waits `archive-timeout` for its last segment, which may be behind a backlog.
@@ -66,10 +61,7 @@ pub(super) fn folder_of(repository: &WalRepository) -> Result<String, Error> {
     let name = &repository.folder;
     match name.starts_with(|c: char| c.is_ascii_alphanumeric()) && !name.contains('/') {
         true => Ok(format!("{ROOT}/{name}")),
-        false => Err(Error::permanent(
-            "BAD_ORDER",
-            format!("{name:?} is not a folder's name"),
-        )),
+        false => Err(Error::permanent("BAD_ORDER", format!("{name:?} is not a folder's name"))),
     }
 }
 
@@ -89,10 +81,7 @@ pub(super) fn render(
     own: &Path,
     version: Version,
 ) -> Result<String, Error> {
-    let (store, folder) = (
-        repository.store.clone().unwrap_or_default(),
-        folder_of(repository)?,
-    );
+    let (store, folder) = (repository.store.clone().unwrap_or_default(), folder_of(repository)?);
     let mut global = vec![
         ("lock-path", absolute(own)?),
         ("spool-path", absolute(own)?),
@@ -100,16 +89,11 @@ pub(super) fn render(
     ];
     let (root, bucket) = match Location::parse(&store.url).map_err(unsupported)? {
         Location::Folder(root) => (root, None),
-        Location::Bucket { bucket, prefix } => (
-            PathBuf::from(prefix),
-            Some(bucket_of(bucket, store, own, version)?),
-        ),
+        Location::Bucket { bucket, prefix } => {
+            (PathBuf::from(prefix), Some(bucket_of(bucket, store, own, version)?))
+        }
     };
-    global.extend(config::repository(
-        &root.join(folder),
-        &repository.password,
-        bucket,
-    )?);
+    global.extend(config::repository(&root.join(folder), &repository.password, bucket)?);
     let stanza = [
         ("pg1-path", absolute(&postgres.data_dir)?),
         ("pg1-socket-path", absolute(&postgres.socket_dir)?),
@@ -166,11 +150,7 @@ mod tests {
         assert_eq!(check_version("pgBackRest 2.45\n", 15), Ok([2, 45, 0]));
         assert_eq!(check_version("pgBackRest 2.59.1\n", 19), Ok([2, 59, 1]));
         for (output, postgres, why) in [
-            (
-                "pgBackRest 2.45",
-                18,
-                "2.45 is too old for PostgreSQL 18; install 2.55 or",
-            ),
+            ("pgBackRest 2.45", 18, "2.45 is too old for PostgreSQL 18; install 2.55 or"),
             ("pgBackRest 2.53", 17, "install 2.53.1 or"),
         ] {
             let error = check_version(output, postgres).unwrap_err().to_string();
@@ -187,10 +167,7 @@ mod tests {
             ("http://s3.example", [2, 45, 0], false),
         ] {
             let store = StoreAccess {
-                s3: Some(S3Options {
-                    endpoint: endpoint.to_owned(),
-                    ..S3Options::default()
-                }),
+                s3: Some(S3Options { endpoint: endpoint.to_owned(), ..S3Options::default() }),
                 keys: Some(S3Keys::default()),
                 ..StoreAccess::default()
             };
@@ -202,10 +179,7 @@ mod tests {
     #[test]
     fn a_repository_cannot_leave_its_folder() {
         for folder in ["", "..", "a/../.."] {
-            let repository = WalRepository {
-                folder: folder.to_owned(),
-                ..WalRepository::default()
-            };
+            let repository = WalRepository { folder: folder.to_owned(), ..WalRepository::default() };
             assert!(folder_of(&repository).is_err(), "{folder}");
         }
     }

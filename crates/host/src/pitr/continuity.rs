@@ -80,9 +80,7 @@ pub(super) fn check(
         |base: &&Base| history.timeline_at(base.stop_lsn.saturating_sub(1)) == base.start.timeline;
     let mut bases: Vec<&Base> = bases.iter().filter(on_history).collect();
     bases.sort_by_key(|base| base.start.number);
-    let listed = present
-        .iter()
-        .filter(|segment| history.segment(segment.number) == **segment);
+    let listed = present.iter().filter(|segment| history.segment(segment.number) == **segment);
     let newest = listed.chain(&archived).map(|segment| segment.number).max();
     let (Some(first), Some(newest)) = (bases.first(), newest) else {
         return Continuity::default();
@@ -91,19 +89,12 @@ pub(super) fn check(
     let missing: Vec<Segment> = expected.filter(|segment| !present.contains(segment)).collect();
     let mut runs: Vec<Run> = Vec::new();
     for base in bases {
-        let gap = missing
-            .iter()
-            .copied()
-            .find(|gap| gap.number >= base.start.number);
+        let gap = missing.iter().copied().find(|gap| gap.number >= base.start.number);
         let end = gap.map_or(newest + 1, |gap| gap.number);
         match runs.last_mut() {
             _ if end * SEGMENT_BYTES < base.stop_lsn => {}
             Some(run) if run.gap == gap => run.bases.push(base.clone()),
-            _ => runs.push(Run {
-                bases: vec![base.clone()],
-                last: history.segment(end - 1),
-                gap,
-            }),
+            _ => runs.push(Run { bases: vec![base.clone()], last: history.segment(end - 1), gap }),
         }
     }
     Continuity { runs, missing }
@@ -117,23 +108,17 @@ impl Run {
         lsn: u64,
         before: u64,
     ) -> impl Iterator<Item = Segment> + use<'a> {
-        let first = (lsn / SEGMENT_BYTES)
-            .saturating_sub(before)
-            .max(self.first_number());
+        let first = (lsn / SEGMENT_BYTES).saturating_sub(before).max(self.first_number());
         (first..=self.last.number).map(|number| history.segment(number))
     }
 
     /// Its last segments, newest first.
     pub(super) fn tail<'a>(&self, history: &'a History) -> impl Iterator<Item = Segment> + use<'a> {
-        (self.first_number()..=self.last.number)
-            .rev()
-            .map(|number| history.segment(number))
+        (self.first_number()..=self.last.number).rev().map(|number| history.segment(number))
     }
 
     fn first_number(&self) -> u64 {
-        self.bases
-            .first()
-            .map_or(self.last.number, |base| base.start.number)
+        self.bases.first().map_or(self.last.number, |base| base.start.number)
     }
 }
 
@@ -166,10 +151,7 @@ mod tests {
             let labels: Vec<&str> = run.bases.iter().map(|base| base.label.as_str()).collect();
             format!("{}..{}", labels.join("+"), run.last.number)
         });
-        let missing = found
-            .missing
-            .iter()
-            .map(|gap| format!("no {}/{}", gap.timeline, gap.number));
+        let missing = found.missing.iter().map(|gap| format!("no {}/{}", gap.timeline, gap.number));
         runs.chain(missing).collect::<Vec<_>>().join(", ")
     }
 
@@ -184,20 +166,15 @@ mod tests {
             (6, "2..5, no 1/6"),
             (8, "2+5..7, no 1/8"),
         ] {
-            assert_eq!(
-                runs(&[(1, 2, 2), (1, 5, 6)], &without(gap), &history, (1, 8)),
-                expected
-            );
+            assert_eq!(runs(&[(1, 2, 2), (1, 5, 6)], &without(gap), &history, (1, 8)), expected);
         }
         assert_eq!(runs(&[], &without(4), &history, (1, 8)), "");
     }
 
     #[test]
     fn the_walk_follows_a_failover_and_ignores_the_abandoned_branch() {
-        let history = History::parse(
-            3,
-            "1\t0/4000100\tno recovery target specified\n\n2\t0/4000200\tagain\n",
-        );
+        let history =
+            History::parse(3, "1\t0/4000100\tno recovery target specified\n\n2\t0/4000200\tagain\n");
         let bases = [(1, 2, 2), (1, 5, 5)];
         let mut present = vec![(1, 2), (1, 3), (1, 4), (1, 5), (1, 6), (1, 7), (3, 5)];
         assert_eq!(runs(&bases, &present, &history, (3, 5)), "2..3, no 3/4");

@@ -57,19 +57,12 @@ impl Pitr {
     pub async fn copy_archive(&self, repository: &WalRepository, to: &Store) -> Result<Copied, Error> {
         let (host, folder) = (&self.host, config::folder_of(repository)?);
         let from = store::store(&repository.store.clone().unwrap_or_default())?;
-        let original = PgBackRest::configure(
-            host,
-            repository,
-            host.installation().work_folder().join("copy-from"),
-        )
-        .await?;
+        let original =
+            PgBackRest::configure(host, repository, host.installation().work_folder().join("copy-from"))
+                .await?;
         // Before the listing, which then has the WAL that these need.
         let bases = original.bases().await?;
-        let labels = retained(
-            &bases,
-            repository.keep_days,
-            jiff::Timestamp::now().as_microsecond(),
-        );
+        let labels = retained(&bases, repository.keep_days, jiff::Timestamp::now().as_microsecond());
         let (files, present) = (from.list_below(&folder).await?, to.list_below(&folder).await?);
         let copy = PgBackRest::configure(
             host,
@@ -93,10 +86,7 @@ impl Pitr {
             Err(error) => return Err(error.into()),
         }
         Pitr::register(&copy, &labels, &present).await?;
-        Ok(Copied {
-            is_current: true,
-            has_more: false,
-        })
+        Ok(Copied { is_current: true, has_more: false })
     }
 
     /// Makes the copy's `backup.info` list the base backups that the copy holds.
@@ -115,9 +105,7 @@ impl Pitr {
         }
         copy.expire().await?;
         match unlisted(&copy.bases().await?) {
-            Some(label) => Err(archive_error(format!(
-                "base backup {label} is incomplete in the original"
-            ))),
+            Some(label) => Err(archive_error(format!("base backup {label} is incomplete in the original"))),
             None => Ok(()),
         }
     }
@@ -131,10 +119,7 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(repository: WalRepository) -> Sources {
-        Sources {
-            repository,
-            first_error: None,
-        }
+        Sources { repository, first_error: None }
     }
 
     pub(super) fn current(&self) -> Result<&WalRepository, Error> {
@@ -158,43 +143,25 @@ impl Sources {
 
 /// The same repository, in its store's copy.
 fn in_copy(repository: &WalRepository) -> WalRepository {
-    WalRepository {
-        store: repository.copy.clone(),
-        copy: None,
-        ..repository.clone()
-    }
+    WalRepository { store: repository.copy.clone(), copy: None, ..repository.clone() }
 }
 
 fn unfinished(is_current: bool) -> Copied {
-    Copied {
-        is_current,
-        has_more: true,
-    }
+    Copied { is_current, has_more: true }
 }
 
 /// The base backups that `pgbackrest expire` would keep. The original expires only after a backup, so it may hold more.
 fn retained(bases: &[Base], keep_days: u32, now: i64) -> Vec<&str> {
     let window_start = now - i64::from(keep_days.max(1)) * DAY_MICROS;
-    let first = bases
-        .iter()
-        .rposition(|base| base.is_full && base.usable_from < window_start);
-    bases[first.unwrap_or(0)..]
-        .iter()
-        .map(|base| base.label.as_str())
-        .collect()
+    let first = bases.iter().rposition(|base| base.is_full && base.usable_from < window_start);
+    bases[first.unwrap_or(0)..].iter().map(|base| base.label.as_str()).collect()
 }
 
 fn plan<'a>(labels: &[&str], files: &'a BTreeSet<String>, present: &BTreeSet<String>) -> Plan<'a> {
     let (mut plan, mut ordered) = (Plan::default(), Vec::new());
-    for name in files
-        .iter()
-        .filter(|name| !present.contains(*name) && !name.ends_with(".pgbackrest.tmp"))
-    {
+    for name in files.iter().filter(|name| !present.contains(*name) && !name.ends_with(".pgbackrest.tmp")) {
         let info = INFO_FILES.iter().position(|info| info == name);
-        match (
-            info,
-            name.strip_prefix(BACKUPS).and_then(|rest| rest.split_once('/')),
-        ) {
+        match (info, name.strip_prefix(BACKUPS).and_then(|rest| rest.split_once('/'))) {
             (Some(rank), _) => ordered.push((labels.len() + rank, false, name.as_str())),
             (None, None | Some(("backup.history", _))) => plan.unordered.push(name),
             // This leaves out a running backup, and the link `latest`.
@@ -211,17 +178,9 @@ fn plan<'a>(labels: &[&str], files: &'a BTreeSet<String>, present: &BTreeSet<Str
 
 /// Returns false if only part of `ordered` was copied.
 async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> Result<bool, StoreError> {
-    let names: Vec<String> = plan
-        .unordered
-        .iter()
-        .map(|name| format!("{folder}/{name}"))
-        .collect();
+    let names: Vec<String> = plan.unordered.iter().map(|name| format!("{folder}/{name}")).collect();
     let copies = stream::iter(names).map(|name| async move { from.copy_object(&name, to).await });
-    copies
-        .buffered(SEGMENTS_AT_ONCE)
-        .boxed()
-        .try_collect::<()>()
-        .await?;
+    copies.buffered(SEGMENTS_AT_ONCE).boxed().try_collect::<()>().await?;
     let began = Instant::now();
     for name in plan.ordered {
         if began.elapsed() >= PASS_MAX {
@@ -236,9 +195,7 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
 async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
     match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),
-        false => Err(archive_error(
-            "the copy holds another repository of this name; move that away",
-        )),
+        false => Err(archive_error("the copy holds another repository of this name; move that away")),
     }
 }
 
@@ -262,11 +219,7 @@ async fn give_to_postgres(to: &Store, folder: &str, original: &PgBackRest) -> Re
     let Some(root) = to.folder().filter(|root| root.join(folder).exists()) else {
         return Ok(());
     };
-    let (root, folder, owner) = (
-        root.to_owned(),
-        folder.to_owned(),
-        fs::metadata(&original.folder)?,
-    );
+    let (root, folder, owner) = (root.to_owned(), folder.to_owned(), fs::metadata(&original.folder)?);
     let giving = tokio::task::spawn_blocking(move || give(&root, &folder, &owner));
     Ok(giving.await.map_err(archive_error)??)
 }
@@ -315,10 +268,7 @@ mod tests {
         ]);
         let present = set(&["archive/reeve/15-1/0/1.zst", "backup/reeve/backup.info"]);
         let expected = Plan {
-            unordered: vec![
-                "archive/reeve/15-1/0/2.zst",
-                "backup/reeve/backup.history/1F.manifest.gz",
-            ],
+            unordered: vec!["archive/reeve/15-1/0/2.zst", "backup/reeve/backup.history/1F.manifest.gz"],
             ordered: vec![
                 "backup/reeve/1F/bundle/1",
                 "backup/reeve/1F/backup.manifest",
@@ -334,10 +284,7 @@ mod tests {
             |(label, is_full, day)| Base {
                 label: label.to_owned(),
                 is_full,
-                start: Segment {
-                    timeline: 1,
-                    number: 1,
-                },
+                start: Segment { timeline: 1, number: 1 },
                 stop_lsn: 0,
                 usable_from: day * DAY_MICROS,
             },

@@ -59,11 +59,7 @@ impl PgBackRest {
     /// The databases in a base backup.
     pub(super) async fn databases(&self, base: &Base) -> Result<Vec<String>, Error> {
         let backups = self.info(&["--set", &base.label]).await?.backup;
-        Ok(backups
-            .into_iter()
-            .flat_map(|backup| backup.databases)
-            .map(|database| database.name)
-            .collect())
+        Ok(backups.into_iter().flat_map(|backup| backup.databases).map(|database| database.name).collect())
     }
 
     /// Lists the repository that this server writes, in which `archived` and all before it should be.
@@ -102,11 +98,9 @@ impl PgBackRest {
         let info = self.info(&[]).await?;
         let (segments, timelines) = self.files().await?;
         let (timeline, text) = match timelines.last_key_value() {
-            Some((timeline, path)) => (
-                *timeline,
-                self.run(&["repo-get", &format!("archive/{STANZA}/{path}")])
-                    .await?,
-            ),
+            Some((timeline, path)) => {
+                (*timeline, self.run(&["repo-get", &format!("archive/{STANZA}/{path}")]).await?)
+            }
             None => (1, String::new()),
         };
         let later = segments.last().filter(|newest| newest.timeline > timeline);
@@ -162,24 +156,16 @@ impl PgBackRest {
             code if NO_STANZA.contains(&code) => Err(archive_error(
                 "the WAL archive is not in the store. Mount its folder or put it back; if it is lost, add a new store",
             )),
-            _ => Err(archive_error(format!(
-                "cannot read the WAL archive: {}",
-                summary(&status.message)
-            ))),
+            _ => Err(archive_error(format!("cannot read the WAL archive: {}", summary(&status.message)))),
         }
     }
 
     /// The segments, and the path of each timeline's history file.
     async fn files(&self) -> Result<(BTreeSet<Segment>, BTreeMap<u32, String>), Error> {
-        let output = self
-            .run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")])
-            .await?;
+        let output = self.run(&["repo-ls", "--recurse", &format!("archive/{STANZA}")]).await?;
         let timelines = output.lines().filter_map(|path| {
             let name = path.rsplit('/').next()?;
-            Some((
-                u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?,
-                path.to_owned(),
-            ))
+            Some((u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?, path.to_owned()))
         });
         Ok((pgbackrest::segments(&output).collect(), timelines.collect()))
     }
@@ -188,14 +174,9 @@ impl PgBackRest {
 impl Listing {
     /// Names the missing file that ends a run before the end of the archive.
     pub(super) fn gap_after(&self, run: &Run) -> Option<String> {
-        let history = || {
-            self.missing_history
-                .as_ref()
-                .map(|name| format!("the timeline history file {name}"))
-        };
-        run.gap
-            .map(|segment| format!("WAL segment {segment}"))
-            .or_else(history)
+        let history =
+            || self.missing_history.as_ref().map(|name| format!("the timeline history file {name}"));
+        run.gap.map(|segment| format!("WAL segment {segment}")).or_else(history)
     }
 
     fn new(

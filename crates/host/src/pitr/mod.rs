@@ -60,10 +60,7 @@ impl Pitr {
         let tasks = pitr.host.tasks();
         tasks.spawn("WAL archiver", archiver::run(pitr.clone()));
         tasks.spawn("WAL backlog", backlog::watch(pitr.clone()));
-        tasks.spawn(
-            "scratch cleanup",
-            scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()),
-        );
+        tasks.spawn("scratch cleanup", scratch::clean_up(pitr.host.clone(), pitr.scratch.clone()));
         pitr
     }
 }

@@ -64,10 +64,7 @@ impl PgBackRest {
             host: host.clone(),
             folder,
             path,
-            files: ca
-                .into_iter()
-                .chain([(REPOSITORY_FILE, line), (CONFIG_FILE, text)])
-                .collect(),
+            files: ca.into_iter().chain([(REPOSITORY_FILE, line), (CONFIG_FILE, text)]).collect(),
         };
         pgbackrest.write_files()?;
         Ok(pgbackrest)
@@ -82,14 +79,10 @@ impl PgBackRest {
     }
 
     pub(super) fn write_files(&self) -> Result<(), Error> {
-        self.host
-            .installation()
-            .make_work_folder("point-in-time recovery")?;
+        self.host.installation().make_work_folder("point-in-time recovery")?;
         self.host.installation().make_owned_folder(&self.folder, 0o700)?;
         for (name, text) in &self.files {
-            self.host
-                .installation()
-                .write_owned(&self.folder.join(name), text.as_bytes())?;
+            self.host.installation().write_owned(&self.folder.join(name), text.as_bytes())?;
         }
         Ok(())
     }
@@ -97,8 +90,7 @@ impl PgBackRest {
     /// Runs a short command, and returns its output.
     pub(super) async fn run(&self, args: &[&str]) -> Result<String, Error> {
         let mut output = String::new();
-        self.execute(args, "off", COMMAND_TIMEOUT, |line| output += line)
-            .await?;
+        self.execute(args, "off", COMMAND_TIMEOUT, |line| output += line).await?;
         Ok(output)
     }
 
@@ -134,8 +126,7 @@ impl PgBackRest {
     /// pgBackRest needs a data directory of the server that wrote the segment.
     pub(super) async fn fetch(&self, name: &str, data_dir: &Path) -> Result<PathBuf, Error> {
         let (path, data_dir) = (absolute(&self.folder.join(name))?, absolute(data_dir)?);
-        self.run(&["archive-get", "--pg1-path", &data_dir, name, &path])
-            .await?;
+        self.run(&["archive-get", "--pg1-path", &data_dir, name, &path]).await?;
         Ok(path.into())
     }
 
@@ -182,9 +173,7 @@ impl PgBackRest {
         }
         let errors = String::from_utf8_lossy(&errors);
         let why = summary(&errors.replace(WORKING_FOLDER, inside.unwrap_or(WORKING_FOLDER)));
-        Err(archive_error(format!(
-            "pgbackrest {name} failed ({status}): {why}"
-        )))
+        Err(archive_error(format!("pgbackrest {name} failed ({status}): {why}")))
     }
 }
 
@@ -213,15 +202,10 @@ fn program(host: &Host, inside: Option<&str>) -> Command {
     let mut command = host.installation().command("/usr/bin/env");
     pgbackrest::clear_environment(&mut command);
     command.env("PGAPPNAME", marks::marked("reeve-backup"));
-    command.env(
-        "PGOPTIONS",
-        SessionSettings::superuser(host.installation().data_version()).text(),
-    );
+    command.env("PGOPTIONS", SessionSettings::superuser(host.installation().data_version()).text());
     if let Some(repository) = inside {
         // `env` changes the folder, so that a mount that hangs blocks no thread of the agent.
-        command
-            .args(["--chdir", repository])
-            .env("PGBACKREST_REPO1_PATH", WORKING_FOLDER);
+        command.args(["--chdir", repository]).env("PGBACKREST_REPO1_PATH", WORKING_FOLDER);
     }
     command.arg("pgbackrest").kill_on_drop(true);
     command
@@ -234,9 +218,6 @@ mod tests {
 
     #[test]
     fn a_path_stays_one_word_in_a_command() {
-        assert_eq!(
-            shell_quote(Path::new("/srv/it's 100%p//")),
-            r"'/srv/it'\''s 100%%p'"
-        );
+        assert_eq!(shell_quote(Path::new("/srv/it's 100%p//")), r"'/srv/it'\''s 100%%p'");
     }
 }

@@ -96,13 +96,8 @@ impl Pitr {
         });
         let target = target.transpose()?;
         // Replay creates a tablespace where the original is.
-        if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?
-            .next()
-            .is_some()
-        {
-            return Err(unsupported(
-                "this server has a tablespace, which a scratch server could overwrite",
-            ));
+        if std::fs::read_dir(host.settings().data_dir.join("pg_tblspc"))?.next().is_some() {
+            return Err(unsupported("this server has a tablespace, which a scratch server could overwrite"));
         }
         let mut slot = self.wait_for_slot(progress).await;
         let mut sources = Sources::new(self.repository(point).await?);
@@ -131,11 +126,7 @@ impl Pitr {
                 Err(error) => sources.fall_back(error)?,
             }
         };
-        Ok(Recovered {
-            server: scratch::server(host),
-            reached,
-            slot,
-        })
+        Ok(Recovered { server: scratch::server(host), reached, slot })
     }
 
     pub(super) async fn wait_for_slot(&self, progress: &Progress) -> OwnedMutexGuard<Slot> {
@@ -149,23 +140,13 @@ impl Pitr {
     }
 
     async fn repository(&self, point: &PointInTime) -> Result<WalRepository, Error> {
-        let request = GetWalRepositoryRequest {
-            archive: point.archive.clone(),
-        };
-        let response = self
-            .api
-            .agents()
-            .get_wal_repository(request)
-            .await
-            .map_err(|status| {
-                Error::retry(
-                    "CREDENTIAL",
-                    format!(
-                        "cannot get the WAL archive from the registry: {}",
-                        status.message()
-                    ),
-                )
-            })?;
+        let request = GetWalRepositoryRequest { archive: point.archive.clone() };
+        let response = self.api.agents().get_wal_repository(request).await.map_err(|status| {
+            Error::retry(
+                "CREDENTIAL",
+                format!("cannot get the WAL archive from the registry: {}", status.message()),
+            )
+        })?;
         Ok(response.into_inner().repository.unwrap_or_default())
     }
 }
@@ -187,10 +168,8 @@ impl Recovery<'_> {
         if let Some(gap) = gap.as_ref().filter(|_| self.has_copy) {
             return Err(cut_short(gap, None));
         }
-        let is_there = slot
-            .complete
-            .as_ref()
-            .is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
+        let is_there =
+            slot.complete.as_ref().is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
         let is_shared = self.target.is_none() && self.database.is_some() && !self.is_own;
         if !(is_there && is_shared && slot.is_running()) {
             let stop = self.target.map_or(Stop::End, Stop::Time);
@@ -200,8 +179,7 @@ impl Recovery<'_> {
         let warnings = match self.check_clock(slot, &listing, run).await {
             Ok(check) => {
                 if let Some(lsn) = check.replay_to() {
-                    self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn))
-                        .await?;
+                    self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn)).await?;
                 }
                 check.warnings()
             }
@@ -211,10 +189,7 @@ impl Recovery<'_> {
             return Err(cut_short(&gap, slot.last_commit));
         }
         let mut session = connect(&scratch::server(self.host).bulk_options("ctl_agent", "postgres")).await?;
-        let exists: bool = sqlx::query_scalar(EXISTS)
-            .bind(self.database)
-            .fetch_one(&mut session)
-            .await?;
+        let exists: bool = sqlx::query_scalar(EXISTS).bind(self.database).fetch_one(&mut session).await?;
         if !exists && self.database.is_some() {
             return Err(match self.target {
                 Some(_) => Error::permanent(
@@ -224,10 +199,7 @@ impl Recovery<'_> {
                 None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database of this tenant"),
             });
         }
-        Ok(Reached {
-            time: slot.last_commit.unwrap_or(base.usable_from),
-            warnings,
-        })
+        Ok(Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings })
     }
 
     /// If this server writes the archive, it first sends a commit there that is later than the target.
@@ -237,9 +209,7 @@ impl Recovery<'_> {
         }
         let mut mark = Mark::write(self.host).await?;
         let behind = self.target.map(|target| target.as_microsecond() - mark.time);
-        if let Some(behind) = behind
-            .and_then(|micros| u64::try_from(micros).ok())
-            .map(Duration::from_micros)
+        if let Some(behind) = behind.and_then(|micros| u64::try_from(micros).ok()).map(Duration::from_micros)
         {
             if behind <= CLOCK_SKEW_MAX {
                 tokio::time::sleep(behind).await;
@@ -269,11 +239,7 @@ impl Recovery<'_> {
             return Ok(stop);
         };
         let (target, data_dir) = (target.as_microsecond(), scratch::data_dir(self.host));
-        match self
-            .pgbackrest
-            .last_commit(run, &listing.history, &data_dir, target)
-            .await
-        {
+        match self.pgbackrest.last_commit(run, &listing.history, &data_dir, target).await {
             Ok(Some(end)) if end <= target && self.or_end && listing.gap_after(run).is_none() => {
                 Ok(Stop::End)
             }
@@ -295,9 +261,7 @@ impl Recovery<'_> {
                 break;
             }
             self.pgbackrest
-                .read_segment(segment, &scratch::data_dir(self.host), |record| {
-                    check.read(record)
-                })
+                .read_segment(segment, &scratch::data_dir(self.host), |record| check.read(record))
                 .await?;
             self.progress.advance(1);
         }
@@ -308,10 +272,8 @@ impl Recovery<'_> {
     fn choose<'a>(&self, listing: &'a Listing) -> Result<(&'a Run, &'a Base), Error> {
         let runs = listing.continuity.runs.iter();
         let mut bases = runs.flat_map(|run| run.bases.iter().map(move |base| (run, base)));
-        let found = bases.rfind(|(_, base)| {
-            self.target
-                .is_none_or(|target| base.usable_from <= target.as_microsecond())
-        });
+        let found = bases
+            .rfind(|(_, base)| self.target.is_none_or(|target| base.usable_from <= target.as_microsecond()));
         found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
     }
 
@@ -345,23 +307,14 @@ impl Recovery<'_> {
             }
             self.progress.begin("replaying WAL", 0, "");
             let stop = self.reachable(stop, listing, run).await?;
-            match slot
-                .replay(self.host, listing.history.timeline, stop, self.progress)
-                .await
-            {
+            match slot.replay(self.host, listing.history.timeline, stop, self.progress).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Panic(why)) if !only.is_empty() => {
-                    warn!(
-                        why,
-                        "replay failed without the other databases; restoring all of them"
-                    );
+                    warn!(why, "replay failed without the other databases; restoring all of them");
                     only.clear();
                 }
                 Err(Failure::Panic(why)) => {
-                    return Err(Error::permanent(
-                        "RECOVERY_FAILED",
-                        format!("replay failed: {why}"),
-                    ));
+                    return Err(Error::permanent("RECOVERY_FAILED", format!("replay failed: {why}")));
                 }
                 Err(Failure::Other(error)) => return Err(error),
                 Err(Failure::TargetNotReached) => return Err(not_reached(listing, run, None)),
@@ -409,10 +362,7 @@ fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
 }
 
 fn wal_missing(why: &str) -> Error {
-    Error::permanent(
-        "WAL_MISSING",
-        format!("{why}; `reeve backup ls` shows what can be restored"),
-    )
+    Error::permanent("WAL_MISSING", format!("{why}; `reeve backup ls` shows what can be restored"))
 }
 
 /// Returns if the disk is about to fill.

@@ -27,16 +27,12 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.tuning().keep_logical_wal(restored)?;
     if host.installation().has_data() {
         let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
-        host.installation()
-            .write_owned(&restored.join(AUTO_CONF), &own_settings)?;
+        host.installation().write_owned(&restored.join(AUTO_CONF), &own_settings)?;
         if let Err(error) = link_logs(host, &data_dir.join("log"), &restored.join("log")) {
             warn!(%error, "PostgreSQL's log stays in the former data directory, and the audit may report a gap");
         }
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
-        let kept = host
-            .installation()
-            .work_folder()
-            .join(format!("before-recovery-{now}"));
+        let kept = host.installation().work_folder().join(format!("before-recovery-{now}"));
         rename(&data_dir, &kept).map_err(|error| {
             let why = format!("{} cannot be renamed", data_dir.display());
             Error::from(error).of(why + " (on a mount point, use a subdirectory)")

@@ -100,11 +100,7 @@ pub(super) async fn clean_up(host: Host, slot: Arc<tokio::sync::Mutex<Slot>>) {
     let mut is_failing = false;
     loop {
         let mut slot = slot.lock().await;
-        if slot
-            .complete
-            .as_ref()
-            .is_none_or(|(.., used)| used.elapsed() >= KEEP_FOR)
-        {
+        if slot.complete.as_ref().is_none_or(|(.., used)| used.elapsed() >= KEEP_FOR) {
             let cleared = slot.clear(&host).await;
             if let (Err(error), false) = (&cleared, is_failing) {
                 warn!(%error, "cannot remove the scratch server; the agent keeps trying");
@@ -174,9 +170,7 @@ impl Slot {
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.process
-            .as_mut()
-            .is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
+        self.process.as_mut().is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
     }
 
     /// Starts the restored data directory, and waits until it has replayed a timeline up to `stop`.
@@ -189,9 +183,7 @@ impl Slot {
     ) -> Result<(), Failure> {
         configure(host, timeline, stop).map_err(Failure::Other)?;
         self.start(host, progress).await?;
-        self.checkpoint_and_crash(host, progress)
-            .await
-            .map_err(Failure::Other)?;
+        self.checkpoint_and_crash(host, progress).await.map_err(Failure::Other)?;
         self.start(host, progress).await
     }
 
@@ -234,18 +226,9 @@ impl Slot {
     fn spawn(&mut self, host: &Host, log: &Path) -> Result<(), Error> {
         let log = fs::File::create(log)?;
         let mut command = host.installation().command("/bin/sh");
-        command
-            .args(["-c", WATCHED])
-            .arg(host.installation().command("postgres").as_std().get_program());
-        command
-            .arg(std::path::absolute(data_dir(host))?)
-            .env_remove("LANGUAGE")
-            .process_group(0);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+        command.args(["-c", WATCHED]).arg(host.installation().command("postgres").as_std().get_program());
+        command.arg(std::path::absolute(data_dir(host))?).env_remove("LANGUAGE").process_group(0);
+        let mut child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
         let input = child.stdin.take();
         self.process = Some((child, input));
         Ok(())
@@ -264,33 +247,21 @@ fn configure(host: &Host, timeline: u32, stop: Stop) -> Result<(), Error> {
         ("recovery_target_timeline", timeline.to_string()),
     ];
     settings.extend(stop.setting());
-    let lines = settings
-        .iter()
-        .map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
+    let lines = settings.iter().map(|(name, value)| format!("{name} = {}\n", quote_setting(value)));
     for (name, text) in [
-        (
-            "postgresql.conf",
-            SETTINGS.to_owned() + &lines.collect::<String>(),
-        ),
+        ("postgresql.conf", SETTINGS.to_owned() + &lines.collect::<String>()),
         ("postgresql.auto.conf", String::new()),
-        (
-            "pg_hba.conf",
-            "local all ctl_agent,ctl_dump peer map=ctl\n".to_owned(),
-        ),
+        ("pg_hba.conf", "local all ctl_agent,ctl_dump peer map=ctl\n".to_owned()),
         ("pg_ident.conf", host.config_files().idents()?),
         ("recovery.signal", String::new()),
     ] {
-        host.installation()
-            .write_owned(&data_dir(host).join(name), text.as_bytes())?;
+        host.installation().write_owned(&data_dir(host).join(name), text.as_bytes())?;
     }
     Ok(())
 }
 
 fn failure(log: &str) -> Failure {
-    let first = |level: &str| {
-        log.lines()
-            .find_map(|line| Some(summary(line.split_once(level)?.1)))
-    };
+    let first = |level: &str| log.lines().find_map(|line| Some(summary(line.split_once(level)?.1)));
     if log.contains(replay::TARGET_NOT_REACHED) {
         return Failure::TargetNotReached;
     }
@@ -299,17 +270,12 @@ fn failure(log: &str) -> Failure {
     }
     let why = [first("ERROR: "), first("FATAL: ")].into_iter().flatten();
     let why = why.collect::<Vec<_>>().join("; ");
-    Failure::Other(Error::retry(
-        "RECOVERY_FAILED",
-        format!("the scratch server stopped: {why}"),
-    ))
+    Failure::Other(Error::retry("RECOVERY_FAILED", format!("the scratch server stopped: {why}")))
 }
 
 fn tail(path: &Path) -> io::Result<String> {
     let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
-    file.seek(SeekFrom::Start(
-        file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES),
-    ))?;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
     file.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -65,9 +65,7 @@ impl Pitr {
         let mut recovered = self.recover_databases(&point, None, progress).await?;
         let data_dir = scratch::data_dir(host);
         if std::fs::read_dir(data_dir.join("pg_tblspc"))?.next().is_some() {
-            return Err(unsupported(
-                "the lost server has a tablespace; recover it with --logical",
-            ));
+            return Err(unsupported("the lost server has a tablespace; recover it with --logical"));
         }
         progress.begin("removing what no tenant needs", 0, "");
         let dropped = keep_only(&recovered.server, &order.tenant_ids, progress).await?;
@@ -75,8 +73,7 @@ impl Pitr {
         recovered.slot.shut_down(host, progress).await?;
         let Reached { time, warnings } = &recovered.reached;
         let marker = format!("1 {} {time}\n{}", order.id, warnings.join("\n"));
-        host.installation()
-            .write_owned(&data_dir.join(MARKER), marker.as_bytes())?;
+        host.installation().write_owned(&data_dir.join(MARKER), marker.as_bytes())?;
         rename(&data_dir, &restored)?;
         let summary = format!(
             "pgBackRest restored the server, and replay reached {}; {dropped} other databases dropped",
@@ -124,11 +121,7 @@ impl Pitr {
             check_replaceable(host).await?;
         }
         *self.arrivals.lock() = Arrivals {
-            tenants: order
-                .tenant_ids
-                .iter()
-                .filter_map(|id| TenantId::parse(id).ok())
-                .collect(),
+            tenants: order.tenant_ids.iter().filter_map(|id| TenantId::parse(id).ok()).collect(),
             until: Some(Instant::now() + ADOPTION_TIMEOUT),
         };
         let replaced = async {
@@ -143,8 +136,7 @@ impl Pitr {
         let replaced = replaced.await;
         let opened = host.set_mode(Mode::Primary).await;
         let done = replaced.and(opened);
-        done.map(|()| micros)
-            .map_err(|error| Error::retry("RECOVERY_FAILED", error))
+        done.map(|()| micros).map_err(|error| Error::retry("RECOVERY_FAILED", error))
     }
 
     /// Tenants that wait for `adopt_database`.
@@ -171,19 +163,13 @@ fn restored_dir(host: &Host) -> PathBuf {
 fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     let marker = std::fs::read_to_string(data_dir.join(MARKER)).ok()?;
     let mut lines = marker.strip_prefix(&format!("1 {} ", order.id))?.lines();
-    Some(Reached {
-        time: lines.next()?.parse().ok()?,
-        warnings: lines.map(str::to_owned).collect(),
-    })
+    Some(Reached { time: lines.next()?.parse().ok()?, warnings: lines.map(str::to_owned).collect() })
 }
 
 /// The registry does not know of databases that an operator made.
 async fn check_replaceable(host: &Host) -> Result<(), Error> {
     let query = sqlx::query_scalar(DATABASES_WITH_DATA).bind(CANARY);
-    let databases: Vec<String> = query
-        .bind(shadow_id().to_string())
-        .fetch_all(host.server())
-        .await?;
+    let databases: Vec<String> = query.bind(shadow_id().to_string()).fetch_all(host.server()).await?;
     let why = match databases.first() {
         Some(name) => format!("has the database {name}"),
         None if host.members().has_standbys() => "has a standby".to_owned(),
@@ -203,17 +189,10 @@ async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> 
     let others = sqlx::query_scalar(OTHER_DATABASES).bind(tenants);
     let others: Vec<String> = others.fetch_all(&mut session).await?;
     for name in &others {
-        execute(
-            &mut session,
-            format!("DROP DATABASE {} WITH (FORCE)", quoted(name)),
-        )
-        .await?;
+        execute(&mut session, format!("DROP DATABASE {} WITH (FORCE)", quoted(name))).await?;
         progress.keep_alive();
     }
-    let roles: Vec<(String, bool)> = sqlx::query_as(ROLES)
-        .bind(tenants)
-        .fetch_all(&mut session)
-        .await?;
+    let roles: Vec<(String, bool)> = sqlx::query_as(ROLES).bind(tenants).fetch_all(&mut session).await?;
     for (name, is_kept) in roles {
         let role = quoted(&name);
         execute(&mut session, format!("ALTER ROLE {role} NOLOGIN PASSWORD NULL")).await?;

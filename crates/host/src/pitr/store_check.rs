@@ -21,9 +21,7 @@ impl Pitr {
     ) -> Result<Option<&'static str>, Error> {
         let host = &self.host;
         if !host.settings().data_dir.join("global/pg_control").exists() {
-            return Ok(Some(
-                "pgBackRest was not tried, because the member has no data directory yet",
-            ));
+            return Ok(Some("pgBackRest was not tried, because the member has no data directory yet"));
         }
         let repository = WalRepository {
             store: Some(access),

@@ -77,11 +77,7 @@ impl Mark {
             .await?;
         let segment =
             Segment::parse(&name).ok_or_else(|| archive_error(format!("{name} is not a WAL segment")))?;
-        Ok(Mark {
-            time,
-            segment,
-            snapshot,
-        })
+        Ok(Mark { time, segment, snapshot })
     }
 
     pub(super) async fn has_later_commits(&self, host: &Host) -> Result<bool, Error> {
@@ -91,10 +87,7 @@ impl Mark {
 
     /// Whether PostgreSQL has archived it within this time.
     pub(super) async fn wait(&self, host: &Host, timeout: Duration) -> bool {
-        let ready = host
-            .settings()
-            .data_dir
-            .join(format!("pg_wal/archive_status/{}.ready", self.segment));
+        let ready = host.settings().data_dir.join(format!("pg_wal/archive_status/{}.ready", self.segment));
         let deadline = Instant::now() + timeout;
         while ready.exists() && Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
@@ -104,9 +97,6 @@ impl Mark {
 
     /// Whether waiting for it is more than working off a backlog.
     pub(super) async fn is_stalled(&self, host: &Host) -> Result<bool, Error> {
-        Ok(sqlx::query_scalar(IS_STALLED)
-            .bind(self.time)
-            .fetch_one(host.server())
-            .await?)
+        Ok(sqlx::query_scalar(IS_STALLED).bind(self.time).fetch_one(host.server()).await?)
     }
 }

@@ -140,9 +140,7 @@ impl Writer {
             fault => self.advance().await.err().or(fault),
         };
         // Another alert reports a server that is down.
-        if error
-            .as_ref()
-            .is_some_and(|error| error.code() == "CONNECTION" || error.code().starts_with("57P"))
+        if error.as_ref().is_some_and(|error| error.code() == "CONNECTION" || error.code().starts_with("57P"))
         {
             return;
         }
@@ -192,15 +190,10 @@ impl Writer {
         // A running base backup would wait for WAL that has been discarded.
         self.backup = JoinSet::new();
         let host = &self.host;
-        let pgbackrest = PgBackRest::configure(
-            host,
-            &self.repository,
-            archive_command::folder(host.installation()),
-        )
-        .await?;
-        let mode: String = sqlx::query_scalar("SHOW archive_mode")
-            .fetch_one(host.server())
-            .await?;
+        let pgbackrest =
+            PgBackRest::configure(host, &self.repository, archive_command::folder(host.installation()))
+                .await?;
+        let mode: String = sqlx::query_scalar("SHOW archive_mode").fetch_one(host.server()).await?;
         if mode == "off" {
             return Err(unsupported(
                 "PostgreSQL was started without archive_mode; restart it once with `reeve group restart`",
@@ -240,9 +233,7 @@ impl Writer {
                 (self.pending, self.archived) = (None, Some((pending, Instant::now())));
             } else if pending.is_stalled(host).await? {
                 pgbackrest.check().await?;
-                return Err(archive_error(
-                    "archive_command fails or hangs; PostgreSQL's log has its output",
-                ));
+                return Err(archive_error("archive_command fails or hangs; PostgreSQL's log has its output"));
             }
         }
         Ok(self.archived.as_ref().map(|(mark, _)| mark.clone()))
@@ -264,11 +255,7 @@ impl Writer {
             }
             let from = run.bases.first().map_or(0, |base| base.usable_from);
             let last_commit = self.gap_times.get(&run.last).copied().flatten();
-            let until = if run.gap.is_some() {
-                last_commit.map_or(0, |time| time - 1_000)
-            } else {
-                from
-            };
+            let until = if run.gap.is_some() { last_commit.map_or(0, |time| time - 1_000) } else { from };
             ranges.extend((from <= until).then(|| TimeRange {
                 start_time: Some(from_micros(from)),
                 end_time: Some(from_micros(until)),
@@ -276,9 +263,8 @@ impl Writer {
         }
         let growing = runs.last().filter(|run| run.gap.is_none());
         // Nothing can be done about an old gap, so its alert ends a day after the base backup that follows it.
-        let is_old = growing
-            .and_then(|run| run.bases.first())
-            .is_some_and(|base| now - base.usable_from > DAY_MICROS);
+        let is_old =
+            growing.and_then(|run| run.bases.first()).is_some_and(|base| now - base.usable_from > DAY_MICROS);
         let missing = listing.continuity.missing.last().filter(|_| !is_old);
         Ok(WalArchiveContents {
             ranges,
@@ -296,23 +282,13 @@ impl Writer {
         };
         info!(kind, "taking a base backup");
         self.backup.spawn(async move {
-            let args = [
-                "backup",
-                "--type",
-                kind,
-                "--exclude=log/",
-                "--exclude=reeve_server.key",
-            ];
+            let args = ["backup", "--type", kind, "--exclude=log/", "--exclude=reeve_server.key"];
             pgbackrest.copy(&args, || {}).await
         });
     }
 
     fn collect_backup(&mut self) {
-        match self
-            .backup
-            .try_join_next()
-            .map(|ended| ended.map_err(archive_error)?)
-        {
+        match self.backup.try_join_next().map(|ended| ended.map_err(archive_error)?) {
             Some(Ok(())) => {
                 info!("the base backup is complete");
                 (self.backup_error, self.backup_pause) = (None, backup_pause());
@@ -344,10 +320,7 @@ pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepositor
 }
 
 pub(super) fn expected_of(repository: &WalRepository) -> Expected {
-    Expected {
-        backups: repository.store_has_backups,
-        archives: repository.store_has_archives,
-    }
+    Expected { backups: repository.store_has_backups, archives: repository.store_has_archives }
 }
 
 /// Tells repositories apart in the file that turns archiving on.
@@ -366,9 +339,7 @@ fn due_backup(all: &[Base], usable: Option<&Base>, keep_days: u32, now: i64) -> 
     if usable.is_some_and(|base| is_within(base, 1)) {
         return None;
     }
-    let has_full = all
-        .iter()
-        .any(|base| base.is_full && is_within(base, keep_days.min(FULL_EVERY_DAYS)));
+    let has_full = all.iter().any(|base| base.is_full && is_within(base, keep_days.min(FULL_EVERY_DAYS)));
     Some(if has_full { "diff" } else { "full" })
 }
 
@@ -381,10 +352,7 @@ mod tests {
         let full = Base {
             label: String::new(),
             is_full: true,
-            start: Segment {
-                timeline: 1,
-                number: 1,
-            },
+            start: Segment { timeline: 1, number: 1 },
             stop_lsn: 0,
             usable_from: 0,
         };

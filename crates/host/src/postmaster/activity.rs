@@ -20,11 +20,7 @@ pub(crate) struct Activity {
 
 impl Activity {
     pub(crate) fn begin() -> Activity {
-        Activity {
-            seen: BTreeSet::new(),
-            advanced_at: Instant::now(),
-            checked_at: Instant::now(),
-        }
+        Activity { seen: BTreeSet::new(), advanced_at: Instant::now(), checked_at: Instant::now() }
     }
 
     /// For how long the instance has not replayed, sent or archived WAL, nor written a checkpoint. Cheap to poll.
@@ -65,11 +61,7 @@ impl Postmaster {
 
 fn title_of(pid: i32) -> Option<String> {
     let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    Some(
-        String::from_utf8_lossy(&title)
-            .strip_prefix("postgres: ")?
-            .to_owned(),
-    )
+    Some(String::from_utf8_lossy(&title).strip_prefix("postgres: ")?.to_owned())
 }
 
 fn state_of(pid: i32) -> Option<String> {
@@ -85,9 +77,7 @@ fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
         "checkpointer" => {
             // Each flush is one more wait. Other waits do not count, because it also polls for standbys that hang.
             let status = read("status");
-            let is_flushing = ["State:\tD", "State:\tt"]
-                .iter()
-                .any(|state| status.contains(state));
+            let is_flushing = ["State:\tD", "State:\tt"].iter().any(|state| status.contains(state));
             let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);
             Some(line(&read("io"), "wchar")? + &waits.unwrap_or_default())
         }
@@ -113,11 +103,7 @@ mod tests {
             ("checkpointer \0\0", 8_192, false),
             ("checkpointer \0\0", 16_384, true),
             ("logger ", 99, false),
-            (
-                "t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) startup",
-                0,
-                false,
-            ),
+            ("t_0123456789ab_a t_0123456789ab 10.0.0.7(40112) startup", 0, false),
         ] {
             std::thread::sleep(Duration::from_millis(1));
             activity.advanced_at = long_ago;

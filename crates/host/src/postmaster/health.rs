@@ -53,9 +53,7 @@ impl Postmaster {
     }
 
     pub(crate) fn check_space(&self) -> Result<(), Fault> {
-        self.written_folders()
-            .iter()
-            .try_for_each(|folder| check_space(folder))
+        self.written_folders().iter().try_for_each(|folder| check_space(folder))
     }
 
     /// Flushes a file to each disk, and logs in. A server without a free connection passes.

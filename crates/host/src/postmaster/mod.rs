@@ -171,10 +171,7 @@ impl Postmaster {
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         // A process that exits during the read can hide another one. That is unlikely to happen twice.
         let begun = list()? + &list()?;
-        Ok(begun
-            .split_whitespace()
-            .filter_map(|pid| pid.parse().ok())
-            .collect())
+        Ok(begun.split_whitespace().filter_map(|pid| pid.parse().ok()).collect())
     }
 
     /// The processes that are sessions of these roles, or are logging in as them.
@@ -209,10 +206,7 @@ impl Postmaster {
     /// Whether the last start failed because of the file that `ALTER SYSTEM` writes.
     pub(crate) fn is_auto_conf_rejected(&self) -> bool {
         let restarts = self.restarts.lock();
-        restarts
-            .failure
-            .as_ref()
-            .is_some_and(|why| why.contains(AUTO_CONF))
+        restarts.failure.as_ref().is_some_and(|why| why.contains(AUTO_CONF))
     }
 
     /// For a data directory that was rebuilt.
@@ -236,18 +230,12 @@ impl Postmaster {
     }
 
     pub(crate) fn note_running(&self, pid: i32) {
-        let running = RestartState {
-            phase: Phase::Running(pid),
-            ..RestartState::default()
-        };
+        let running = RestartState { phase: Phase::Running(pid), ..RestartState::default() };
         let port = self.installation.settings.port;
         match std::mem::replace(&mut *self.restarts.lock(), running).phase {
             Phase::Starting(_) => info!(pid, port, "PostgreSQL has started and accepts connections"),
             Phase::Running(known) if known == pid => {}
-            _ => info!(
-                pid,
-                port, "PostgreSQL is already running; the agent now manages it"
-            ),
+            _ => info!(pid, port, "PostgreSQL is already running; the agent now manages it"),
         }
     }
 
@@ -255,18 +243,13 @@ impl Postmaster {
         let failure = self.restarts.lock().failure.clone();
         let why = failure.unwrap_or_else(|| self.installation.log_hint());
         let seconds = START_IDLE_MAX.as_secs();
-        Error::retry(
-            "START",
-            format!("PostgreSQL did not accept connections within {seconds} s: {why}"),
-        )
+        Error::retry("START", format!("PostgreSQL did not accept connections within {seconds} s: {why}"))
     }
 
     /// Whether the postmaster that this agent process started has exited.
     pub(crate) fn has_ended(&self) -> bool {
         let mut child = self.child.lock();
-        child
-            .as_mut()
-            .is_none_or(|child| matches!(child.try_wait(), Ok(Some(_))))
+        child.as_mut().is_none_or(|child| matches!(child.try_wait(), Ok(Some(_))))
     }
 
     /// Asks for a fast shutdown, and does not wait for it.

@@ -9,9 +9,8 @@ use reeve_database::roles::DUMP_ROLE;
 use reeve_domain::TenantId;
 
 /// Commands that applications run routinely.
-const EVERYDAY: [&str; 11] = [
-    "SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "CALL", "FETCH", "COMMIT", "PARSE", "BIND",
-];
+const EVERYDAY: [&str; 11] =
+    ["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "CALL", "FETCH", "COMMIT", "PARSE", "BIND"];
 
 /// The title of a session, or of a backend that is still logging in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,10 +48,7 @@ impl ProcessTitle {
     }
 
     pub(crate) fn is_tenants(&self) -> bool {
-        let tenant = self
-            .role
-            .rsplit_once("_new_")
-            .or_else(|| self.role.rsplit_once('_'));
+        let tenant = self.role.rsplit_once("_new_").or_else(|| self.role.rsplit_once('_'));
         tenant.is_some_and(|(tenant, _)| TenantId::parse(tenant).is_ok())
     }
 

@@ -74,11 +74,8 @@ impl Postmaster {
         if is_replaced && seen.are_usable != Some(true) {
             let wanted = fs::read_to_string(self.installation.settings.data_dir.join("PG_VERSION"))
                 .unwrap_or_default();
-            let are_usable = self
-                .installation
-                .major_version()
-                .await
-                .is_ok_and(|major| major == wanted.trim());
+            let are_usable =
+                self.installation.major_version().await.is_ok_and(|major| major == wanted.trim());
             if seen.are_usable.replace(are_usable) != Some(are_usable) {
                 info!(are_usable, "PostgreSQL's program files were replaced");
             }

@@ -74,11 +74,7 @@ mod tests {
     async fn only_a_process_that_outlives_the_signal_is_taken_to_be_stuck() {
         let mut command = Command::new("sh");
         command.args(["-c", "trap '' TERM; echo; read -r line"]);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
         assert!(!exits_within(&process, GRACE_PERIOD).await);

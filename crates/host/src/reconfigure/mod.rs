@@ -46,10 +46,7 @@ pub async fn apply_config(host: &Host, desired: &Config, read_revision: Revision
         host.config_files().write_conf()?;
         host.hba().check_and_reload().await?;
         tuning.is_reload_due.store(false, Ordering::SeqCst);
-        info!(
-            revision = desired.revision.0,
-            "PostgreSQL reloaded the group's settings"
-        );
+        info!(revision = desired.revision.0, "PostgreSQL reloaded the group's settings");
     }
     if desired.restart_revision > held.restart_done {
         restart_once(host, desired.restart_revision).await?;
@@ -74,8 +71,7 @@ async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Resul
     let _files = host.hba().update_lock.lock().await;
     if stored.accepted.contains_key("wal_level") {
         // A standby that joins later gets the group's settings only after its first start.
-        host.tuning()
-            .keep_logical_wal(&host.installation().settings.data_dir)?;
+        host.tuning().keep_logical_wal(&host.installation().settings.data_dir)?;
     }
     host.tuning().store(stored)?;
     host.tuning().is_reload_due.store(true, Ordering::SeqCst);
@@ -89,9 +85,7 @@ async fn objection(host: &Host, name: &str, value: &str) -> Result<Option<String
     }
     let mut command = host.installation().command("postgres");
     // -C comes first, so that nothing after it can start a server.
-    command
-        .args(["-C", "port", "-D"])
-        .arg(&host.installation().settings.data_dir);
+    command.args(["-C", "port", "-D"]).arg(&host.installation().settings.data_dir);
     // The instance's own files may have errors that are not this value's.
     command.args(["-c", "config_file=/dev/null", "-c", &format!("{name}={value}")]);
     let output = command.output().await?;
@@ -106,12 +100,7 @@ async fn objection(host: &Host, name: &str, value: &str) -> Result<Option<String
 
 /// Only a session can check a value that names something in the catalog, such as a text search configuration.
 async fn objection_of_session(host: &Host, name: &str, value: &str) -> Result<Option<String>, Error> {
-    let Err(error) = sqlx::query(TRY_IN_SESSION)
-        .bind(name)
-        .bind(value)
-        .execute(host.server())
-        .await
-    else {
+    let Err(error) = sqlx::query(TRY_IN_SESSION).bind(name).bind(value).execute(host.server()).await else {
         return Ok(None);
     };
     let message = error.as_database_error().map(|error| error.message().to_owned());
@@ -125,11 +114,7 @@ async fn objection_of_session(host: &Host, name: &str, value: &str) -> Result<Op
 async fn restart_once(host: &Host, request: Revision) -> Result<(), Error> {
     let running = host.postmaster().identity();
     let mut stored = host.tuning().stored.lock().clone();
-    if stored
-        .restarting
-        .as_ref()
-        .is_none_or(|(begun, _)| *begun != request)
-    {
+    if stored.restarting.as_ref().is_none_or(|(begun, _)| *begun != request) {
         stored.restarting = Some((request, running.clone()));
         host.tuning().store(stored.clone())?;
     }

@@ -48,9 +48,7 @@ pub(super) async fn end_postmaster_on_request(host: &Host) -> Result<(), Error> 
 
 /// The limits whose value in `pg_control` is higher than the configured one.
 pub(super) async fn limits_to_lower(host: &Host) -> Result<Vec<&'static str>, Error> {
-    let limits = host
-        .tuning()
-        .limits_to_raise(&host.installation().control_file().await?);
+    let limits = host.tuning().limits_to_raise(&host.installation().control_file().await?);
     Ok(limits.iter().map(|limit| limit.name).collect())
 }
 

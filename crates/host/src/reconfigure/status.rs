@@ -49,9 +49,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         false => Vec::new(),
     };
     // A former standby has its former primary's limits on its command line, where PostgreSQL sees nothing pending.
-    let pending = rows
-        .iter()
-        .filter(|row| row.2 || lowered.contains(&row.0.as_str()));
+    let pending = rows.iter().filter(|row| row.2 || lowered.contains(&row.0.as_str()));
     let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
     names.extend(&pending);
 
@@ -65,10 +63,9 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
             ),
             None if pending.contains(name) => (SettingState::PendingRestart, String::new()),
             // A library checks its own settings only once it is loaded.
-            None if lines().any(|line| line.2) => (
-                SettingState::Rejected,
-                format!("invalid value for parameter \"{name}\""),
-            ),
+            None if lines().any(|line| line.2) => {
+                (SettingState::Rejected, format!("invalid value for parameter \"{name}\""))
+            }
             None if name.contains('.') && !running.contains_key(name) => {
                 (SettingState::PendingRestart, NOT_LOADED.to_owned())
             }
@@ -77,11 +74,7 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         let is_written = matches!(state, SettingState::Applied | SettingState::Rejected);
         let written = stored.accepted.get(name).filter(|_| is_written);
         let running = running.get(name).and_then(|value| value.as_ref()).or(written);
-        SettingStatus {
-            state,
-            running: running.cloned().unwrap_or_default(),
-            message,
-        }
+        SettingStatus { state, running: running.cloned().unwrap_or_default(), message }
     };
     let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;
     Ok(Status {
@@ -89,9 +82,6 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         lowers_limits: !lowered.is_empty(),
         revision: stored.desired.revision,
         restart_revision: stored.restart_done,
-        settings: names
-            .into_iter()
-            .map(|name| (name.clone(), status(name)))
-            .collect(),
+        settings: names.into_iter().map(|name| (name.clone(), status(name))).collect(),
     })
 }

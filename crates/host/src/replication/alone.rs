@@ -41,10 +41,7 @@ impl Member {
     /// Undoes what a group with standbys needed.
     async fn shed_standbys(&self, has_slots: &mut bool) -> Result<(), Error> {
         self.lease.release()?;
-        self.host
-            .config_files()
-            .set_member_settings(MemberSettings::default())
-            .await?;
+        self.host.config_files().set_member_settings(MemberSettings::default()).await?;
         if *has_slots {
             let mut session = self.host.server().control("postgres").await?;
             *has_slots = !slots::maintain(&mut session, &[]).await?.is_settled;

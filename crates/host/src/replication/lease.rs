@@ -80,9 +80,7 @@ impl Lease {
     pub(super) async fn inherit(&self) -> Result<(), Error> {
         let inherited = self.guard().await?.deadline();
         let mut state = self.state.lock();
-        state.deadline = state
-            .deadline
-            .max(inherited.unwrap_or(guard::now() + state.length));
+        state.deadline = state.deadline.max(inherited.unwrap_or(guard::now() + state.length));
         Ok(())
     }
 

@@ -112,11 +112,9 @@ impl Member {
         match (topology.phase, &topology.upstream) {
             (Phase::Removed, _) => Goal::Leave,
             (Phase::Electing, _) => Goal::Elect { epoch },
-            (_, Some(leader)) => Goal::Follow {
-                epoch,
-                leader: leader.clone(),
-                reinit: topology.reinit_revision,
-            },
+            (_, Some(leader)) => {
+                Goal::Follow { epoch, leader: leader.clone(), reinit: topology.reinit_revision }
+            }
             _ if self.runs_standalone(topology) => Goal::RunAlone,
             _ => Goal::Lead { epoch },
         }
@@ -232,8 +230,7 @@ impl Member {
             return;
         }
         self.status.send_modify(|status| status.is_open = false);
-        self.persist("stop", async || self.host.postmaster().kill().await)
-            .await;
+        self.persist("stop", async || self.host.postmaster().kill().await).await;
         self.memory.lock().demoted_at = Some(Instant::now());
         self.set_role(MemberRole::Stopped);
         self.persist("stop", async || {
@@ -345,10 +342,7 @@ impl Member {
                 };
             }
             if role == MemberRole::Primary && report.standbys.is_empty() {
-                let standby = |name| Standby {
-                    name,
-                    ..Standby::default()
-                };
+                let standby = |name| Standby { name, ..Standby::default() };
                 report.standbys = peers.into_iter().map(standby).collect();
             }
         });

@@ -87,12 +87,7 @@ pub struct Status {
 impl Status {
     /// That of an agent that does not run PostgreSQL itself.
     pub fn without_lease(role: Role, epoch: u64) -> Status {
-        Status {
-            role,
-            epoch,
-            is_open: role == Role::Primary,
-            ..Status::default()
-        }
+        Status { role, epoch, is_open: role == Role::Primary, ..Status::default() }
     }
 
     /// Whether it is the primary, admits tenants, and has a lease if it needs one.
@@ -102,14 +97,12 @@ impl Status {
 
     /// Also true if it needs none.
     pub fn has_lease(&self) -> bool {
-        self.lease_remaining()
-            .is_none_or(|left| left > guard::QUIT_BEFORE)
+        self.lease_remaining().is_none_or(|left| left > guard::QUIT_BEFORE)
     }
 
     /// `None` if it needs no lease.
     pub fn lease_remaining(&self) -> Option<Duration> {
-        self.lease_deadline
-            .map(|deadline| deadline.saturating_sub(guard::now()))
+        self.lease_deadline.map(|deadline| deadline.saturating_sub(guard::now()))
     }
 }
 
@@ -219,12 +212,7 @@ impl Replicator {
             true => HANDOVER_TIMEOUT,
             false => ASYNC_HANDOVER_TIMEOUT,
         };
-        member
-            .host
-            .supervisor()
-            .stop()
-            .await
-            .context("PostgreSQL did not stop")?;
+        member.host.supervisor().stop().await.context("PostgreSQL did not stop")?;
         if hands_over {
             let mut answers = member.answers.subscribe();
             let is_known = answers.wait_for(|answer| {
@@ -261,9 +249,9 @@ impl Member {
                 synchronous_standby_names: topology.quorum.setting(),
                 ..self.passive_settings()
             },
-            false if saved.wal_epoch == topology.epoch && topology.phase != Phase::Removed => self
-                .following_settings()
-                .unwrap_or_else(|_| self.passive_settings()),
+            false if saved.wal_epoch == topology.epoch && topology.phase != Phase::Removed => {
+                self.following_settings().unwrap_or_else(|_| self.passive_settings())
+            }
             false => self.passive_settings(),
         };
         let mode = match saved.stage {
@@ -283,8 +271,7 @@ impl Member {
             // The postmaster's children may have outlived it.
             host.postmaster().kill().await?;
         }
-        host.assume(settings, mode, saved.data != Data::Incomplete)
-            .await?;
+        host.assume(settings, mode, saved.data != Data::Incomplete).await?;
         self.set_role(match (is_running, is_primary) {
             (false, _) => MemberRole::Stopped,
             (true, true) => MemberRole::Primary,

@@ -78,10 +78,7 @@ impl Store {
     pub(super) fn open(folder: &Path) -> io::Result<Store> {
         let path = folder.join(FILE);
         let saved: Saved = disk::read_state(&path, Some(FORMAT))?.unwrap_or_default();
-        Ok(Store {
-            path: Arc::new(Mutex::new(path)),
-            current: watch::Sender::new(Arc::new(saved)),
-        })
+        Ok(Store { path: Arc::new(Mutex::new(path)), current: watch::Sender::new(Arc::new(saved)) })
     }
 
     pub(super) fn get(&self) -> Arc<Saved> {
@@ -136,28 +133,18 @@ mod tests {
         store.update(|saved| saved.topology.epoch = 3).await.unwrap();
         assert!(!folder.path().join(FILE).exists());
         for phase in [Phase::Electing, Phase::Steady] {
-            store
-                .update(move |saved| saved.topology.phase = phase)
-                .await
-                .unwrap();
+            store.update(move |saved| saved.topology.phase = phase).await.unwrap();
             assert_eq!(Store::open(folder.path()).unwrap().get(), store.get());
         }
     }
 
     #[test]
     fn the_files_of_releases_open() {
-        let expected = [
-            (1, ["vn-2", "vn-3"]),
-            (2, ["vn-1", "vn-2"]),
-            (2, ["vn-1", "vn-2"]),
-        ];
+        let expected = [(1, ["vn-2", "vn-3"]), (2, ["vn-1", "vn-2"]), (2, ["vn-1", "vn-2"])];
         for (release, (wal_epoch, standbys)) in release_data::RELEASES.into_iter().zip(expected) {
             let folder = release_data::agent_folder(release, "vn-2");
             let saved = Store::open(folder.path()).unwrap().get();
-            assert_eq!(
-                (saved.stage, saved.wal_epoch, saved.topology.epoch),
-                (Stage::Passive, wal_epoch, 2)
-            );
+            assert_eq!((saved.stage, saved.wal_epoch, saved.topology.epoch), (Stage::Passive, wal_epoch, 2));
             assert_eq!(saved.topology.quorum.standbys, standbys);
         }
     }

@@ -91,13 +91,7 @@ impl Member {
             if let Some(topology) = answer.map(|answer| answer.topology) {
                 let has_new_streams = &self.host.streams().has_new_streams;
                 has_new_streams.store(topology.has_new_streams, Ordering::SeqCst);
-                self.note(
-                    "wal_level",
-                    self.host
-                        .config_files()
-                        .set_has_streams(topology.has_streams)
-                        .await,
-                );
+                self.note("wal_level", self.host.config_files().set_has_streams(topology.has_streams).await);
             }
             // The sender lives as long as `self`.
             let _ = answers.changed().await;
@@ -150,11 +144,7 @@ impl Member {
         self.status.send_modify(|status| status.is_open = false);
         self.host.set_mode(Mode::Closed).await?;
         let mut session = self.local_session().await?;
-        let ended = timeout(
-            CLOSED_MAX,
-            self.host.postmaster().end_client_sessions(&mut session),
-        )
-        .await;
+        let ended = timeout(CLOSED_MAX, self.host.postmaster().end_client_sessions(&mut session)).await;
         ended.map_err(|_| Error::retry("SESSIONS", "tenants' sessions do not terminate"))??;
         let record = Record {
             epoch: self.topology().epoch,
@@ -178,10 +168,7 @@ impl Member {
             return Ok(());
         };
         let timeline: i64 = sqlx::query_scalar(TIMELINE).fetch_one(&mut session).await?;
-        let (holds, until) = (
-            record.holds(topology.forced_epoch, timeline),
-            Instant::now() + CLOSED_MAX,
-        );
+        let (holds, until) = (record.holds(topology.forced_epoch, timeline), Instant::now() + CLOSED_MAX);
         for (slot, oid) in &record.slots {
             if !holds || Instant::now() > until {
                 break;
@@ -211,13 +198,8 @@ impl Member {
 
     /// Keeps a usable copy of the former primary's slot.
     async fn create_slot(&self, session: &mut PgConnection, slot: &str, oid: i64) -> Result<(), Error> {
-        sqlx::query(DROP_INVALID)
-            .bind(slot)
-            .execute(&mut *session)
-            .await?;
-        let database = sqlx::query_scalar::<_, String>(SLOTLESS_DATABASE)
-            .bind(slot)
-            .bind(oid);
+        sqlx::query(DROP_INVALID).bind(slot).execute(&mut *session).await?;
+        let database = sqlx::query_scalar::<_, String>(SLOTLESS_DATABASE).bind(slot).bind(oid);
         if let Some(database) = database.fetch_optional(session).await? {
             let mut inside = self.host.server().control(&database).await?;
             let limit = sqlx::query("SET statement_timeout = '10s'");
@@ -309,24 +291,11 @@ mod tests {
 
     #[test]
     fn a_record_holds_only_for_the_next_primary_and_not_after_a_forced_failover() {
-        let record = Record {
-            epoch: 5,
-            timeline: 3,
-            slots: Slots::new(),
-        };
-        for (forced_epoch, timeline, expected) in [
-            (0, 4, true),
-            (0, 3, true),
-            (5, 4, true),
-            (6, 4, false),
-            (0, 5, false),
-            (0, 2, false),
-        ] {
-            assert_eq!(
-                record.holds(forced_epoch, timeline),
-                expected,
-                "{forced_epoch} {timeline}"
-            );
+        let record = Record { epoch: 5, timeline: 3, slots: Slots::new() };
+        for (forced_epoch, timeline, expected) in
+            [(0, 4, true), (0, 3, true), (5, 4, true), (6, 4, false), (0, 5, false), (0, 2, false)]
+        {
+            assert_eq!(record.holds(forced_epoch, timeline), expected, "{forced_epoch} {timeline}");
         }
     }
 }

@@ -68,10 +68,7 @@ pub(super) fn is_unsupported(status: &Status) -> bool {
 }
 
 fn is_removal(status: &Status) -> bool {
-    matches!(
-        reason(status),
-        Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked)
-    )
+    matches!(reason(status), Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked))
 }
 
 /// Calls overlap, so that a slow registry still gets two reports a second, and each change at once.
@@ -154,10 +151,7 @@ impl Exchange<'_> {
         let known = member.topology();
         if self.is_removed(&call) && !known.is_single_member() {
             member.answers.send_replace(Some(Answer {
-                topology: Topology {
-                    phase: Phase::Removed,
-                    ..known.clone()
-                },
+                topology: Topology { phase: Phase::Removed, ..known.clone() },
                 has_lease: false,
                 admission_version: 0,
                 awaited_revision: 0,
@@ -176,9 +170,7 @@ impl Exchange<'_> {
                 if answer.has_lease {
                     member.lease.renew(call.lease_start);
                 }
-                member
-                    .admission
-                    .offer(answer.admission_version, answer.awaited_revision);
+                member.admission.offer(answer.admission_version, answer.awaited_revision);
                 if let Some(needed) = answer.needed_wal_mb {
                     member.host.members().set_needed_wal_mb(needed);
                 }
@@ -260,11 +252,7 @@ fn parse(
 /// Whether the registry's next answer may differ from its last.
 fn is_urgent(member: &Member, topology: &Topology) -> bool {
     let (report, status) = (member.report(), member.status.borrow().clone());
-    let is_awaited = member
-        .answers
-        .borrow()
-        .as_ref()
-        .is_some_and(|a| a.awaited_revision > 0);
+    let is_awaited = member.answers.borrow().as_ref().is_some_and(|a| a.awaited_revision > 0);
     match (topology.phase, report.role()) {
         (Phase::Removed, _) => false,
         _ if is_awaited => true,
@@ -293,11 +281,7 @@ mod tests {
             (arrived, 0, 0, true),
             (arrived, 6, 7, true),
         ] {
-            assert_eq!(
-                is_newer(sent, revision, Some((arrived, last))),
-                expected,
-                "{revision} after {last}"
-            );
+            assert_eq!(is_newer(sent, revision, Some((arrived, last))), expected, "{revision} after {last}");
         }
     }
 }

@@ -70,9 +70,7 @@ impl History {
     /// `None` if both are the same.
     pub(super) fn fork(&self, other: &History) -> Option<Fork> {
         let shared = self.0.iter().zip(&other.0).take_while(|(a, b)| a == b).count();
-        let next = [self, other]
-            .into_iter()
-            .filter_map(|history| history.0.get(shared));
+        let next = [self, other].into_iter().filter_map(|history| history.0.get(shared));
         Some(Fork {
             lsn: next.map(|(_, start)| *start).min()?,
             timeline: self.0[..shared].last().map_or(1, |(timeline, _)| *timeline),
@@ -121,10 +119,7 @@ pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()
         let earlier = |(_, other): &&(String, Segment)| {
             other.start == segment.start && other.timeline < segment.timeline
         };
-        let original = segments
-            .iter()
-            .filter(earlier)
-            .max_by_key(|(_, one)| one.timeline);
+        let original = segments.iter().filter(earlier).max_by_key(|(_, one)| one.timeline);
         let (Some((original, _)), Some(file)) = (original, History::file(segment.timeline)) else {
             continue;
         };
@@ -134,18 +129,12 @@ pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()
             continue;
         }
         let bytes = fs::read(wal.join(name))?;
-        let length = bytes
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
+        let length = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         if segment.start + (length as u64) < begins
             && fs::read(wal.join(original))?.starts_with(&bytes[..length])
         {
             fs::remove_file(wal.join(name))?;
-            tracing::info!(
-                segment = name,
-                "removed the incomplete first segment of a timeline"
-            );
+            tracing::info!(segment = name, "removed the incomplete first segment of a timeline");
         }
     }
     Ok(())
@@ -219,11 +208,7 @@ mod tests {
             fs::write(&original, "abcdef").unwrap();
             fs::write(&first, received).unwrap();
             remove_incomplete_first_segments(folder.path()).unwrap();
-            assert_eq!(
-                (original.exists(), first.exists()),
-                (true, is_kept),
-                "{received:?}"
-            );
+            assert_eq!((original.exists(), first.exists()), (true, is_kept), "{received:?}");
         }
     }
 
@@ -241,10 +226,7 @@ mod tests {
         assert_eq!(end_of_segments(folder.path()).unwrap(), 5 * SEGMENT_BYTES);
         let fork = Fork { timeline: 1, lsn };
         let kept = keep_diverged(folder.path(), &folder.path().join("diverged"), 5, fork, end).unwrap();
-        assert_eq!(
-            (kept.bytes, fs::read_dir(&kept.path).unwrap().count()),
-            (SEGMENT_BYTES, 2)
-        );
+        assert_eq!((kept.bytes, fs::read_dir(&kept.path).unwrap().count()), (SEGMENT_BYTES, 2));
         for file in [2, 3].map(name) {
             assert_eq!(fs::read_to_string(kept.path.join(&file)).unwrap(), file);
         }

@@ -83,10 +83,7 @@ impl Topology {
         };
         let quorum = wire.quorum.unwrap_or_default();
         let names = wire.members.iter().map(|member| &member.name);
-        if let Some(name) = names
-            .chain(&quorum.standbys)
-            .find(|name| Name::parse(name).is_err())
-        {
+        if let Some(name) = names.chain(&quorum.standbys).find(|name| Name::parse(name).is_err()) {
             return Err(format!("{name:?} is not a member's name"));
         }
         if quorum.acks == 0 && !quorum.standbys.is_empty() {

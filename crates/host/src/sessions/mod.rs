@@ -34,10 +34,7 @@ impl TerminationProgress {
             return Ok(Some(self.ended));
         }
         if self.rounds == POLLS_MAX {
-            return Err(Error::retry(
-                "SESSIONS",
-                format!("sessions {whose} do not terminate"),
-            ));
+            return Err(Error::retry("SESSIONS", format!("sessions {whose} do not terminate")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(None)
@@ -57,15 +54,10 @@ pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Resu
     let until = Instant::now() + CONNECTING_MAX;
     let mut pending = host.postmaster().processes()?;
     loop {
-        let connecting: Vec<i32> = sqlx::query_scalar(CONNECTING)
-            .bind(&pending)
-            .fetch_all(host.server())
-            .await?;
+        let connecting: Vec<i32> =
+            sqlx::query_scalar(CONNECTING).bind(&pending).fetch_all(host.server()).await?;
         let living = host.postmaster().processes()?;
-        pending = connecting
-            .into_iter()
-            .filter(|pid| living.contains(pid))
-            .collect();
+        pending = connecting.into_iter().filter(|pid| living.contains(pid)).collect();
         if pending.is_empty() {
             return Ok(());
         }
@@ -97,9 +89,6 @@ async fn end_those(host: &Host, logins: &[Ident], mut those: Vec<i32>) -> Result
     }
     Err(Error::retry(
         "SESSIONS",
-        format!(
-            "{} sessions that are still connecting do not terminate",
-            those.len()
-        ),
+        format!("{} sessions that are still connecting do not terminate", those.len()),
     ))
 }

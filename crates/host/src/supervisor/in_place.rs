@@ -39,8 +39,6 @@ impl Supervisor {
             self.postmaster.note_if_ready();
             Ok::<(), Error>(())
         };
-        timeout(START_MAX, start)
-            .await
-            .unwrap_or_else(|_| Err(failed("it took too long")))
+        timeout(START_MAX, start).await.unwrap_or_else(|_| Err(failed("it took too long")))
     }
 }

@@ -66,12 +66,7 @@ impl Supervisor {
             .command("initdb")
             .arg("-D")
             .arg(data)
-            .args([
-                "--data-checksums",
-                "--encoding=UTF8",
-                "--locale=C.UTF-8",
-                "--username=ctl_agent",
-            ])
+            .args(["--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8", "--username=ctl_agent"])
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
             .output()
             .await;
@@ -82,10 +77,7 @@ impl Supervisor {
         let made = made?;
         if !made.status.success() {
             let why = String::from_utf8_lossy(&made.stderr);
-            return Err(Error::permanent(
-                "INITDB",
-                format!("initdb failed: {}", why.trim()),
-            ));
+            return Err(Error::permanent("INITDB", format!("initdb failed: {}", why.trim())));
         }
         info!(folder = %data.display(), "created a new PostgreSQL instance");
         Ok(())
@@ -133,9 +125,7 @@ impl Supervisor {
 
     async fn accepts_connections(&self) -> bool {
         // A refusal during a shutdown also closes the agent's idle sessions, which a smart shutdown waits for.
-        self.postmaster
-            .status()
-            .is_some_and(|status| status != "starting")
+        self.postmaster.status().is_some_and(|status| status != "starting")
             && self.server.control("postgres").await.is_ok()
     }
 

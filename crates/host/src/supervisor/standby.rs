@@ -54,9 +54,7 @@ impl Supervisor {
         guard::kill_postgres(data_dir).await?;
         repair(data_dir);
         self.installation.write_standby_signal()?;
-        let raised = self
-            .tuning
-            .limits_to_raise(&self.installation.control_file().await?);
+        let raised = self.tuning.limits_to_raise(&self.installation.control_file().await?);
         let listening: &[&str] = match listener {
             Listener::On => &[],
             Listener::Off => &[NO_LISTENER],

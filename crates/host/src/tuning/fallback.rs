@@ -15,12 +15,7 @@ const UNRELATED: [&str; 5] = [
     "could not load server certificate",
 ];
 /// Parts of messages that show that the machine no longer has what a setting needs.
-const SHORTAGES: [&str; 4] = [
-    "memory",
-    "semaphores",
-    "could not access file",
-    "could not load library",
-];
+const SHORTAGES: [&str; 4] = ["memory", "semaphores", "could not access file", "could not load library"];
 const NO_MESSAGE: &str = "PostgreSQL ended without a message while it started; see its log and the kernel's";
 
 /// One attempt to start PostgreSQL.
@@ -35,22 +30,14 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     pub(crate) fn first(accepted: &Values, last_good: &Values) -> Attempt {
-        Attempt {
-            values: accepted.clone(),
-            last_good: last_good.clone(),
-            blamed: Values::new(),
-        }
+        Attempt { values: accepted.clone(), last_good: last_good.clone(), blamed: Values::new() }
     }
 
     /// The attempt after this one, which failed with `output`. It takes back as few settings as the message allows.
     /// `None`: nothing is left to take back, so the settings are not the cause.
     pub(crate) fn next(mut self, output: &str, restart_only: &BTreeSet<String>) -> Option<Attempt> {
         let message = error_message(output);
-        let mentions = |parts: &[&str]| {
-            message
-                .as_ref()
-                .is_some_and(|m| parts.iter().any(|p| m.contains(p)))
-        };
+        let mentions = |parts: &[&str]| message.as_ref().is_some_and(|m| parts.iter().any(|p| m.contains(p)));
         if mentions(&UNRELATED) {
             return Some(self);
         }
@@ -93,20 +80,13 @@ pub(crate) fn error_message(output: &str) -> Option<String> {
         Some(labels.iter().find_map(|label| line.split_once(label))?.1)
     }
     let mut lines = output.lines();
-    let error = lines.find_map(|line| {
-        line.strip_prefix("postgres: ")
-            .or(after(line, &["FATAL:  ", "PANIC:  "]))
-    })?;
+    let error =
+        lines.find_map(|line| line.strip_prefix("postgres: ").or(after(line, &["FATAL:  ", "PANIC:  "])))?;
     let is_sqlstate =
         |code: &str| code.len() == 5 && code.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-    let error = error
-        .split_once(": ")
-        .filter(|(code, _)| is_sqlstate(code))
-        .map_or(error, |(_, rest)| rest);
+    let error = error.split_once(": ").filter(|(code, _)| is_sqlstate(code)).map_or(error, |(_, rest)| rest);
     let details = lines.map_while(|line| after(line, &["DETAIL:  ", "HINT:  "]));
-    Some(details.fold(error.to_owned(), |all, detail| {
-        format!("{}. {detail}", all.trim_end_matches('.'))
-    }))
+    Some(details.fold(error.to_owned(), |all, detail| format!("{}. {detail}", all.trim_end_matches('.'))))
 }
 
 #[cfg(test)]
@@ -118,9 +98,7 @@ mod tests {
 
     fn values(text: &str) -> Values {
         let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
-        pairs
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect()
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     /// The values of each attempt after the first, if all of them fail with `output`.
@@ -139,26 +117,11 @@ mod tests {
         let unknown =
             "LOG:  unrecognized configuration parameter \"gone\"\nFATAL:  configuration file contains errors";
         let cases: [(&str, &str, &str, &[&str]); 6] = [
-            (
-                new,
-                old,
-                NO_MEMORY,
-                &["shared_buffers=1 work_mem=2 min_wal_size=2", old, ""],
-            ),
-            (
-                new,
-                old,
-                wal,
-                &["shared_buffers=9 work_mem=2", "shared_buffers=1 work_mem=2", old],
-            ),
+            (new, old, NO_MEMORY, &["shared_buffers=1 work_mem=2 min_wal_size=2", old, ""]),
+            (new, old, wal, &["shared_buffers=9 work_mem=2", "shared_buffers=1 work_mem=2", old]),
             (new, old, "", &["shared_buffers=1 work_mem=2 min_wal_size=2"]),
             (new, old, "FATAL:  could not create any TCP/IP sockets", &[new; 4]),
-            (
-                "gone=1 shared_buffers=1",
-                "gone=1 shared_buffers=1",
-                unknown,
-                &[old],
-            ),
+            ("gone=1 shared_buffers=1", "gone=1 shared_buffers=1", unknown, &[old]),
             ("", "max_connections=20", NO_MEMORY, &["max_connections=20", ""]),
         ];
         for (accepted, last_good, output, expected) in cases {
@@ -171,10 +134,7 @@ mod tests {
     fn the_message_has_the_error_and_its_hint() {
         let expected = "could not map anonymous shared memory: Cannot allocate memory. Reduce shared_buffers or max_connections.";
         assert_eq!(error_message(NO_MEMORY).unwrap(), expected);
-        assert_eq!(
-            error_message("postgres: 10 is too many").unwrap(),
-            "10 is too many"
-        );
+        assert_eq!(error_message("postgres: 10 is too many").unwrap(), "10 is too many");
         assert_eq!(error_message("LOG:  starting"), None);
     }
 }

@@ -79,10 +79,7 @@ impl Tuning {
         }
         info!("wal_level stays logical until a start without logical replication slots");
         let slots = STREAMS_MAX + RESERVED;
-        vec![
-            "--wal_level=logical".to_owned(),
-            format!("--max_replication_slots={slots}"),
-        ]
+        vec!["--wal_level=logical".to_owned(), format!("--max_replication_slots={slots}")]
     }
 
     /// Their names. Needs no running server.

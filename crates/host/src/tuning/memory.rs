@@ -32,10 +32,7 @@ fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
         let text = fs::read_to_string(root.join(mount).join(cgroup).join(file)).ok()?;
         text.trim().parse().ok()
     };
-    Path::new(path.trim_start_matches('/'))
-        .ancestors()
-        .filter_map(limit)
-        .min()
+    Path::new(path.trim_start_matches('/')).ancestors().filter_map(limit).min()
 }
 
 /// The shares that PostgreSQL's manual suggests for a dedicated server.
@@ -50,9 +47,7 @@ pub(super) fn defaults(memory_mb: u64, max_connections: u32) -> Values {
         ("work_mem", work_mem.clamp(4, 64)),
         ("maintenance_work_mem", (memory_mb / 16).clamp(64, 2048)),
     ];
-    sizes
-        .map(|(name, mb)| (name.to_owned(), format!("{mb}MB")))
-        .into()
+    sizes.map(|(name, mb)| (name.to_owned(), format!("{mb}MB"))).into()
 }
 
 #[cfg(test)]
@@ -74,11 +69,7 @@ mod tests {
         ] {
             let root = tempfile::tempdir().unwrap();
             let meminfo = "MemTotal:        8388608 kB\nMemFree: 1 kB\n";
-            for (path, text) in [
-                ("proc/meminfo", meminfo),
-                ("proc/self/cgroup", cgroup),
-                (file, limit),
-            ] {
+            for (path, text) in [("proc/meminfo", meminfo), ("proc/self/cgroup", cgroup), (file, limit)] {
                 let path = root.path().join(path);
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, text).unwrap();

@@ -80,10 +80,7 @@ impl Tuning {
     /// Call when the postmaster has exited without ever answering. The next start is without the likeliest cause.
     /// Returns whether postgresql.conf must be written again. The caller holds the lock of the generated files.
     pub(crate) fn take_back_settings(&self) -> bool {
-        let output = read_from(
-            &self.installation.startup_log(),
-            self.output_offset.load(Ordering::SeqCst),
-        );
+        let output = read_from(&self.installation.startup_log(), self.output_offset.load(Ordering::SeqCst));
         let before = self.stored.lock().clone();
         let first = Attempt::first(&before.accepted, &before.last_good);
         let failed = before.attempt.clone().unwrap_or(first);

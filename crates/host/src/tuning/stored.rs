@@ -47,10 +47,7 @@ impl StoredSettings {
     pub(crate) fn read(folder: &Path) -> io::Result<StoredSettings> {
         // Without the file, the registry sends the group's settings again.
         let stored = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
-        Ok(stored.unwrap_or(StoredSettings {
-            format: FORMAT,
-            ..StoredSettings::default()
-        }))
+        Ok(stored.unwrap_or(StoredSettings { format: FORMAT, ..StoredSettings::default() }))
     }
 
     pub(crate) fn write(&self, folder: &Path) -> io::Result<()> {
@@ -59,36 +56,26 @@ impl StoredSettings {
 
     /// The values for postgresql.conf.
     pub(crate) fn values(&self) -> &Values {
-        self.attempt
-            .as_ref()
-            .map_or(&self.accepted, |attempt| &attempt.values)
+        self.attempt.as_ref().map_or(&self.accepted, |attempt| &attempt.values)
     }
 
     /// Takes a new desired state, and returns the values in it that PostgreSQL has not seen yet.
     pub(crate) fn desire(&mut self, desired: Config) -> Values {
         let revision_of = |name: &String| desired.settings.get(name).map(|setting| setting.revision);
-        self.rejected
-            .retain(|name, rejection| rejection.revision == revision_of(name));
+        self.rejected.retain(|name, rejection| rejection.revision == revision_of(name));
         let rejected = &self.rejected;
-        self.accepted
-            .retain(|name, _| desired.settings.contains_key(name) || rejected.contains_key(name));
+        self.accepted.retain(|name, _| desired.settings.contains_key(name) || rejected.contains_key(name));
         let unseen = desired.settings.iter().filter(|(name, setting)| {
             !rejected.contains_key(*name) && self.accepted.get(*name) != Some(&setting.value)
         });
-        let unseen = unseen
-            .map(|(name, setting)| (name.clone(), setting.value.clone()))
-            .collect();
+        let unseen = unseen.map(|(name, setting)| (name.clone(), setting.value.clone())).collect();
         self.desired = desired;
         unseen
     }
 
     pub(crate) fn reject(&mut self, name: String, message: String) {
         let revision = self.desired.settings.get(&name).map(|setting| setting.revision);
-        tracing::warn!(
-            setting = name,
-            why = message,
-            "a setting was rejected and keeps its previous value"
-        );
+        tracing::warn!(setting = name, why = message, "a setting was rejected and keeps its previous value");
         self.rejected.insert(name, Rejection { revision, message });
     }
 }

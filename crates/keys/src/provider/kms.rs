@@ -9,33 +9,19 @@ use serde_json::{Value, json};
 use super::{Reply, field, one_line, post, url_of};
 
 pub(super) async fn encrypt(provider: &Provider, plain: &str) -> Result<String, String> {
-    let reply = send(
-        provider,
-        "Encrypt",
-        json!({ "KeyId": provider.key, "Plaintext": plain }),
-    )
-    .await?;
+    let reply = send(provider, "Encrypt", json!({ "KeyId": provider.key, "Plaintext": plain })).await?;
     result("Encrypt", &reply, "/CiphertextBlob")
 }
 
 /// Encrypts one byte, because `DescribeKey` would need another permission.
 pub(super) async fn arn(provider: &Provider) -> Result<String, String> {
-    let reply = send(
-        provider,
-        "Encrypt",
-        json!({ "KeyId": provider.key, "Plaintext": "AA==" }),
-    )
-    .await?;
+    let reply = send(provider, "Encrypt", json!({ "KeyId": provider.key, "Plaintext": "AA==" })).await?;
     result("Encrypt", &reply, "/KeyId")
 }
 
 pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String, String> {
-    let mut reply = send(
-        provider,
-        "Decrypt",
-        json!({ "KeyId": provider.key, "CiphertextBlob": wrapped }),
-    )
-    .await?;
+    let mut reply =
+        send(provider, "Decrypt", json!({ "KeyId": provider.key, "CiphertextBlob": wrapped })).await?;
     if (400..500).contains(&reply.status) && provider.is_kms_alias() {
         // The alias may have moved. The ciphertext names the key that made it.
         reply = send(provider, "Decrypt", json!({ "CiphertextBlob": wrapped })).await?;
@@ -64,16 +50,9 @@ async fn send(provider: &Provider, action: &str, mut body: Value) -> Result<Repl
     }
     let source =
         aws_credentials(&settings).map_err(|error| error.what.replace("in backup.s3", "on this machine"))?;
-    let credential = source
-        .get_credential()
-        .await
-        .map_err(|error| error_chain(&error))?;
+    let credential = source.get_credential().await.map_err(|error| error_chain(&error))?;
     let texts = [Some(&credential.key_id), credential.token.as_ref()];
-    if texts
-        .into_iter()
-        .flatten()
-        .any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic()))
-    {
+    if texts.into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
         return Err("the access key or the session token holds a character that none has".to_owned());
     }
 
@@ -95,9 +74,5 @@ fn result(action: &str, reply: &Reply, pointer: &str) -> Result<String, String> 
         return field(&reply.body, pointer);
     }
     let why = ["/__type", "/message", "/Message"].map(|name| field(&reply.body, name).unwrap_or_default());
-    Err(one_line(&format!(
-        "{action} was refused with status {}: {}",
-        reply.status,
-        why.join(" ")
-    )))
+    Err(one_line(&format!("{action} was refused with status {}: {}", reply.status, why.join(" "))))
 }

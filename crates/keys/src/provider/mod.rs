@@ -42,11 +42,7 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         ("role", &provider.role),
         ("region", &provider.region),
     ];
-    for (field, text) in files
-        .into_iter()
-        .chain(names)
-        .chain([("address", &provider.address)])
-    {
+    for (field, text) in files.into_iter().chain(names).chain([("address", &provider.address)]) {
         if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
             return wrong(field, "must be one line of at most 1024 bytes");
         }
@@ -63,10 +59,7 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
         }
     }
     if provider.ca_pem.len() > CA_BYTES_MAX {
-        return wrong(
-            "ca_pem",
-            "must be at most 8 KiB; give only the CA of the provider",
-        );
+        return wrong("ca_pem", "must be at most 8 KiB; give only the CA of the provider");
     }
     let required: &[(&'static str, &String)] = match (provider.kind, provider.auth) {
         (ProviderKind::File, Auth::Token) => &[files[0]],
@@ -149,10 +142,7 @@ fn file_key(provider: &Provider, files: &[RootKey]) -> Result<EnvelopeKey, Error
     let key = match files.iter().find(|key| key.id() == provider.key) {
         Some(key) => key.clone(),
         None if provider.secret_file.is_empty() => {
-            return Err(Error::Locked(format!(
-                "keys.path does not hold key {}",
-                provider.key
-            )));
+            return Err(Error::Locked(format!("keys.path does not hold key {}", provider.key)));
         }
         None => read_file(provider)?,
     };
@@ -168,10 +158,7 @@ fn file_key(provider: &Provider, files: &[RootKey]) -> Result<EnvelopeKey, Error
 }
 
 fn failed(provider: &Provider, why: String) -> Error {
-    Error::Provider {
-        provider: provider.to_string(),
-        why,
-    }
+    Error::Provider { provider: provider.to_string(), why }
 }
 
 /// Runs on a thread of its own, because the caller may be on one of another runtime's.
@@ -198,9 +185,10 @@ fn url_of(provider: &Provider) -> Result<Url, String> {
     let is_bare = url.username().is_empty() && url.password().is_none();
     match is_private(&url) && is_bare && url.query().is_none() && url.fragment().is_none() {
         true => Ok(url),
-        false => Err(
-            "must be an https URL without a user or a query; plain http works on loopback only".to_owned(),
-        ),
+        false => {
+            Err("must be an https URL without a user or a query; plain http works on loopback only"
+                .to_owned())
+        }
     }
 }
 
@@ -212,9 +200,7 @@ fn is_private(url: &Url) -> bool {
 fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let read =
         |path: &str| std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
-    let own = provider
-        .ca_file()
-        .map_or_else(|| Ok(provider.ca_pem.clone()), read);
+    let own = provider.ca_file().map_or_else(|| Ok(provider.ca_pem.clone()), read);
     let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
     let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
     let pem = match more.and_then(|path| read(&path).ok()) {
@@ -231,10 +217,7 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
 
 fn client(provider: &Provider, url: &Url) -> Result<reqwest::Client, String> {
     let builder = http_client::builder_with_pem(url, &trusted_cas(provider)?, TIMEOUT)?;
-    builder
-        .timeout(TIMEOUT)
-        .build()
-        .map_err(|error| error.to_string())
+    builder.timeout(TIMEOUT).build().map_err(|error| error.to_string())
 }
 
 struct Reply {
@@ -284,17 +267,11 @@ async fn request(
 
 fn field(response: &Value, pointer: &str) -> Result<String, String> {
     let text = response.pointer(pointer).and_then(Value::as_str);
-    text.map(str::to_owned)
-        .ok_or_else(|| format!("its response has no {pointer}; check the address"))
+    text.map(str::to_owned).ok_or_else(|| format!("its response has no {pointer}; check the address"))
 }
 
 /// A server's own words, fit for one line of a log.
 fn one_line(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
-    words
-        .join(" ")
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(300)
-        .collect()
+    words.join(" ").chars().filter(|c| !c.is_control()).take(300).collect()
 }

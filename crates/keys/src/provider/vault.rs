@@ -90,18 +90,13 @@ fn mount<'a>(given: &'a str, default: &'a str) -> &'a str {
 }
 
 async fn token(provider: &Provider) -> Result<Token, String> {
-    let given = |text: String| Token {
-        text: Zeroizing::new(text),
-        is_from_login: false,
-    };
+    let given = |text: String| Token { text: Zeroizing::new(text), is_from_login: false };
     let path = &provider.secret_file;
     let text = match std::fs::read_to_string(path) {
         Ok(text) => Zeroizing::new(text),
         // An operator's machine has none of the nodes' files.
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let token = std::env::var("VAULT_TOKEN")
-                .ok()
-                .filter(|token| !token.is_empty());
+            let token = std::env::var("VAULT_TOKEN").ok().filter(|token| !token.is_empty());
             let missing = || format!("{path:?} does not exist, and VAULT_TOKEN is not set");
             return token.map(given).ok_or_else(missing);
         }
@@ -113,10 +108,7 @@ async fn token(provider: &Provider) -> Result<Token, String> {
         Auth::Kubernetes => ("kubernetes", json!({ "role": role, "jwt": secret })),
         Auth::Token | Auth::InstanceRole => return Ok(given(secret.to_owned())),
     };
-    Ok(Token {
-        text: Zeroizing::new(log_in(provider, method, &body).await?),
-        is_from_login: true,
-    })
+    Ok(Token { text: Zeroizing::new(log_in(provider, method, &body).await?), is_from_login: true })
 }
 
 async fn log_in(provider: &Provider, method: &str, body: &Value) -> Result<String, String> {
@@ -188,8 +180,5 @@ fn accepted(path: &str, reply: Reply) -> Result<Value, String> {
         return Ok(reply.body);
     }
     let why = field(&reply.body, "/errors/0").unwrap_or_default();
-    Err(one_line(&format!(
-        "{path} was refused with status {}: {why}",
-        reply.status
-    )))
+    Err(one_line(&format!("{path} was refused with status {}: {why}", reply.status)))
 }

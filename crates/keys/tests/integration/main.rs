@@ -32,20 +32,14 @@ fn change(keys: &KeyRing, edit: Edit) -> Arc<Ring> {
 }
 
 fn add(kinds: &[Kind]) -> Edit {
-    Edit {
-        add: kinds.to_vec(),
-        ..Edit::default()
-    }
+    Edit { add: kinds.to_vec(), ..Edit::default() }
 }
 
 /// Sets a new recovery key, and returns the text of its file.
 fn set_recovery_key(keys: &KeyRing) -> String {
     let key = RecoveryKey::generate().unwrap();
     let text = keys.recovery_file(&key).as_str().to_owned();
-    let edit = Edit {
-        recovery: Some(key.public()),
-        ..Edit::default()
-    };
+    let edit = Edit { recovery: Some(key.public()), ..Edit::default() };
     change(keys, edit);
     text
 }

@@ -23,10 +23,7 @@ fn vault(address: &str, auth: Auth, secret_file: &Path) -> Provider {
 }
 
 fn to(provider: &Provider) -> Edit {
-    Edit {
-        provider: Some(provider.clone()),
-        ..add(&[Kind::Root])
-    }
+    Edit { provider: Some(provider.clone()), ..add(&[Kind::Root]) }
 }
 
 /// Moves a ring to a provider. A node and an offline command must then open it with that provider alone.
@@ -40,12 +37,7 @@ fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     change(keys, add(&[Kind::Root]));
     let (sealed, later) = keys.seal_for_export("backup", b"data").unwrap();
     for file in [exported, by_hand] {
-        assert_eq!(
-            *given(file)
-                .open_export(&sealed, later.as_deref(), "backup")
-                .unwrap(),
-            b"data"
-        );
+        assert_eq!(*given(file).open_export(&sealed, later.as_deref(), "backup").unwrap(), b"data");
     }
     // The address in a ring from a store is never called.
     assert!(matches!(given(file(1)).learn(&ring), Err(Error::Locked(_))));
@@ -80,18 +72,12 @@ fn vault_protects_the_ring_with_each_login() {
     for (auth, secret_file) in &logins {
         rings.push(move_to(&keys, &vault(&server.address(), *auth, secret_file)));
         let error = error_of(keys.next(99, Stamp(1), to(&vault(&server.address(), *auth, &wrong))));
-        assert!(
-            error.contains("was refused with status") && !error.contains("wrong-secret"),
-            "{error}"
-        );
+        assert!(error.contains("was refused with status") && !error.contains("wrong-secret"), "{error}");
     }
     let good = vault(&server.address(), Auth::Token, &logins[2].1);
     let refused: [(fn(&mut Provider), &str); 3] = [
         (|provider| provider.key = "other".into(), "permission denied"),
-        (
-            |provider| provider.mount = "/other/".into(),
-            "other/encrypt/reeve",
-        ),
+        (|provider| provider.mount = "/other/".into(), "other/encrypt/reeve"),
         (|provider| provider.secret_file = "/".into(), "cannot read /"),
     ];
     for (edit, expected) in refused {
@@ -114,9 +100,7 @@ fn vault_protects_the_ring_with_each_login() {
     logs_in_once_with_a_refused_secret_and_revokes_its_tokens(&server, &ring);
 
     server.write("transit/keys/reeve/rotate", json!({})).unwrap();
-    server
-        .write("transit/keys/reeve/config", json!({"min_decryption_version": 3}))
-        .unwrap();
+    server.write("transit/keys/reeve/config", json!({"min_decryption_version": 3})).unwrap();
     let error = error_of(KeyRing::check_provider(KeyFile::parse(&recovery).unwrap(), &ring));
     assert!(error.contains("too old"), "{error}");
     let mut ring = Ring::clone(&change(&keys, add(&[Kind::Root])));
@@ -151,9 +135,7 @@ fn kms_protects_the_ring() {
     let recovery = set_recovery_key(&keys);
     let point_alias = |action| {
         let key = server.create_key().unwrap();
-        server
-            .call(action, json!({"AliasName": "alias/reeve", "TargetKeyId": key}))
-            .unwrap();
+        server.call(action, json!({"AliasName": "alias/reeve", "TargetKeyId": key})).unwrap();
         format!(":key/{key}")
     };
     let first = point_alias("CreateAlias");
@@ -170,10 +152,7 @@ fn kms_protects_the_ring() {
     assert!(ring.provider.key.ends_with(&first), "{}", ring.provider);
     let second = point_alias("UpdateAlias");
     KeyRing::check_provider(KeyFile::default(), &ring).unwrap();
-    let of_release_0_2 = Ring {
-        provider: provider.clone(),
-        ..ring.clone()
-    };
+    let of_release_0_2 = Ring { provider: provider.clone(), ..ring.clone() };
     let node = KeyRing::load(KeyFile::default(), Some(of_release_0_2), None).unwrap();
     assert!(change(&node, to(&provider)).provider.key.ends_with(&second));
 
@@ -189,10 +168,7 @@ fn wrong_settings_are_refused_by_field() {
     let cases: [(fn(&mut Provider), &str); 17] = [
         (|_| {}, ""),
         (|p| p.address = "http://vault.example".into(), "address"),
-        (
-            |p| p.address = "https://user:secret@vault.example".into(),
-            "address",
-        ),
+        (|p| p.address = "https://user:secret@vault.example".into(), "address"),
         (|p| p.address = "https://vault.example?token=x".into(), "address"),
         (|p| p.address = "vault".into(), "address"),
         (|p| p.key = "../sys/seal".into(), "key"),
@@ -205,23 +181,12 @@ fn wrong_settings_are_refused_by_field() {
         (|p| p.auth = Auth::InstanceRole, "auth"),
         (|p| (p.auth, p.role) = (Auth::Approle, String::new()), "role"),
         (|p| p.kind = ProviderKind::AwsKms, "region"),
-        (
-            |p| (p.kind, p.region) = (ProviderKind::AwsKms, "cn-north-1".into()),
-            "access_key_file",
-        ),
+        (|p| (p.kind, p.region) = (ProviderKind::AwsKms, "cn-north-1".into()), "access_key_file"),
         (|p| p.kind = ProviderKind::File, ""),
     ];
     for (edit, expected) in cases {
-        let mut provider = vault(
-            "https://vault.example:8200",
-            Auth::Token,
-            Path::new("/etc/reeve/token"),
-        );
+        let mut provider = vault("https://vault.example:8200", Auth::Token, Path::new("/etc/reeve/token"));
         edit(&mut provider);
-        assert_eq!(
-            validate(&provider).err().map_or("", |(field, _)| field),
-            expected,
-            "{provider:?}"
-        );
+        assert_eq!(validate(&provider).err().map_or("", |(field, _)| field), expected, "{provider:?}");
     }
 }

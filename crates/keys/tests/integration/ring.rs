@@ -17,10 +17,7 @@ fn other_file(path: &Path, byte: u8) -> Edit {
     std::fs::write(path, hex::encode([byte; 32])).unwrap();
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
     Edit {
-        provider: Some(Provider {
-            secret_file: path.display().to_string(),
-            ..Provider::default()
-        }),
+        provider: Some(Provider { secret_file: path.display().to_string(), ..Provider::default() }),
         ..add(&[Kind::Root])
     }
 }
@@ -38,13 +35,7 @@ fn secrets_open_by_key_id_until_their_key_is_retired() {
     assert_eq!(moved.parts().kid, ring.keys[2].id);
 
     let retire = Some(second_id.clone());
-    let ring = change(
-        &keys,
-        Edit {
-            retire,
-            ..Edit::default()
-        },
-    );
+    let ring = change(&keys, Edit { retire, ..Edit::default() });
     let restarted = KeyRing::load(file(1), Some(Ring::clone(&ring)), None).unwrap();
     for keys in [keys, restarted] {
         assert!(error_of(keys.open(&second, "a")).contains(&second_id));
@@ -66,13 +57,7 @@ fn the_safe_opens_every_export_or_the_error_names_what_does() {
     change(&keys, other_file(&folder.path().join("second.key"), 2));
     export();
     let retire = Some(RootKey::new(&[1; 32]).kid());
-    change(
-        &keys,
-        Edit {
-            retire,
-            ..Edit::default()
-        },
-    );
+    change(&keys, Edit { retire, ..Edit::default() });
     let replaced = {
         let operator = given(KeyFile::parse(&recovery).unwrap());
         operator.activate(&keys.ring().unwrap()).unwrap();
@@ -85,29 +70,19 @@ fn the_safe_opens_every_export_or_the_error_names_what_does() {
 
     let opened = |file: KeyFile| -> Vec<bool> {
         let each = exports.iter();
-        each.map(|(sealed, ring)| {
-            given(file.clone())
-                .open_export(sealed, ring.as_deref(), "backup")
-                .is_ok()
-        })
-        .collect()
+        each.map(|(sealed, ring)| given(file.clone()).open_export(sealed, ring.as_deref(), "backup").is_ok())
+            .collect()
     };
     assert_eq!(opened(file(1)), [true, true, true, false, false]);
     assert_eq!(opened(file(2)), [false, false, false, true, true]);
-    assert_eq!(
-        opened(KeyFile::parse(&recovery).unwrap()),
-        [true, true, true, true, false]
-    );
+    assert_eq!(opened(KeyFile::parse(&recovery).unwrap()), [true, true, true, true, false]);
     assert_eq!(opened(KeyFile::parse(&replaced).unwrap()), [true; 5]);
     assert_eq!(opened(file(9)), [false; 5]);
 
     let (keys, (sealed, ring)) = (given(file(1)), &exports[3]);
     for _attempt in 0..2 {
         let error = error_of(keys.open_export(sealed, ring.as_deref(), "backup"));
-        assert!(
-            error.contains("second.key") && error.contains("the recovery key recovery/"),
-            "{error}"
-        );
+        assert!(error.contains("second.key") && error.contains("the recovery key recovery/"), "{error}");
     }
 }
 
@@ -199,20 +174,9 @@ fn a_tenants_keys_are_kept_through_rotations_and_replaced_on_request() {
     assert!(delayed.current == first && delayed.others == [second.clone()]);
 
     let retire = ring.current(Kind::Backup).map(|key| key.id.clone());
-    change(
-        &keys,
-        Edit {
-            retire,
-            ..add(&[Kind::Backup])
-        },
-    );
+    change(&keys, Edit { retire, ..add(&[Kind::Backup]) });
     let last = tenant_key::rewrap(&keys, &tenant(), &one).unwrap();
-    assert!(
-        tenant_key::open(&given(file(1)), &tenant(), &last)
-            .unwrap()
-            .others
-            == [second, first]
-    );
+    assert!(tenant_key::open(&given(file(1)), &tenant(), &last).unwrap().others == [second, first]);
 
     assert!(tenant_key::open(&keys, &TenantId::from_random(2), &last).is_err());
     for damaged in [&[][..], &last[..last.len() - 1], &bare[1..]] {
@@ -226,10 +190,7 @@ fn a_passphrase_changes_only_with_the_wal_key() {
     let passphrase =
         |keys: &KeyRing, number, ring: Option<&Ring>| keys.wal_passphrase(number, "vn-1.7.0", ring);
     let first = passphrase(&keys, 0, None).unwrap();
-    assert_eq!(
-        *first,
-        hex::encode(&*RootKey::new(&[1; 32]).derive("wal_archive/vn-1.7.0"))
-    );
+    assert_eq!(*first, hex::encode(&*RootKey::new(&[1; 32]).derive("wal_archive/vn-1.7.0")));
     change(&keys, add(&[Kind::Root, Kind::Wal]));
     let ring = change(&keys, add(&[Kind::Wal]));
     assert_eq!(ring.wal_keys().collect::<Vec<_>>(), [0, 5, 6]);

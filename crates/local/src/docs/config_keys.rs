@@ -39,9 +39,7 @@ fn rows(
     parent_doc: &str,
     defaults: &Value,
 ) -> Result<Vec<String>> {
-    let fields = structs
-        .get(name)
-        .with_context(|| format!("struct {name} was not found"))?;
+    let fields = structs.get(name).with_context(|| format!("struct {name} was not found"))?;
     for key in defaults.as_object().into_iter().flat_map(|table| table.keys()) {
         ensure!(
             fields.iter().any(|field| field.name == *key),
@@ -53,46 +51,25 @@ fn rows(
         let key = format!("{prefix}{name}");
         ensure!(!doc.is_empty(), "{key} has no doc comment");
         let (default, doc) = (&defaults[name], format!("{parent_doc}{doc}"));
-        let map_of = rust_type
-            .strip_prefix("BTreeMap<String, ")
-            .and_then(|rest| rest.strip_suffix('>'));
+        let map_of = rust_type.strip_prefix("BTreeMap<String, ").and_then(|rest| rest.strip_suffix('>'));
         if let Some(entry) = map_of.filter(|entry| structs.contains_key(*entry)) {
             result.push(format!("| `{key}` | table | | {doc} |"));
             result.extend(rows(structs, entry, &format!("{key}.NAME."), "", &Value::Null)?);
         } else if default.is_object() && map_of.is_none() {
             // A struct that several keys share cannot say which of them it describes.
-            let is_shared = fields
-                .iter()
-                .filter(|field| field.rust_type == *rust_type)
-                .count()
-                > 1;
-            let parent_doc = if is_shared {
-                format!("{doc} ")
-            } else {
-                String::new()
-            };
-            result.extend(rows(
-                structs,
-                rust_type,
-                &format!("{key}."),
-                &parent_doc,
-                default,
-            )?);
+            let is_shared = fields.iter().filter(|field| field.rust_type == *rust_type).count() > 1;
+            let parent_doc = if is_shared { format!("{doc} ") } else { String::new() };
+            result.extend(rows(structs, rust_type, &format!("{key}."), &parent_doc, default)?);
         } else {
             let kind = type_name(name, rust_type, default).with_context(|| key.clone())?;
-            result.push(format!(
-                "| `{key}` | {kind} | {} | {doc} |",
-                default_text(kind, default)
-            ));
+            result.push(format!("| `{key}` | {kind} | {} | {doc} |", default_text(kind, default)));
         }
     }
     Ok(result)
 }
 
 fn type_name(name: &str, rust_type: &str, default: &Value) -> Result<&'static str> {
-    let optional = rust_type
-        .strip_prefix("Option<")
-        .and_then(|rest| rest.strip_suffix('>'));
+    let optional = rust_type.strip_prefix("Option<").and_then(|rest| rest.strip_suffix('>'));
     Ok(match optional.unwrap_or(rust_type) {
         "bool" => "boolean",
         "PathBuf" => "path",
@@ -125,10 +102,7 @@ fn default_text(kind: &str, default: &Value) -> String {
         _ => &[],
     };
     let number = default.as_u64().unwrap_or_default();
-    match units
-        .iter()
-        .find(|(size, _)| number > 0 && number.is_multiple_of(*size))
-    {
+    match units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size)) {
         Some((size, unit)) => format!("`{text}` ({} {unit})", number / size),
         None => format!("`{}`", text.replace("\",\"", "\", \"")),
     }

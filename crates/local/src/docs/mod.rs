@@ -60,9 +60,7 @@ pub fn with_rows(text: &str, heading: &str, rows: impl IntoIterator<Item = Strin
 }
 
 fn path(page: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../docs")
-        .join(page)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)
 }
 
 fn first_cell(row: &str) -> Option<&str> {

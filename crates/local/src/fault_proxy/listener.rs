@@ -28,11 +28,7 @@ enum Socket {
 impl Listener {
     pub(super) fn bind(address: SocketAddr, followed: Option<u16>) -> io::Result<Listener> {
         let listener = bound(address)?.listen(BACKLOG)?;
-        Ok(Listener {
-            address: listener.local_addr()?,
-            followed,
-            socket: Socket::Listening(listener),
-        })
+        Ok(Listener { address: listener.local_addr()?, followed, socket: Socket::Listening(listener) })
     }
 
     pub(super) fn address(&self) -> SocketAddr {
@@ -70,9 +66,7 @@ impl Listener {
             return;
         };
         self.socket = match should_listen {
-            true => socket
-                .listen(BACKLOG)
-                .map_or(Socket::Refusing(None), Socket::Listening),
+            true => socket.listen(BACKLOG).map_or(Socket::Refusing(None), Socket::Listening),
             // With SO_REUSEADDR, another program could still bind the port.
             false => Socket::Refusing(socket.set_reuseaddr(false).ok().map(|()| socket)),
         };

@@ -102,35 +102,18 @@ impl FaultProxy {
             .with_context(|| format!("proxy {name} cannot listen on {address}"))?;
         let address = listener.address();
         let taken = Arc::new(AtomicU64::new(0));
-        let (weather, watched) = watch::channel(FaultState {
-            mode: ProxyMode::Pass,
-            stranded: 0,
-        });
+        let (weather, watched) = watch::channel(FaultState { mode: ProxyMode::Pass, stranded: 0 });
         let branches = Arc::<Mutex<Vec<Branch>>>::default();
         let task = tokio::spawn(serve(listener, target, watched, taken.clone(), branches.clone()));
-        Ok(FaultProxy {
-            name: name.to_owned(),
-            address,
-            taken,
-            weather,
-            branches,
-            task: Some(task),
-        })
+        Ok(FaultProxy { name: name.to_owned(), address, taken, weather, branches, task: Some(task) })
     }
 
     /// Makes a link of its own for the connections from one host. All members of a group dial a peer at the same
     /// address, so the caller is identified by the process that owns the socket.
     pub(crate) fn branch(&self, name: &str, host_dir: PathBuf) -> FaultProxy {
         let taken = Arc::new(AtomicU64::new(0));
-        let (weather, watched) = watch::channel(FaultState {
-            mode: ProxyMode::Pass,
-            stranded: 0,
-        });
-        self.branches.lock().push(Branch {
-            host_dir,
-            taken: taken.clone(),
-            weather: watched,
-        });
+        let (weather, watched) = watch::channel(FaultState { mode: ProxyMode::Pass, stranded: 0 });
+        self.branches.lock().push(Branch { host_dir, taken: taken.clone(), weather: watched });
         FaultProxy {
             name: name.to_owned(),
             address: self.address,
@@ -212,9 +195,7 @@ async fn find_branch(caller: &TcpStream, branches: Vec<Branch>) -> Option<Branch
     let (from, to) = (caller.peer_addr().ok()?.port(), caller.local_addr().ok()?.port());
     let find = move || {
         let socket = host::socket_name(from, to)?;
-        branches
-            .into_iter()
-            .find(|branch| host::has_socket(&branch.host_dir, &socket))
+        branches.into_iter().find(|branch| host::has_socket(&branch.host_dir, &socket))
     };
     tokio::task::spawn_blocking(find).await.ok()?
 }

@@ -95,10 +95,7 @@ async fn carry(
     weather: watch::Receiver<FaultState>,
 ) -> Result<(), ConnectionLost> {
     let (queue, queued) = mpsc::channel(CHUNKS_MAX);
-    tokio::try_join!(
-        read(from, queue, way, weather.clone()),
-        write(to, queued, weather)
-    )?;
+    tokio::try_join!(read(from, queue, way, weather.clone()), write(to, queued, weather))?;
     Ok(())
 }
 
@@ -137,10 +134,7 @@ async fn read(
             ProxyMode::Stutter { percent, pause } if rand::random_range(0..100) < percent => pause,
             _ => Duration::ZERO,
         };
-        let chunk = Chunk {
-            due: Instant::now() + delay,
-            bytes: buffer[..count].to_vec(),
-        };
+        let chunk = Chunk { due: Instant::now() + delay, bytes: buffer[..count].to_vec() };
         queue.send(chunk).await.map_err(|_| ConnectionLost)?;
     }
 }

@@ -24,9 +24,7 @@ impl FaultProxies {
 
     /// The hop of a link.
     pub fn get(&self, name: &str) -> Result<&FaultProxy> {
-        self.hops
-            .get(name)
-            .with_context(|| format!("no proxy is named {name:?}"))
+        self.hops.get(name).with_context(|| format!("no proxy is named {name:?}"))
     }
 
     /// All names, in order.

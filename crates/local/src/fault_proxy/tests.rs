@@ -31,9 +31,7 @@ async fn call(stream: &mut TcpStream) -> std::io::Result<()> {
 }
 
 async fn is_silent(stream: &mut TcpStream) -> bool {
-    tokio::time::timeout(Duration::from_millis(100), call(stream))
-        .await
-        .is_err()
+    tokio::time::timeout(Duration::from_millis(100), call(stream)).await.is_err()
 }
 
 #[tokio::test]
@@ -47,9 +45,7 @@ async fn a_cut_resets_what_is_open_and_what_comes() {
         assert!(call(&mut late).await.is_err());
     }
     hop.set(ProxyMode::Pass);
-    call(&mut TcpStream::connect(hop.address()).await.unwrap())
-        .await
-        .unwrap();
+    call(&mut TcpStream::connect(hop.address()).await.unwrap()).await.unwrap();
 }
 
 #[tokio::test]
@@ -75,11 +71,7 @@ async fn a_delayed_link_is_late_and_whole() {
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     let begun = Instant::now();
     call(&mut stream).await.unwrap();
-    assert!(
-        begun.elapsed() >= Duration::from_millis(120),
-        "{:?}",
-        begun.elapsed()
-    );
+    assert!(begun.elapsed() >= Duration::from_millis(120), "{:?}", begun.elapsed());
 }
 
 #[tokio::test]
@@ -90,10 +82,7 @@ async fn one_direction_may_be_lost_and_is_never_mended_in_the_middle() {
     hop.set(ProxyMode::DropBack);
     assert!(is_silent(&mut stream).await);
     hop.set(ProxyMode::Pass);
-    assert!(
-        call(&mut stream).await.is_err(),
-        "a stream with a hole must not go on"
-    );
+    assert!(call(&mut stream).await.is_err(), "a stream with a hole must not go on");
 }
 
 #[tokio::test]
@@ -122,19 +111,12 @@ async fn a_stranded_connection_is_dead_without_a_word_and_a_new_one_is_not() {
 #[tokio::test]
 async fn a_slow_link_adds_the_time_that_its_bytes_take_to_its_delay() {
     let hop = echo().await;
-    hop.set(ProxyMode::Slow {
-        bytes_per_second: 500_000,
-        delay: Duration::from_millis(20),
-    });
+    hop.set(ProxyMode::Slow { bytes_per_second: 500_000, delay: Duration::from_millis(20) });
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     let (begun, mut bytes) = (Instant::now(), vec![7; 50_000]);
     stream.write_all(&bytes).await.unwrap();
     stream.read_exact(&mut bytes).await.unwrap();
-    assert!(
-        begun.elapsed() >= Duration::from_millis(140),
-        "{:?}",
-        begun.elapsed()
-    );
+    assert!(begun.elapsed() >= Duration::from_millis(140), "{:?}", begun.elapsed());
 }
 
 #[tokio::test]
@@ -185,10 +167,7 @@ async fn a_proxy_that_follows_its_target_refuses_connections_while_that_is_down_
     target.accept().await.unwrap();
     drop(target);
     expect(false).await;
-    assert!(
-        TcpListener::bind(hop.address()).await.is_err(),
-        "it keeps its port"
-    );
+    assert!(TcpListener::bind(hop.address()).await.is_err(), "it keeps its port");
     hop.set(ProxyMode::Freeze);
     expect(true).await;
 }

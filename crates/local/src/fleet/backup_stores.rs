@@ -34,11 +34,7 @@ impl Fleet {
     }
 
     async fn add_backup_store(&self, region: &str, pitr_days: u32) -> Result<()> {
-        let stores = self
-            .api
-            .backups()
-            .list_stores(ListStoresRequest::default())
-            .await?;
+        let stores = self.api.backups().list_stores(ListStoresRequest::default()).await?;
         if stores.get_ref().stores.iter().any(|store| store.region == region) {
             return Ok(());
         }

@@ -161,8 +161,7 @@ impl Builder {
 
     /// The same for one agent.
     pub fn agent_env_of(mut self, agent: &str, key: &str, value: &str) -> Builder {
-        self.agent_env
-            .push((Some(agent.to_owned()), key.to_owned(), value.to_owned()));
+        self.agent_env.push((Some(agent.to_owned()), key.to_owned(), value.to_owned()));
         self
     }
 
@@ -249,10 +248,7 @@ impl Builder {
             settings: std::mem::take(&mut self.agent_settings),
             env: std::mem::take(&mut self.agent_env),
         };
-        let agents = plan
-            .agents
-            .iter()
-            .map(|agent| agent_template.make(agent, &dir, &ledger));
+        let agents = plan.agents.iter().map(|agent| agent_template.make(agent, &dir, &ledger));
         let mut fleet = Fleet {
             nodes: recipe.make_all(&plan, &dir, &admin, &ledger)?,
             agents: agents.collect::<Result<_>>()?,
@@ -291,7 +287,6 @@ impl Builder {
             return Ok(keep);
         };
         std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
-        dir.canonicalize()
-            .with_context(|| format!("finding {}", dir.display()))
+        dir.canonicalize().with_context(|| format!("finding {}", dir.display()))
     }
 }

@@ -27,8 +27,7 @@ impl Fleet {
         group: &str,
         address: &ExternalAddress,
     ) -> Result<Arc<Agent>> {
-        self.add_external_agent_with(name, region, group, address, &Table::new())
-            .await
+        self.add_external_agent_with(name, region, group, address, &Table::new()).await
     }
 
     /// The same, with further settings as in its configuration file.

@@ -23,18 +23,14 @@ impl Fleet {
         let ports = self.plan.draw_member(group, region)?;
         let agent = self.agent_template.make(&ports, &self.dir, &self.ledger)?;
         // The primary's agent may not have reported yet that it supports standbys.
-        let token = until(
-            &format!("a join token for {}", agent.name()),
-            JOIN_TIMEOUT,
-            async || Ok(Some(self.agent_token(&agent).await?)),
-        )
+        let token = until(&format!("a join token for {}", agent.name()), JOIN_TIMEOUT, async || {
+            Ok(Some(self.agent_token(&agent).await?))
+        })
         .await?;
         self.plan.add_member(ports, &self.dir, &mut self.hops).await?;
-        until(
-            &format!("{} to join {group}", agent.name()),
-            JOIN_TIMEOUT,
-            async || agent.join(&token).await.map(Some),
-        )
+        until(&format!("{} to join {group}", agent.name()), JOIN_TIMEOUT, async || {
+            agent.join(&token).await.map(Some)
+        })
         .await?;
         self.plan.save(&self.dir)?;
         agent.start()?;
@@ -57,14 +53,9 @@ impl Fleet {
 
     /// Roles, lag and history, as the registry's leader knows them.
     pub async fn replication(&self, group: &str) -> Result<ReplicationStatus> {
-        let request = GetReplicationRequest {
-            group: group.to_owned(),
-        };
+        let request = GetReplicationRequest { group: group.to_owned() };
         let response = self.api.groups().get_replication(request).await?;
-        response
-            .into_inner()
-            .status
-            .context("a response without a status")
+        response.into_inner().status.context("a response without a status")
     }
 
     /// Waits until a group has a running primary that may admit clients, and returns it.
@@ -82,11 +73,7 @@ impl Fleet {
         until(&format!("all standbys of {group}"), TIMEOUT, async || {
             let status = self.replication(group).await?;
             let primary = self.agent(primary_of(&status)?)?;
-            for member in status
-                .members
-                .iter()
-                .filter(|member| member.name != primary.name())
-            {
+            for member in status.members.iter().filter(|member| member.name != primary.name()) {
                 let is_local = member.region == primary.region();
                 let is_ready = member.role() == MemberRole::Standby && member.streaming;
                 ensure!(is_ready && member.in_quorum == is_local, "not ready: {member:?}");
@@ -104,11 +91,7 @@ impl Fleet {
 
     /// Adds members to each group until it has at least so many, and waits for them.
     pub(super) async fn grow_groups(&mut self, members: usize) -> Result<()> {
-        let groups = self
-            .api
-            .groups()
-            .list_groups(ListGroupsRequest::default())
-            .await?;
+        let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let mut groups = groups.into_inner().groups;
         groups.retain(|group| !self.members(&group.name).is_empty());
         for group in &groups {
@@ -126,11 +109,7 @@ impl Fleet {
 
     /// Leaves out the agents that were removed from their groups. Their ports and names stay reserved.
     pub(super) async fn drop_removed_members(&mut self) -> Result<()> {
-        let groups = self
-            .api
-            .groups()
-            .list_groups(ListGroupsRequest::default())
-            .await?;
+        let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let groups = groups.into_inner().groups;
         self.agents.retain(|agent| {
             let group = groups.iter().find(|group| group.name == agent.group());
@@ -141,10 +120,7 @@ impl Fleet {
 }
 
 fn primary_of(status: &ReplicationStatus) -> Result<&str> {
-    let mut primaries = status
-        .members
-        .iter()
-        .filter(|member| member.role() == MemberRole::Primary);
+    let mut primaries = status.members.iter().filter(|member| member.role() == MemberRole::Primary);
     let is_steady = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();
     match (primaries.next(), primaries.next()) {
         (Some(primary), None) if is_steady => Ok(&primary.name),

@@ -36,16 +36,13 @@ impl Fleet {
 
     /// Cuts the links from a member's agent to all registry nodes.
     pub fn cut_from_registry(&self, member: &str) {
-        self.hops
-            .set_around(&format!("agent {member}"), ProxyMode::Freeze);
+        self.hops.set_around(&format!("agent {member}"), ProxyMode::Freeze);
     }
 
     /// Cuts replication between two members, in both directions.
     pub fn cut_between(&self, one: &str, other: &str) -> Result<()> {
         for (from, to) in [(one, other), (other, one)] {
-            self.hops
-                .get(&format!("pg {from}->pg {to}"))?
-                .set(ProxyMode::Freeze);
+            self.hops.get(&format!("pg {from}->pg {to}"))?.set(ProxyMode::Freeze);
         }
         Ok(())
     }
@@ -60,9 +57,7 @@ impl Fleet {
     /// Changes every link on which one member replicates from another.
     pub fn set_replication_links(&self, mode: ProxyMode) {
         let names = self.hops.names().filter(|name| name.starts_with("pg "));
-        names
-            .filter_map(|name| self.hops.get(name).ok())
-            .for_each(|link| link.set(mode));
+        names.filter_map(|name| self.hops.get(name).ok()).for_each(|link| link.set(mode));
     }
 
     fn set_host_links(&self, member: &str, mode: ProxyMode) {

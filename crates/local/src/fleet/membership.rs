@@ -39,9 +39,7 @@ impl Fleet {
         self.change_api()?;
         self.plan.save(&self.dir)?;
         let token = self.token(Role::Node, "", "", &[]).await?;
-        node.join(&token)
-            .await
-            .with_context(|| format!("node {} could not join", planned.id))?;
+        node.join(&token).await.with_context(|| format!("node {} could not join", planned.id))?;
         node.start()?;
         Ok(node)
     }
@@ -85,19 +83,15 @@ impl Fleet {
 
     /// Until one of the others leads and counts it among the group no more.
     async fn wait_gone(&self, id: u64) -> Result<()> {
-        until(
-            &format!("the end of node {id}'s membership"),
-            TIMEOUT,
-            async || {
-                let leader = self.leader_now().await?.filter(|leader| *leader != id);
-                let leader = self.node(leader.context("none of the other nodes is the leader")?)?;
-                let mut cluster_api = leader.api().cluster();
-                let answer = cluster_api.get_cluster(GetClusterRequest::default()).await?;
-                let cluster = answer.into_inner();
-                let is_gone = cluster.nodes.iter().all(|node| node.id != id);
-                Ok(is_gone.then_some(()))
-            },
-        )
+        until(&format!("the end of node {id}'s membership"), TIMEOUT, async || {
+            let leader = self.leader_now().await?.filter(|leader| *leader != id);
+            let leader = self.node(leader.context("none of the other nodes is the leader")?)?;
+            let mut cluster_api = leader.api().cluster();
+            let answer = cluster_api.get_cluster(GetClusterRequest::default()).await?;
+            let cluster = answer.into_inner();
+            let is_gone = cluster.nodes.iter().all(|node| node.id != id);
+            Ok(is_gone.then_some(()))
+        })
         .await
     }
 

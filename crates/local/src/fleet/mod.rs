@@ -91,9 +91,7 @@ impl Fleet {
     /// A node by its number, from 1.
     pub fn node(&self, id: u64) -> Result<&Node> {
         let found = self.nodes.iter().find(|node| node.id() == id);
-        found
-            .map(Arc::as_ref)
-            .with_context(|| format!("there is no node {id}"))
+        found.map(Arc::as_ref).with_context(|| format!("there is no node {id}"))
     }
 
     pub fn agents(&self) -> &[Arc<Agent>] {
@@ -102,9 +100,7 @@ impl Fleet {
 
     pub fn agent(&self, name: &str) -> Result<&Agent> {
         let found = self.agents.iter().find(|agent| agent.name() == name);
-        found
-            .map(Arc::as_ref)
-            .with_context(|| format!("there is no agent {name}"))
+        found.map(Arc::as_ref).with_context(|| format!("there is no agent {name}"))
     }
 
     /// The PostgreSQL beside an agent.
@@ -116,9 +112,7 @@ impl Fleet {
     pub fn schema_dir(&self, channel: &str) -> Result<&Path> {
         let mut folders = self.agent_template.schemas.iter();
         let found = folders.find(|(name, _)| name == channel);
-        Ok(&found
-            .with_context(|| format!("no folder for channel {channel}"))?
-            .1)
+        Ok(&found.with_context(|| format!("no folder for channel {channel}"))?.1)
     }
 
     /// The API of every node, through hops.
@@ -174,9 +168,8 @@ impl Fleet {
         let running: Vec<_> = self.nodes.iter().filter(|node| node.is_running()).collect();
         let views = join_all(running.iter().map(|node| view(node))).await;
         let newest = views.into_iter().flatten().max();
-        let leader = newest
-            .map(|(_, leader)| leader)
-            .filter(|id| running.iter().any(|node| node.id() == *id));
+        let leader =
+            newest.map(|(_, leader)| leader).filter(|id| running.iter().any(|node| node.id() == *id));
         Ok(leader)
     }
 
@@ -210,9 +203,7 @@ impl Fleet {
         let mut order = Request::new(order);
         order.set_timeout(WRITE_TIMEOUT);
         let answer = self.api.access().create_join_token(order).await;
-        let answer = answer
-            .with_context(|| format!("a join token for {name:?}"))?
-            .into_inner();
+        let answer = answer.with_context(|| format!("a join token for {name:?}"))?.into_inner();
         Ok(JoinToken::parse(&answer.token)?)
     }
 
@@ -227,10 +218,7 @@ impl Fleet {
     /// What a service uses: resolves, watches, opens pools; only for the tenants in its scope, if any is named.
     pub async fn service_client(&self, name: &str, scope: &[&str]) -> Result<reeve_client::Fleet> {
         let credentials = self.enroll(Role::Service, name, scope).await?;
-        Ok(reeve_client::Fleet::builder()
-            .nodes(self.addresses())
-            .credentials(credentials)
-            .build()?)
+        Ok(reeve_client::Fleet::builder().nodes(self.addresses()).credentials(credentials).build()?)
     }
 
     /// Lets everybody leave in order; a fleet with a folder of its own can come back from there.
@@ -241,9 +229,7 @@ impl Fleet {
         }
         // At once: without its agent, a primary with standbys has less than a lease to shut down cleanly.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
-        let stopping = instances
-            .into_iter()
-            .map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
+        let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {
             stopped.context("stopping PostgreSQL")?;
         }
@@ -257,14 +243,9 @@ impl Fleet {
     pub fn leaks(&self) -> leak_scan::ScanResult {
         let nodes = self.nodes.iter().map(|node| (node.log(), node.config()));
         let agents = self.agents.iter().map(|agent| (agent.log(), agent.config()));
-        let node_ports = nodes
-            .chain(agents)
-            .flat_map(|(log, config)| [Some(log), config.parent()]);
+        let node_ports = nodes.chain(agents).flat_map(|(log, config)| [Some(log), config.parent()]);
         let root_key = fs::read_to_string(self.dir.join("root.key")).unwrap_or_default();
-        leak_scan::search(
-            node_ports.flatten().map(Path::to_owned),
-            root_key.split_whitespace().next(),
-        )
+        leak_scan::search(node_ports.flatten().map(Path::to_owned), root_key.split_whitespace().next())
     }
 
     /// Has the supervisor, if there is one, watch the processes that the fleet has now.
@@ -312,13 +293,8 @@ async fn view(node: &Node) -> Option<(u64, u64)> {
 /// The group as a node sees it by itself.
 async fn cluster(node: &Node) -> Option<GetClusterResponse> {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    let level = ReadLevel {
-        level: Some(Level::Stale(Default::default())),
-    };
-    let request = GetClusterRequest {
-        read: Some(level),
-        ..Default::default()
-    };
+    let level = ReadLevel { level: Some(Level::Stale(Default::default())) };
+    let request = GetClusterRequest { read: Some(level), ..Default::default() };
     let answer = tokio::time::timeout(TIMEOUT, node.api().cluster().get_cluster(request)).await;
     Some(answer.ok()?.ok()?.into_inner())
 }

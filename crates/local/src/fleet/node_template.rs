@@ -81,10 +81,7 @@ impl NodeTemplate {
             ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),
             ("REEVE_REGISTRY_WEB__PLAIN_HTTP".to_owned(), "true".to_owned()),
         ];
-        let meant = self
-            .env
-            .iter()
-            .filter(|(who, ..)| who.is_none_or(|who| who == node.id));
+        let meant = self.env.iter().filter(|(who, ..)| who.is_none_or(|who| who == node.id));
         let meant = meant.map(|(_, key, value)| (key.clone(), value.clone()));
         web.into_iter().filter(|_| self.serves_web).chain(meant).collect()
     }
@@ -95,23 +92,13 @@ fn config_path(dir: &Path, node: &NodePorts) -> PathBuf {
 }
 
 pub(super) fn listen_addresses(node: &NodePorts) -> ListenAddresses {
-    ListenAddresses {
-        api: local(node.api),
-        peer: local(node.peer),
-        http: local(node.http),
-    }
+    ListenAddresses { api: local(node.api), peer: local(node.peer), http: local(node.http) }
 }
 
 pub(super) fn dial(node: &NodePorts) -> AdvertisedAddresses {
-    AdvertisedAddresses {
-        api: node.address(),
-        peer: local(node.peer),
-    }
+    AdvertisedAddresses { api: node.address(), peer: local(node.peer) }
 }
 
 pub(super) fn peers(node: &NodePorts) -> Vec<(u64, String)> {
-    node.peer_hops
-        .iter()
-        .map(|(id, port)| (*id, local(*port)))
-        .collect()
+    node.peer_hops.iter().map(|(id, port)| (*id, local(*port))).collect()
 }

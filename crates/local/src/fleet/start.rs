@@ -27,10 +27,7 @@ impl Builder {
     /// Makes the cluster, and what the other nodes must be given by hand.
     pub(super) fn found(&self, recipe: &NodeTemplate, plan: &PortPlan, dir: &Path) -> Result<()> {
         let first = plan.nodes.first().context("a fleet without nodes")?;
-        let region = |name: &String| Region {
-            name: name.clone(),
-            display_name: name.to_uppercase(),
-        };
+        let region = |name: &String| Region { name: name.clone(), display_name: name.to_uppercase() };
         cluster_init(&InitOptions {
             cluster: plan.cluster.clone(),
             dir: dir.to_owned(),
@@ -98,10 +95,7 @@ impl Fleet {
         let reason = reeve_proto::error::info(&status).reason;
         let is_too_old =
             status.code() == tonic::Code::Unimplemented || reason == ErrorReason::ClusterVersionTooLow;
-        ensure!(
-            is_too_old,
-            "cannot allow loopback for webhooks and sinks: {status}"
-        );
+        ensure!(is_too_old, "cannot allow loopback for webhooks and sinks: {status}");
         Ok(())
     }
 
@@ -127,12 +121,7 @@ impl Fleet {
     async fn wait_leader(&self, node: &Node) -> Result<()> {
         until("the first node to become the leader", TIMEOUT, async || {
             self.ensure_alive()?;
-            let cluster = node
-                .api()
-                .cluster()
-                .get_cluster(GetClusterRequest::default())
-                .await?
-                .into_inner();
+            let cluster = node.api().cluster().get_cluster(GetClusterRequest::default()).await?.into_inner();
             Ok((cluster.leader_id == node.id()).then_some(()))
         })
         .await?;
@@ -161,35 +150,23 @@ impl Fleet {
     }
 
     pub(super) async fn wait_nodes(&self) -> Result<()> {
-        try_join_all(self.nodes.iter().map(|node| self.wait_votes(node)))
-            .await
-            .map(drop)
+        try_join_all(self.nodes.iter().map(|node| self.wait_votes(node))).await.map(drop)
     }
 
     /// Until this node itself knows a leader and counts everybody among the voters.
     async fn wait_votes(&self, node: &Node) -> Result<()> {
-        until(
-            &format!("node {} among the voters", node.id()),
-            TIMEOUT,
-            async || {
-                if let Err(dead) = self.ensure_alive() {
-                    return Ok(Some(Err(dead)));
-                }
-                let level = ReadLevel {
-                    level: Some(Level::Stale(Default::default())),
-                };
-                let request = GetClusterRequest {
-                    read: Some(level),
-                    ..Default::default()
-                };
-                let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
-                let votes = |n: &&reeve_client::v1::Node| {
-                    matches!(n.role(), node::Role::Leader | node::Role::Follower)
-                };
-                let voters = cluster.nodes.iter().filter(votes).count();
-                Ok((cluster.leader_id != 0 && voters == self.nodes.len()).then_some(Ok(())))
-            },
-        )
+        until(&format!("node {} among the voters", node.id()), TIMEOUT, async || {
+            if let Err(dead) = self.ensure_alive() {
+                return Ok(Some(Err(dead)));
+            }
+            let level = ReadLevel { level: Some(Level::Stale(Default::default())) };
+            let request = GetClusterRequest { read: Some(level), ..Default::default() };
+            let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
+            let votes =
+                |n: &&reeve_client::v1::Node| matches!(n.role(), node::Role::Leader | node::Role::Follower);
+            let voters = cluster.nodes.iter().filter(votes).count();
+            Ok((cluster.leader_id != 0 && voters == self.nodes.len()).then_some(Ok(())))
+        })
         .await?
     }
 
@@ -201,12 +178,7 @@ impl Fleet {
             }
             let leader = self.leader_now().await?.context("there is no leader")?;
             let api = self.node(leader)?.api();
-            let groups = api
-                .groups()
-                .list_groups(ListGroupsRequest::default())
-                .await?
-                .into_inner()
-                .groups;
+            let groups = api.groups().list_groups(ListGroupsRequest::default()).await?.into_inner().groups;
             let members: Vec<_> = groups.iter().flat_map(|group| &group.members).collect();
             let missing: Vec<&str> = (self.agents.iter())
                 .filter(|agent| {
@@ -223,11 +195,7 @@ impl Fleet {
 
     /// Fails if a node or an agent has exited, with the end of its log.
     pub fn ensure_alive(&self) -> Result<()> {
-        self.nodes
-            .iter()
-            .try_for_each(|node| node.process().ensure_running())?;
-        self.agents
-            .iter()
-            .try_for_each(|agent| agent.process().ensure_running())
+        self.nodes.iter().try_for_each(|node| node.process().ensure_running())?;
+        self.agents.iter().try_for_each(|agent| agent.process().ensure_running())
     }
 }

@@ -17,11 +17,7 @@ pub(super) fn start(
     nodes: &[Arc<Node>],
     agents: &[Arc<Agent>],
 ) -> Option<JoinHandle<()>> {
-    let nodes = if restart == RestartPolicy::Everybody {
-        nodes.to_vec()
-    } else {
-        Vec::new()
-    };
+    let nodes = if restart == RestartPolicy::Everybody { nodes.to_vec() } else { Vec::new() };
     let agents = agents.to_vec();
     (restart != RestartPolicy::Nobody).then(|| tokio::spawn(run(nodes, agents)))
 }
@@ -30,12 +26,8 @@ async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
-        let nodes = nodes
-            .iter()
-            .map(|node| (format!("n{}", node.id()), node.process()));
-        let agents = agents
-            .iter()
-            .map(|agent| (agent.name().to_owned(), agent.process()));
+        let nodes = nodes.iter().map(|node| (format!("n{}", node.id()), node.process()));
+        let agents = agents.iter().map(|agent| (agent.name().to_owned(), agent.process()));
         for (name, process) in nodes.chain(agents) {
             match process.revive() {
                 Ok(true) => info!(name, "died and was restarted"),

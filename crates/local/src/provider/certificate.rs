@@ -18,10 +18,7 @@ pub(super) struct Files {
 
 /// Writes the CA's certificate, the server's and its key, unless the folder has ones with half their lifetime left.
 pub(super) fn ensure(dir: &Path) -> Result<Files> {
-    let files = Files {
-        chain: dir.join("server.crt"),
-        key: dir.join("server.key"),
-    };
+    let files = Files { chain: dir.join("server.crt"), key: dir.join("server.key") };
     let written = dir.join(CA_FILE).metadata().and_then(|about| about.modified());
     if written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < ca::ISSUING_TTL / 2)) {
         return Ok(files);
@@ -32,9 +29,7 @@ pub(super) fn ensure(dir: &Path) -> Result<Files> {
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
     let request = KeyRequest::generate()?;
     let id = SpiffeId::new(NAME, Kind::Agent("server".into()))?;
-    let usage = Usage::Postgres {
-        hosts: vec![super::HOST.to_owned(), "localhost".to_owned()],
-    };
+    let usage = Usage::Postgres { hosts: vec![super::HOST.to_owned(), "localhost".to_owned()] };
     let issued = issuer.issue(&request.csr_pem, &id, &usage, ca::ISSUING_TTL, now)?;
     os::write_secret(&files.key, &request.key_pem)?;
     os::write(&files.chain, &issued.chain_pem)?;

@@ -115,7 +115,5 @@ async fn forward(mut client: TcpStream, acceptor: TlsAcceptor, server: SocketAdd
 }
 
 async fn copy(mut client: impl AsyncRead + AsyncWrite + Unpin, mut upstream: TcpStream) -> io::Result<()> {
-    tokio::io::copy_bidirectional(&mut client, &mut upstream)
-        .await
-        .map(drop)
+    tokio::io::copy_bidirectional(&mut client, &mut upstream).await.map(drop)
 }

@@ -23,10 +23,7 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(bin_dir: &Path, data_dir: PathBuf, port: u16) -> Instance {
         let postgres = Postgres::new("the provider's server", data_dir.clone(), data_dir, port, port);
-        Instance {
-            bin_dir: bin_dir.to_owned(),
-            postgres: postgres.with_superuser(SUPERUSER),
-        }
+        Instance { bin_dir: bin_dir.to_owned(), postgres: postgres.with_superuser(SUPERUSER) }
     }
 
     pub(super) fn postgres(&self) -> &Postgres {
@@ -52,12 +49,7 @@ impl Instance {
         give_to_postgres(self.postgres.data_dir()).await?;
         let Some(primary) = primary else {
             let mut initdb = self.command("initdb");
-            initdb.args([
-                "--no-sync",
-                "--auth=reject",
-                "--encoding=UTF8",
-                "--locale=C.UTF-8",
-            ]);
+            initdb.args(["--no-sync", "--auth=reject", "--encoding=UTF8", "--locale=C.UTF-8"]);
             succeed(initdb.args(["--username", SUPERUSER])).await?;
             let path = self.file("postgresql.conf");
             let defaults = fs::read_to_string(&path)?;
@@ -111,12 +103,9 @@ pub(super) fn find_bin_dir() -> Result<PathBuf> {
     if let Some(named) = variables.into_iter().find_map(std::env::var_os) {
         return Ok(named.into());
     }
-    let installed = MAJORS.rev().flat_map(|major| {
-        [
-            format!("/usr/lib/postgresql/{major}/bin"),
-            format!("/usr/pgsql-{major}/bin"),
-        ]
-    });
+    let installed = MAJORS
+        .rev()
+        .flat_map(|major| [format!("/usr/lib/postgresql/{major}/bin"), format!("/usr/pgsql-{major}/bin")]);
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut folders = installed.map(PathBuf::from).chain(std::env::split_paths(&path));
     folders.find(|folder| folder.join("initdb").is_file()).context(

@@ -262,10 +262,7 @@ impl Drop for Provider {
 fn make_dir(kept: Option<&Path>) -> Result<PathBuf> {
     let dir = match kept {
         Some(dir) => dir.to_owned(),
-        None => tempfile::Builder::new()
-            .prefix("reeve-provider-")
-            .tempdir()?
-            .keep(),
+        None => tempfile::Builder::new().prefix("reeve-provider-").tempdir()?.keep(),
     };
     fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
     // PostgreSQL's user must pass through. Keys and passwords have modes of their own.

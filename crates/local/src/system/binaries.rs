@@ -21,10 +21,7 @@ pub struct Binaries {
 impl Binaries {
     /// Finds both, as [`program`] does.
     pub fn find() -> Result<Binaries> {
-        Ok(Binaries {
-            registry: program("reeve-registry")?,
-            agent: program("reeve-agent")?,
-        })
+        Ok(Binaries { registry: program("reeve-registry")?, agent: program("reeve-agent")? })
     }
 }
 
@@ -43,11 +40,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
     let bin_dir = std::env::var_os("REEVE_BIN_DIR").map(PathBuf::from);
     if let Some(build) = Build::needed_by(&own, bin_dir.as_deref()) {
         let run_id = std::env::var("NEXTEST_RUN_ID").ok();
-        let run = || {
-            build
-                .run_once(run_id.as_deref())
-                .map_err(|error| format!("{error:#}"))
-        };
+        let run = || build.run_once(run_id.as_deref()).map_err(|error| format!("{error:#}"));
         BUILT.get_or_init(run).clone().map_err(|error| anyhow!(error))?;
     }
     let beside = own.ancestors().skip(1).take(2).map(Path::to_owned);
@@ -59,10 +52,7 @@ fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
         return Ok(found);
     }
     let searched: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-    bail!(
-        "{name} is not in {}; build it, or name its folder in REEVE_BIN_DIR",
-        searched.join(", ")
-    )
+    bail!("{name} is not in {}; build it, or name its folder in REEVE_BIN_DIR", searched.join(", "))
 }
 
 /// A `cargo build` of the programs into the folder of the running test's profile.
@@ -83,21 +73,12 @@ impl Build {
             return None;
         }
         // Selecting an example gives the programs the features of the tests, so both share one build.
-        let mut args = vec![
-            "--workspace",
-            "--bin=reeve-registry",
-            "--bin=reeve-agent",
-            "--example=clinic",
-        ];
+        let mut args = vec!["--workspace", "--bin=reeve-registry", "--bin=reeve-agent", "--example=clinic"];
         // Cargo has just built `reeve` for its own package's tests, and others of them may be starting it right now.
         if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
             args.push("--bin=reeve");
         }
-        Some(Build {
-            profile_dir: profile_dir.to_owned(),
-            working_dir: PathBuf::from("."),
-            args,
-        })
+        Some(Build { profile_dir: profile_dir.to_owned(), working_dir: PathBuf::from("."), args })
     }
 
     /// Runs the build, unless another test process of the same nextest run has done so.
@@ -151,9 +132,7 @@ impl Build {
 /// Whether cargo set this variable to describe the package under test.
 fn describes_test_package(name: &OsString) -> bool {
     let name = name.to_string_lossy();
-    ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "OUT_DIR"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "OUT_DIR"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -162,13 +141,8 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named_with_where_it_was_looked_for() {
-        let message = find("reeve-nothing", &["/nowhere".into()])
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message.contains("reeve-nothing") && message.contains("/nowhere"),
-            "{message}"
-        );
+        let message = find("reeve-nothing", &["/nowhere".into()]).unwrap_err().to_string();
+        assert!(message.contains("reeve-nothing") && message.contains("/nowhere"), "{message}");
     }
 
     #[test]

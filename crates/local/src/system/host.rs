@@ -18,9 +18,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| belongs_to(*pid, dir) == Some(true))
-        .filter_map(ProcessIdentity::of)
-        .collect()
+    pids.filter(|pid| belongs_to(*pid, dir) == Some(true)).filter_map(ProcessIdentity::of).collect()
 }
 
 /// Stops them all with SIGSTOP, also those that are forked meanwhile.
@@ -38,9 +36,7 @@ pub(crate) fn freeze(dir: &Path) -> Vec<ProcessIdentity> {
 }
 
 pub(crate) fn thaw(dir: &Path) {
-    processes(dir)
-        .iter()
-        .for_each(|process| process.signal(Signal::CONT));
+    processes(dir).iter().for_each(|process| process.signal(Signal::CONT));
 }
 
 /// Kills them all, so that none can react to the death of another. False if one survived.

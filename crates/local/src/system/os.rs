@@ -90,18 +90,9 @@ mod tests {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let seen = ProcessIdentity::of(i32::try_from(child.id()).unwrap()).unwrap();
         assert!(seen.is_alive());
-        assert!(
-            !ProcessIdentity {
-                started: seen.started + 1,
-                ..seen
-            }
-            .is_alive()
-        );
+        assert!(!ProcessIdentity { started: seen.started + 1, ..seen }.is_alive());
         seen.signal(Signal::KILL);
-        assert!(
-            seen.wait_gone(std::time::Duration::from_secs(5)),
-            "a dead child counts as gone"
-        );
+        assert!(seen.wait_gone(std::time::Duration::from_secs(5)), "a dead child counts as gone");
         child.wait().unwrap();
     }
 }

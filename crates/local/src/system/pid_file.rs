@@ -52,10 +52,7 @@ impl PidFile {
             processes: BTreeMap::new(),
             postgres: Vec::new(),
         };
-        let ledger = PidFile {
-            path,
-            page: Mutex::new(page),
-        };
+        let ledger = PidFile { path, page: Mutex::new(page) };
         ledger.write(|_| {})?;
         Ok(ledger)
     }
@@ -99,11 +96,8 @@ impl PidRecord {
         for process in self.processes.values() {
             process.signal(Signal::KILL);
         }
-        let postmasters: Vec<ProcessIdentity> = self
-            .postgres
-            .iter()
-            .filter_map(|dir| postgres::postmaster(dir))
-            .collect();
+        let postmasters: Vec<ProcessIdentity> =
+            self.postgres.iter().filter_map(|dir| postgres::postmaster(dir)).collect();
         for postmaster in &postmasters {
             // An immediate shutdown: its children leave with it, and its shared memory too.
             postmaster.signal(Signal::QUIT);
@@ -153,9 +147,8 @@ fn folder() -> Result<PathBuf> {
 fn reap(folder: &Path) -> Result<()> {
     for file in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
         let path = file?.path();
-        let page = fs::read_to_string(&path)
-            .ok()
-            .and_then(|text| serde_json::from_str::<PidRecord>(&text).ok());
+        let page =
+            fs::read_to_string(&path).ok().and_then(|text| serde_json::from_str::<PidRecord>(&text).ok());
         match page {
             Some(page) if page.owner.is_alive() => {}
             Some(mut page) => {
@@ -178,21 +171,17 @@ mod tests {
     fn a_dead_owners_processes_are_ended_and_a_live_ones_are_not() {
         let folder = tempfile::tempdir().unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let mut children: Vec<_> = (0..2)
-            .map(|_| std::process::Command::new("sleep").arg("60").spawn().unwrap())
-            .collect();
-        let seen: Vec<ProcessIdentity> = children
-            .iter()
-            .map(|c| ProcessIdentity::of(i32::try_from(c.id()).unwrap()).unwrap())
-            .collect();
+        let mut children: Vec<_> =
+            (0..2).map(|_| std::process::Command::new("sleep").arg("60").spawn().unwrap()).collect();
+        let seen: Vec<ProcessIdentity> =
+            children.iter().map(|c| ProcessIdentity::of(i32::try_from(c.id()).unwrap()).unwrap()).collect();
         let mut owner = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let dead = ProcessIdentity::of(i32::try_from(owner.id()).unwrap()).unwrap();
         owner.kill().unwrap();
         owner.wait().unwrap();
-        for (owner, child, file) in [
-            (dead, seen[0], "a.json"),
-            (ProcessIdentity::own().unwrap(), seen[1], "b.json"),
-        ] {
+        for (owner, child, file) in
+            [(dead, seen[0], "a.json"), (ProcessIdentity::own().unwrap(), seen[1], "b.json")]
+        {
             let page = PidRecord {
                 owner,
                 dir: dir.path().join(file),

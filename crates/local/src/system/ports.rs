@@ -18,10 +18,7 @@ const RANGE: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 48;
 
 /// This process's blocks: the locks, and the ports in them that were not given yet.
-static OWN: Mutex<ReservedPorts> = Mutex::new(ReservedPorts {
-    locks: Vec::new(),
-    left: Vec::new(),
-});
+static OWN: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), left: Vec::new() });
 
 struct ReservedPorts {
     locks: Vec<UnixDatagram>,
@@ -78,10 +75,7 @@ mod tests {
         let (one, two) = (free(60).unwrap(), free(60).unwrap());
         assert!(one.iter().all(|port| !two.contains(port)));
         // A lock belongs to its socket, so this process is as good as another one.
-        let block = RANGE
-            .step_by(usize::from(BLOCK))
-            .rfind(|first| *first <= one[0])
-            .unwrap();
+        let block = RANGE.step_by(usize::from(BLOCK)).rfind(|first| *first <= one[0]).unwrap();
         assert!(lock(block).unwrap().is_none());
     }
 }

@@ -90,11 +90,7 @@ impl Process {
         if let Some(seen) = i32::try_from(child.id()).ok().and_then(ProcessIdentity::of) {
             self.ledger.running(&self.name, seen)?;
         }
-        *state = State {
-            child: Some(child),
-            is_wanted: true,
-            ended: None,
-        };
+        *state = State { child: Some(child), is_wanted: true, ended: None };
         Ok(())
     }
 
@@ -104,13 +100,7 @@ impl Process {
         let mut command = tokio::process::Command::from(command);
         let status = command.kill_on_drop(true).status().await;
         let status = status.with_context(|| format!("starting {}", self.program.display()))?;
-        ensure!(
-            status.success(),
-            "{} {:?} ended with {status}\n{}",
-            self.name,
-            args,
-            self.tail()
-        );
+        ensure!(status.success(), "{} {:?} ended with {status}\n{}", self.name, args, self.tail());
         Ok(())
     }
 
@@ -165,11 +155,7 @@ impl Process {
     }
 
     pub(crate) fn pid(&self) -> Option<i32> {
-        self.state
-            .lock()
-            .child
-            .as_ref()
-            .and_then(|child| i32::try_from(child.id()).ok())
+        self.state.lock().child.as_ref().and_then(|child| i32::try_from(child.id()).ok())
     }
 
     pub(crate) fn exit_code(&self) -> Option<i32> {
@@ -201,9 +187,7 @@ impl Process {
 
     async fn stop_within(&self, timeout: Duration) -> Result<()> {
         self.begin_stop();
-        let left = poll::until("a process to exit", timeout, async || {
-            Ok((!self.is_running()).then_some(()))
-        });
+        let left = poll::until("a process to exit", timeout, async || Ok((!self.is_running()).then_some(())));
         if left.await.is_err() {
             tracing::warn!(process = self.name, "did not exit in time; killing it");
             self.kill9()?;
@@ -240,9 +224,7 @@ impl Process {
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         let from = lines.len().saturating_sub(LOG_LINES_SHOWN);
-        let panic = lines[..from]
-            .iter()
-            .rposition(|line| line.contains(" panicked at "));
+        let panic = lines[..from].iter().rposition(|line| line.contains(" panicked at "));
         let panic = panic.map_or(&[][..], |at| &lines[at..from.min(at + 2)]);
         let shown = [panic, &lines[from..]].concat();
         format!("{}:\n  {}", self.log.display(), shown.join("\n  "))
@@ -275,13 +257,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ledger = Arc::new(PidFile::open(&dir.path().join("fleet"), true).unwrap());
         let args = vec!["-c".into(), script.into()];
-        let process = Process::new(
-            "shell",
-            Path::new("/bin/sh"),
-            args,
-            dir.path().join("log"),
-            ledger,
-        );
+        let process = Process::new("shell", Path::new("/bin/sh"), args, dir.path().join("log"), ledger);
         (dir, process)
     }
 
@@ -302,9 +278,8 @@ mod tests {
     async fn one_that_ignores_the_farewell_leaves_anyway() {
         let (_dir, process) = shell("trap '' TERM; echo deaf; while :; do sleep 0.05; done");
         process.start().unwrap();
-        let received = poll::until("the trap", STOP_TIMEOUT, async || {
-            Ok(process.tail().contains("deaf").then_some(()))
-        });
+        let received =
+            poll::until("the trap", STOP_TIMEOUT, async || Ok(process.tail().contains("deaf").then_some(())));
         received.await.unwrap();
         process.pause();
         process.resume();
@@ -317,18 +292,11 @@ mod tests {
         let (_dir, process) =
             shell("echo main panicked at a.rs; echo why; seq 20; echo no such file >&2; exit 3");
         process.start().unwrap();
-        let dead = poll::until("its death", STOP_TIMEOUT, async || {
-            Ok(process.ensure_running().err())
-        });
+        let dead = poll::until("its death", STOP_TIMEOUT, async || Ok(process.ensure_running().err()));
         let message = dead.await.unwrap().to_string();
-        assert!(
-            message.contains("exit status: 3") && message.contains("no such file"),
-            "{message}"
-        );
+        assert!(message.contains("exit status: 3") && message.contains("no such file"), "{message}");
         assert!(message.contains("panicked at a.rs\n  why\n"), "{message}");
-        let once = process
-            .run_once(vec!["-c".into(), "echo bad token; exit 1".into()])
-            .await;
+        let once = process.run_once(vec!["-c".into(), "echo bad token; exit 1".into()]).await;
         assert!(once.unwrap_err().to_string().contains("bad token"));
     }
 }

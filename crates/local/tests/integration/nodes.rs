@@ -26,10 +26,7 @@ async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
         reeve_local::until("another leader", std::time::Duration::from_secs(60), async || {
             let level = reeve_client::v1::read_level::Level::Stale(Default::default());
             let read = Some(reeve_client::v1::ReadLevel { level: Some(level) });
-            let request = reeve_client::v1::GetClusterRequest {
-                read,
-                ..Default::default()
-            };
+            let request = reeve_client::v1::GetClusterRequest { read, ..Default::default() };
             let seen = node.api().cluster().get_cluster(request).await?.into_inner();
             Ok((seen.leader_id != 0 && seen.leader_id != second).then_some(()))
         })
@@ -40,9 +37,7 @@ async fn three_nodes_live_through_what_is_done_to_them() -> Result<()> {
 
     let paused = fleet.leader().await?;
     paused.pause();
-    fleet
-        .token(reeve_client::v1::Role::Service, "while-paused", "", &[])
-        .await?;
+    fleet.token(reeve_client::v1::Role::Service, "while-paused", "", &[]).await?;
     paused.resume();
     fleet.wait_whole().await?;
     let dir = fleet.dir().to_owned();
@@ -61,10 +56,7 @@ async fn a_fleet_with_a_folder_comes_back_from_it() -> Result<()> {
     // That one was dropped, which is as good as a power cut.
     let fleet = start().await?;
     let after = identity(&fleet).await?;
-    ensure!(
-        before == after,
-        "another cluster came back: {before:?}, {after:?}"
-    );
+    ensure!(before == after, "another cluster came back: {before:?}, {after:?}");
     fleet.shutdown().await?;
     ensure!(home.join("fleet.json").exists(), "a kept fleet lost its folder");
     Ok(())
@@ -99,19 +91,12 @@ async fn a_fleet_grows_and_shrinks_and_comes_back_as_it_was_left() -> Result<()>
     let found = fleet.leaks().found;
     // The report of all tests shall hold what programs wrote, not what was planted.
     log.set_len(honest)?;
-    ensure!(
-        found.lines().count() == 1 && found.contains("n2.log"),
-        "{found:?}"
-    );
+    ensure!(found.lines().count() == 1 && found.contains("n2.log"), "{found:?}");
     fleet.shutdown().await
 }
 
 async fn identity(fleet: &Fleet) -> Result<(String, Vec<String>)> {
-    let cluster = fleet
-        .api()
-        .cluster()
-        .get_cluster(reeve_client::v1::GetClusterRequest::default())
-        .await?
-        .into_inner();
+    let cluster =
+        fleet.api().cluster().get_cluster(reeve_client::v1::GetClusterRequest::default()).await?.into_inner();
     Ok((cluster.cluster_id, fleet.addresses()))
 }

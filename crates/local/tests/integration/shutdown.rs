@@ -86,9 +86,7 @@ fn in_order(node: &Node) -> Result<()> {
     ];
     let mut rest = log.as_str();
     for words in log_messages {
-        let at = rest
-            .find(words)
-            .with_context(|| format!("{words:?} is missing, or too early:\n{log}"))?;
+        let at = rest.find(words).with_context(|| format!("{words:?} is missing, or too early:\n{log}"))?;
         rest = &rest[at + words.len()..];
     }
     ensure!(!log.contains("did not finish in time"), "{log}");
@@ -103,10 +101,7 @@ async fn watch(node: &Node) -> Result<Streaming<v1::WatchResponse>> {
 }
 
 async fn tail(node: &Node) -> Result<Streaming<v1::TailRecordsResponse>> {
-    let request = v1::TailRecordsRequest {
-        follow: true,
-        ..Default::default()
-    };
+    let request = v1::TailRecordsRequest { follow: true, ..Default::default() };
     let mut stream = node.api().audit().tail_records(request).await?.into_inner();
     tokio::time::timeout(TIMEOUT, stream.message()).await??;
     Ok(stream)
@@ -114,21 +109,13 @@ async fn tail(node: &Node) -> Result<Streaming<v1::TailRecordsResponse>> {
 
 /// A copy of the registry, through a window so small that the node waits for whoever reads.
 async fn copy(fleet: &Fleet, node: &Node) -> Result<Streaming<v1::SaveSnapshotResponse>> {
-    let tuning = Tuning {
-        stream_window_bytes: 64,
-        ..Tuning::default()
-    };
+    let tuning = Tuning { stream_window_bytes: 64, ..Tuning::default() };
     let connector = connector(fleet.admin(), ExpectedNode::Node(node.id()))?;
     let channel = channel(node.address(), connector, &tuning)?;
     let request = Request::new(v1::SaveSnapshotRequest {});
-    let mut stream = ClusterServiceClient::new(channel)
-        .save_snapshot(request)
-        .await?
-        .into_inner();
+    let mut stream = ClusterServiceClient::new(channel).save_snapshot(request).await?.into_inner();
     let first = tokio::time::timeout(TIMEOUT, stream.message()).await??;
-    first
-        .and_then(|first| first.about)
-        .context("it does not say what comes")?;
+    first.and_then(|first| first.about).context("it does not say what comes")?;
     Ok(stream)
 }
 
@@ -149,10 +136,7 @@ async fn leader_of(fleet: &Fleet, stopping: &Node) -> Result<std::sync::Arc<Node
     let other = others.next().context("another node")?;
     let leader = get_cluster(other).await?.leader_id;
     let found = fleet.nodes().iter().find(|node| node.id() == leader);
-    found
-        .filter(|node| node.id() != stopping.id())
-        .cloned()
-        .context("there is no leader")
+    found.filter(|node| node.id() != stopping.id()).cloned().context("there is no leader")
 }
 
 async fn get_cluster(node: &Node) -> Result<v1::GetClusterResponse> {

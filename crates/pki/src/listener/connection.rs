@@ -70,10 +70,7 @@ impl ConnectionHandle {
     pub(crate) fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         self.0.connection.register(cx.waker());
         match self.0.is_cut.load(Ordering::Acquire) {
-            true => Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the server closed the connection",
-            )),
+            true => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the server closed the connection")),
             false => Ok(()),
         }
     }

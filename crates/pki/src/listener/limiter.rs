@@ -118,15 +118,10 @@ impl ConnectionLimiter {
         let bound = |setting, most| PermitLimit { setting, most };
         let connections = bound("limits.connections", bounds.connections);
         let by_address = bound("limits.connections_per_address", bounds.connections_per_address);
-        let by_principal = bound(
-            "limits.connections_per_principal",
-            bounds.connections_per_principal,
-        );
+        let by_principal = bound("limits.connections_per_principal", bounds.connections_per_principal);
         let nameless = bound("limits.connections_nameless", bounds.connections_nameless);
-        let nameless_each = bound(
-            "limits.connections_nameless_per_address",
-            bounds.connections_nameless_per_address,
-        );
+        let nameless_each =
+            bound("limits.connections_nameless_per_address", bounds.connections_nameless_per_address);
         let rejecting = bound("connections being rejected", REJECTING_MAX);
         let rejecting_each = bound("connections being rejected", REJECTING_PER_ADDRESS);
         let reserved = bound("connections of agents and nodes", RESERVED_MAX);
@@ -149,10 +144,7 @@ impl ConnectionLimiter {
     /// A place for a connection from here; none when it cannot even be told that there is no place.
     pub(crate) fn admit(&self, address: IpAddr) -> Option<ConnectionPermits> {
         match self.0.by_address.take(network(address)) {
-            Ok(seat) => Some(ConnectionPermits {
-                _seats: HeldPermit::Shaking(seat),
-                excess: None,
-            }),
+            Ok(seat) => Some(ConnectionPermits { _seats: HeldPermit::Shaking(seat), excess: None }),
             Err(full) => self.tell(full, address),
         }
     }
@@ -235,10 +227,7 @@ struct QueueState {
 
 impl PreHandshakeQueue {
     fn new(most: usize) -> PreHandshakeQueue {
-        PreHandshakeQueue {
-            most,
-            waiting: Mutex::default(),
-        }
+        PreHandshakeQueue { most, waiting: Mutex::default() }
     }
 
     /// Waits for the first word, unless so many others come meanwhile that it has to leave.
@@ -320,10 +309,7 @@ mod tests {
         let [one, neighbour, other] =
             ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| text.parse().unwrap());
         let _held = limiter.admit(one);
-        assert_eq!(
-            setting(limiter.admit(neighbour)),
-            Some("limits.connections_per_address")
-        );
+        assert_eq!(setting(limiter.admit(neighbour)), Some("limits.connections_per_address"));
         assert_eq!(setting(limiter.admit(other)), None);
     }
 
@@ -337,21 +323,11 @@ mod tests {
             limiter.recognise(limiter.admit(address)?, address, Some(&id))
         };
         let _full = come(flooder, "spiffe://clinic/svc/web");
-        assert_eq!(
-            setting(come(other, "spiffe://clinic/svc/web")),
-            Some("limits.connections")
-        );
-        assert_eq!(
-            setting(come(other, "spiffe://clinic/person/ann")),
-            Some("limits.connections")
-        );
+        assert_eq!(setting(come(other, "spiffe://clinic/svc/web")), Some("limits.connections"));
+        assert_eq!(setting(come(other, "spiffe://clinic/person/ann")), Some("limits.connections"));
         let hands = (0..RESERVED_EACH).map(|_| come(other, "spiffe://clinic/agent/vn-1"));
         let hands: Vec<_> = hands.collect();
-        assert!(
-            hands
-                .iter()
-                .all(|held| held.as_ref().is_some_and(|held| held.excess.is_none()))
-        );
+        assert!(hands.iter().all(|held| held.as_ref().is_some_and(|held| held.excess.is_none())));
         assert_eq!(
             setting(come(other, "spiffe://clinic/agent/vn-1")),
             Some("limits.connections"),
@@ -376,10 +352,7 @@ mod tests {
         let come = |address| limiter.recognise(limiter.admit(address)?, address, None);
         let [first, second, third] = addresses;
         let _first = come(first);
-        assert_eq!(
-            setting(come(first)),
-            Some("limits.connections_nameless_per_address")
-        );
+        assert_eq!(setting(come(first)), Some("limits.connections_nameless_per_address"));
         let held = come(second);
         assert_eq!(held.as_ref().map(|held| held.excess), Some(None));
         assert_eq!(setting(come(third)), Some("limits.connections_nameless"));
@@ -397,9 +370,9 @@ mod tests {
         }
         // One that waits for an answer in the middle goes on when it comes.
         let (answer, answered) = oneshot::channel();
-        let mut honest = Box::pin(limiter.shake(address, hello(), |()| async move {
-            answered.await.map_err(io::Error::other)
-        }));
+        let mut honest = Box::pin(
+            limiter.shake(address, hello(), |()| async move { answered.await.map_err(io::Error::other) }),
+        );
         assert!(futures::poll!(honest.as_mut()).is_pending());
         answer.send(7).unwrap();
         let shaken = tokio::time::timeout(Duration::from_secs(1), honest).await;
@@ -409,26 +382,15 @@ mod tests {
     #[tokio::test]
     async fn who_is_silent_makes_room_for_the_next_and_who_spoke_stays() {
         let silent = PreHandshakeQueue::new(2);
-        let mut waiting: Vec<_> = (0..3)
-            .map(|_| Box::pin(silent.until(std::future::pending::<io::Result<()>>())))
-            .collect();
+        let mut waiting: Vec<_> =
+            (0..3).map(|_| Box::pin(silent.until(std::future::pending::<io::Result<()>>()))).collect();
         for slot in &mut waiting {
             assert!(futures::poll!(slot.as_mut()).is_pending());
         }
-        assert!(
-            futures::poll!(waiting[0].as_mut()).is_ready(),
-            "the oldest leaves"
-        );
+        assert!(futures::poll!(waiting[0].as_mut()).is_ready(), "the oldest leaves");
         assert!(futures::poll!(waiting[1].as_mut()).is_pending());
-        assert_eq!(
-            silent.until(async { Ok(7) }).await.unwrap(),
-            7,
-            "who speaks at once is heard"
-        );
-        assert!(
-            futures::poll!(waiting[1].as_mut()).is_ready(),
-            "and was one of two meanwhile"
-        );
+        assert_eq!(silent.until(async { Ok(7) }).await.unwrap(), 7, "who speaks at once is heard");
+        assert!(futures::poll!(waiting[1].as_mut()).is_ready(), "and was one of two meanwhile");
         assert!(futures::poll!(waiting[2].as_mut()).is_pending());
         drop(waiting);
         assert!(silent.waiting.lock().all.is_empty());

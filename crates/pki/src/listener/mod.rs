@@ -78,10 +78,7 @@ pub fn server_config(
     credentials: &Credentials,
     auth: ClientAuth,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let verifier = ClientVerifier {
-        credentials: credentials.clone(),
-        auth,
-    };
+    let verifier = ClientVerifier { credentials: credentials.clone(), auth };
     let resolver = OwnCertificate(credentials.clone());
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
@@ -103,13 +100,7 @@ pub fn incoming(
     bounds: ConnectionLimits,
 ) -> impl Stream<Item = io::Result<TlsConn>> + Send + use<> {
     let (ready, connections) = mpsc::channel(READY_CONNECTIONS_MAX);
-    tokio::spawn(accept_loop(
-        listener,
-        config,
-        credentials.clone(),
-        ConnectionLimiter::new(bounds),
-        ready,
-    ));
+    tokio::spawn(accept_loop(listener, config, credentials.clone(), ConnectionLimiter::new(bounds), ready));
     ReceiverStream::new(connections)
 }
 
@@ -160,18 +151,12 @@ async fn handshake(
 ) -> io::Result<TlsConn> {
     tcp.set_nodelay(true)?;
     let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp);
-    let stream = limiter
-        .shake(addr.ip(), hello, |hello| hello.into_stream(tls))
-        .await?;
+    let stream = limiter.shake(addr.ip(), hello, |hello| hello.into_stream(tls)).await?;
     let leaf = match stream.get_ref().1.peer_certificates() {
         Some([leaf, ..]) => Some(Certificate::read(leaf).map_err(io::Error::other)?),
         _ => None,
     };
-    let spiffe = leaf
-        .as_ref()
-        .map(Certificate::spiffe)
-        .transpose()
-        .map_err(io::Error::other)?;
+    let spiffe = leaf.as_ref().map(Certificate::spiffe).transpose().map_err(io::Error::other)?;
     let held = limiter.recognise(held, addr.ip(), spiffe.as_ref());
     let held = held.ok_or_else(|| io::Error::other("the connection limit is reached"))?;
     let peer = Peer {
@@ -183,14 +168,7 @@ async fn handshake(
         line: ConnectionHandle::default(),
     };
     let until = peer.excess.map(|_| Box::pin(tokio::time::sleep(REJECTING_FOR)));
-    Ok(TlsConn {
-        stream,
-        peer,
-        serial: leaf.map(|l| l.serial),
-        credentials,
-        until,
-        _held: held,
-    })
+    Ok(TlsConn { stream, peer, serial: leaf.map(|l| l.serial), credentials, until, _held: held })
 }
 
 /// One connection after its handshake.
@@ -211,10 +189,9 @@ impl TlsConn {
 
     fn still_welcome(&self) -> io::Result<()> {
         match &self.serial {
-            Some(serial) if self.credentials.is_revoked(serial) => Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the caller's certificate was revoked",
-            )),
+            Some(serial) if self.credentials.is_revoked(serial) => {
+                Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the caller's certificate was revoked"))
+            }
             _ => Ok(()),
         }
     }
@@ -222,10 +199,7 @@ impl TlsConn {
     fn check_rejection_deadline(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let until = self.until.as_mut();
         match until.is_some_and(|until| until.as_mut().poll(cx).is_ready()) {
-            true => Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the connection limit is reached",
-            )),
+            true => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection limit is reached")),
             false => Ok(()),
         }
     }

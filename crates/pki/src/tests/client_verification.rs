@@ -6,9 +6,7 @@ async fn knock(auth: ClientAuth, bring: impl Fn(&Cluster) -> Option<Leaf>) -> Re
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), auth).await;
     let leaf = bring(&cluster);
-    call(addr, cluster.bare_client(leaf.as_ref()))
-        .await
-        .map_err(|e| e.to_string())
+    call(addr, cluster.bare_client(leaf.as_ref())).await.map_err(|e| e.to_string())
 }
 
 #[tokio::test]
@@ -22,10 +20,7 @@ async fn callers_are_known_by_their_one_identity() {
 #[tokio::test]
 async fn no_certificate_passes_only_where_joiners_knock() {
     assert!(knock(ClientAuth::Required, |_| None).await.is_err());
-    assert_eq!(
-        knock(ClientAuth::Optional, |_| None).await,
-        Ok("nobody".to_owned())
-    );
+    assert_eq!(knock(ClientAuth::Optional, |_| None).await, Ok("nobody".to_owned()));
 }
 
 #[tokio::test]
@@ -44,10 +39,7 @@ async fn plain_text_is_hung_up_on() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Optional).await;
     let mut plain = TcpStream::connect(addr).await.unwrap();
-    plain
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        .await
-        .unwrap();
+    plain.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let mut outcome = Vec::new();
     plain.read_to_end(&mut outcome).await.ok();
     assert!(!outcome.windows(8).any(|w| w == b"hospital"), "{outcome:?}");
@@ -76,44 +68,21 @@ async fn time_is_kept() {
 async fn forged_shapes_are_refused() {
     let ours = "spiffe://hospital/svc/ehr";
     let cases: [(&str, &[&str], &[Eku]); 8] = [
-        (
-            "two names",
-            &[ours, "spiffe://hospital/person/linh"],
-            &[Eku::ClientAuth],
-        ),
+        ("two names", &[ours, "spiffe://hospital/person/linh"], &[Eku::ClientAuth]),
         ("one name twice", &[ours, ours], &[Eku::ClientAuth]),
-        (
-            "a second, foreign name",
-            &[ours, "https://example.org"],
-            &[Eku::ClientAuth],
-        ),
+        ("a second, foreign name", &[ours, "https://example.org"], &[Eku::ClientAuth]),
         ("no name", &[], &[Eku::ClientAuth]),
         ("servers only", &[ours], &[Eku::ServerAuth]),
         ("no usage", &[ours], &[]),
-        (
-            "another cluster",
-            &["spiffe://clinic/svc/ehr"],
-            &[Eku::ClientAuth],
-        ),
-        (
-            "no grammar",
-            &["spiffe://hospital/svc/ehr/root"],
-            &[Eku::ClientAuth],
-        ),
+        ("another cluster", &["spiffe://clinic/svc/ehr"], &[Eku::ClientAuth]),
+        ("no grammar", &["spiffe://hospital/svc/ehr/root"], &[Eku::ClientAuth]),
     ];
     for (what, uris, uses) in cases {
         let outcome = knock(ClientAuth::Required, |c| Some(c.forged(uris, uses))).await;
         assert!(outcome.is_err(), "{what} passed as {outcome:?}");
     }
-    let honest = knock(ClientAuth::Required, |c| {
-        Some(c.forged(&[ours], &[Eku::ClientAuth]))
-    })
-    .await;
-    assert_eq!(
-        honest,
-        Ok(ours.to_owned()),
-        "the forge itself must work, or the cases prove nothing"
-    );
+    let honest = knock(ClientAuth::Required, |c| Some(c.forged(&[ours], &[Eku::ClientAuth]))).await;
+    assert_eq!(honest, Ok(ours.to_owned()), "the forge itself must work, or the cases prove nothing");
 }
 
 #[tokio::test]
@@ -127,23 +96,15 @@ async fn a_leaf_cannot_sign_another() {
         params.subject_alt_names = vec![SanType::URI("spiffe://hospital/person/linh".try_into().unwrap())];
         params.extended_key_usages = vec![Eku::ClientAuth];
         let cert = params.signed_by(&key, &signer.unwrap()).unwrap();
-        Some(Leaf {
-            chain: format!("{}{}", cert.pem(), middle.chain),
-            key: key.serialize_pem(),
-        })
+        Some(Leaf { chain: format!("{}{}", cert.pem(), middle.chain), key: key.serialize_pem() })
     });
     assert!(error.await.is_err());
 }
 
 #[tokio::test]
 async fn postgres_certificates_are_no_identity() {
-    let usage = Usage::Postgres {
-        hosts: vec!["db.example.org".into()],
-    };
-    let outcome = knock(ClientAuth::Required, |c| {
-        Some(c.leaf_at("agent/vn-1", &usage, HOUR, now()))
-    })
-    .await;
+    let usage = Usage::Postgres { hosts: vec!["db.example.org".into()] };
+    let outcome = knock(ClientAuth::Required, |c| Some(c.leaf_at("agent/vn-1", &usage, HOUR, now()))).await;
     assert!(outcome.is_err(), "{outcome:?}");
 }
 
@@ -162,15 +123,9 @@ async fn a_revoked_caller_is_refused_and_its_open_connection_ends() {
 
     credentials.set_revoked([serial(&bad)].into());
     open.write_all(b"b").await.ok();
-    assert!(
-        open.read_u8().await.is_err(),
-        "an open connection outlived its revocation"
-    );
+    assert!(open.read_u8().await.is_err(), "an open connection outlived its revocation");
     // Refused in the handshake already, and not only at the first byte.
-    let error = call(addr, cluster.bare_client(Some(&bad)))
-        .await
-        .unwrap_err()
-        .to_string();
+    let error = call(addr, cluster.bare_client(Some(&bad))).await.unwrap_err().to_string();
     assert!(error.contains("Revoked"), "{error}");
     let other = call(addr, cluster.bare_client(Some(&good))).await.unwrap();
     assert_eq!(other, "spiffe://hospital/svc/lab");
@@ -183,9 +138,7 @@ async fn no_session_is_ever_resumed() {
     let leaf = cluster.client("svc/ehr");
     for versions in [&[&rustls::version::TLS12], &[&rustls::version::TLS13]] {
         let mut roots = RootCertStore::empty();
-        roots
-            .add(CertificateDer::from_pem_slice(cluster.root.cert_pem.as_bytes()).unwrap())
-            .unwrap();
+        roots.add(CertificateDer::from_pem_slice(cluster.root.cert_pem.as_bytes()).unwrap()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(leaf.key.as_bytes()).unwrap();
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
@@ -198,10 +151,7 @@ async fn no_session_is_ever_resumed() {
             let tcp = TcpStream::connect(addr).await.unwrap();
             let mut stream = tls.connect("127.0.0.1".try_into().unwrap(), tcp).await.unwrap();
             line(&mut stream).await.unwrap();
-            assert_eq!(
-                stream.get_ref().1.handshake_kind(),
-                Some(rustls::HandshakeKind::Full)
-            );
+            assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
         }
     }
 }
@@ -221,24 +171,15 @@ async fn a_renewed_certificate_serves_the_next_handshake() {
     let credentials = cluster.credentials(&cluster.node(1));
     let addr = serve(&credentials, ClientAuth::Required).await;
     let renewed = cluster.node(1);
-    credentials
-        .replace_pem(&renewed.chain, &renewed.key, &cluster.root.cert_pem)
-        .unwrap();
-    let caller = connector(
-        &cluster.credentials(&cluster.client("svc/ehr")),
-        ExpectedNode::Node(1),
-    )
-    .unwrap();
+    credentials.replace_pem(&renewed.chain, &renewed.key, &cluster.root.cert_pem).unwrap();
+    let caller = connector(&cluster.credentials(&cluster.client("svc/ehr")), ExpectedNode::Node(1)).unwrap();
     let stream = caller.dial("127.0.0.1", addr.port()).await.unwrap();
     let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
     assert_eq!(Certificate::read(&shown).unwrap().serial, serial(&renewed));
 
     let other = cluster.node(2);
     let swapped = credentials.replace_pem(&other.chain, &other.key, &cluster.root.cert_pem);
-    assert!(
-        matches!(swapped, Err(credentials::Error::Identity { .. })),
-        "{swapped:?}"
-    );
+    assert!(matches!(swapped, Err(credentials::Error::Identity { .. })), "{swapped:?}");
     let mixed = credentials.replace_pem(&renewed.chain, &other.key, &cluster.root.cert_pem);
     assert!(matches!(mixed, Err(credentials::Error::Tls(_))), "{mixed:?}");
 }

@@ -60,14 +60,8 @@ impl Cluster {
     fn leaf_at(&self, who: &str, usage: &Usage, ttl: Duration, at: SystemTime) -> Leaf {
         let request = KeyRequest::generate().unwrap();
         let who = id(&format!("spiffe://{}/{who}", self.name));
-        let issued = self
-            .issuer()
-            .issue(&request.csr_pem, &who, usage, ttl, at)
-            .unwrap();
-        Leaf {
-            chain: issued.chain_pem,
-            key: request.key_pem.to_string(),
-        }
+        let issued = self.issuer().issue(&request.csr_pem, &who, usage, ttl, at).unwrap();
+        Leaf { chain: issued.chain_pem, key: request.key_pem.to_string() }
     }
 
     fn client(&self, who: &str) -> Leaf {
@@ -75,9 +69,7 @@ impl Cluster {
     }
 
     fn node(&self, number: u64) -> Leaf {
-        let usage = Usage::Node {
-            hosts: vec!["127.0.0.1".into(), "localhost".into()],
-        };
+        let usage = Usage::Node { hosts: vec!["127.0.0.1".into(), "localhost".into()] };
         self.leaf_at(&format!("node/{number}"), &usage, HOUR, now())
     }
 
@@ -92,10 +84,7 @@ impl Cluster {
         params.extended_key_usages = uses.to_vec();
         let cert = params.signed_by(&key, &signer).unwrap();
         let chain = format!("{}{}{}", cert.pem(), self.issuing.cert_pem, self.root.cert_pem);
-        Leaf {
-            chain,
-            key: key.serialize_pem(),
-        }
+        Leaf { chain, key: key.serialize_pem() }
     }
 
     fn credentials(&self, leaf: &Leaf) -> Credentials {
@@ -105,9 +94,7 @@ impl Cluster {
     /// An attacker's client: it sends whatever it has, and checks only that it reached this cluster.
     fn bare_client(&self, leaf: Option<&Leaf>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
-        roots
-            .add(CertificateDer::from_pem_slice(self.root.cert_pem.as_bytes()).unwrap())
-            .unwrap();
+        roots.add(CertificateDer::from_pem_slice(self.root.cert_pem.as_bytes()).unwrap()).unwrap();
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -121,9 +108,7 @@ impl Cluster {
 }
 
 fn chain(leaf: &Leaf) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(leaf.chain.as_bytes())
-        .map(Result::unwrap)
-        .collect()
+    CertificateDer::pem_slice_iter(leaf.chain.as_bytes()).map(Result::unwrap).collect()
 }
 
 fn serial(leaf: &Leaf) -> Vec<u8> {
@@ -135,20 +120,11 @@ async fn serve(credentials: &Credentials, auth: ClientAuth) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let config = server_config(credentials, auth).unwrap();
-    let mut connections = Box::pin(incoming(
-        listener,
-        config,
-        credentials,
-        ConnectionLimits::default(),
-    ));
+    let mut connections = Box::pin(incoming(listener, config, credentials, ConnectionLimits::default()));
     tokio::spawn(async move {
         while let Some(Ok(mut connection)) = connections.next().await {
             tokio::spawn(async move {
-                let who = connection
-                    .peer()
-                    .spiffe
-                    .as_ref()
-                    .map_or("nobody".into(), ToString::to_string);
+                let who = connection.peer().spiffe.as_ref().map_or("nobody".into(), ToString::to_string);
                 connection.write_all(format!("{who}\n").as_bytes()).await.ok();
                 let mut byte = [0];
                 while connection.read_exact(&mut byte).await.is_ok() {
@@ -166,9 +142,7 @@ async fn serve(credentials: &Credentials, auth: ClientAuth) -> SocketAddr {
 async fn call(addr: SocketAddr, config: ClientConfig) -> std::io::Result<String> {
     let tcp = TcpStream::connect(addr).await?;
     let name = "127.0.0.1".try_into().unwrap();
-    let mut tls = tokio_rustls::TlsConnector::from(Arc::new(config))
-        .connect(name, tcp)
-        .await?;
+    let mut tls = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
     line(&mut tls).await
 }
 

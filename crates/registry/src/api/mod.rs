@@ -81,16 +81,12 @@ pub enum Error {
 
 /// Describes the services of port 7400. The descriptors also hold the peer service, which is not served here.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
-    let public = reeve_proto::Rpc::ALL
-        .iter()
-        .filter_map(|rpc| rpc.path().split('/').nth(1));
+    let public = reeve_proto::Rpc::ALL.iter().filter_map(|rpc| rpc.path().split('/').nth(1));
     let services: std::collections::BTreeSet<&str> = public.chain(["grpc.health.v1.Health"]).collect();
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(reeve_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    services
-        .into_iter()
-        .fold(builder, |builder, name| builder.with_service_name(name))
+    services.into_iter().fold(builder, |builder, name| builder.with_service_name(name))
 }
 
 /// All services of port 7400, for a server whose connections carry the peer's identity.
@@ -119,22 +115,13 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         .add_service(
             ResolverServiceServer::from_arc(resolver.clone()).max_decoding_message_size(request_bytes),
         )
-        .add_service(serve!(
-            TenantServiceServer,
-            services::tenant::TenantHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            DatabaseServiceServer,
-            services::database::DatabaseHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(TenantServiceServer, services::tenant::TenantHandler { ctx: context_of() }))
+        .add_service(serve!(DatabaseServiceServer, services::database::DatabaseHandler { ctx: context_of() }))
         .add_service(serve!(
             CheckpointServiceServer,
             services::checkpoint::CheckpointHandler { ctx: context_of() }
         ))
-        .add_service(serve!(
-            CaServiceServer,
-            services::ca::CaHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(CaServiceServer, services::ca::CaHandler { ctx: context_of() }))
         .add_service(serve!(
             ComplianceServiceServer,
             services::compliance::ComplianceHandler { ctx: context_of() }
@@ -143,34 +130,16 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             EncryptionServiceServer,
             services::encryption::EncryptionHandler { ctx: context_of() }
         ))
-        .add_service(serve!(
-            WebhookServiceServer,
-            services::webhook::WebhookHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            GroupServiceServer,
-            services::group::GroupHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(WebhookServiceServer, services::webhook::WebhookHandler { ctx: context_of() }))
+        .add_service(serve!(GroupServiceServer, services::group::GroupHandler { ctx: context_of() }))
         .add_service(serve!(
             OperationServiceServer,
             services::operation::OperationHandler { ctx: context_of() }
         ))
-        .add_service(serve!(
-            ClusterServiceServer,
-            services::cluster::ClusterHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            AccessServiceServer,
-            services::access::AccessHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            IdentityServiceServer,
-            services::identity::IdentityHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            AlertServiceServer,
-            services::alert::AlertHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(ClusterServiceServer, services::cluster::ClusterHandler { ctx: context_of() }))
+        .add_service(serve!(AccessServiceServer, services::access::AccessHandler { ctx: context_of() }))
+        .add_service(serve!(IdentityServiceServer, services::identity::IdentityHandler { ctx: context_of() }))
+        .add_service(serve!(AlertServiceServer, services::alert::AlertHandler { ctx: context_of() }))
         .add_service(serve!(
             PolicyServiceServer,
             services::access_policy::PolicyHandler { ctx: context_of() }
@@ -181,23 +150,11 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
         ))
         .add_service(serve!(
             ErasureServiceServer,
-            services::erasure::ErasureHandler {
-                ctx: context_of(),
-                backups_kept_ms: options.backups_kept_ms,
-            }
+            services::erasure::ErasureHandler { ctx: context_of(), backups_kept_ms: options.backups_kept_ms }
         ))
-        .add_service(serve!(
-            LoginServiceServer,
-            services::login::LoginHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            BackupServiceServer,
-            services::backup::BackupHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            KeyServiceServer,
-            services::key::KeyHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(LoginServiceServer, services::login::LoginHandler { ctx: context_of() }))
+        .add_service(serve!(BackupServiceServer, services::backup::BackupHandler { ctx: context_of() }))
+        .add_service(serve!(KeyServiceServer, services::key::KeyHandler { ctx: context_of() }))
         .add_service(serve!(
             MaintenanceServiceServer,
             services::maintenance::MaintenanceHandler { ctx: context_of() }
@@ -206,10 +163,7 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             IntegrityServiceServer,
             services::integrity::IntegrityHandler { ctx: context_of() }
         ))
-        .add_service(serve!(
-            UsageServiceServer,
-            services::usage::UsageHandler { ctx: context_of() }
-        ))
+        .add_service(serve!(UsageServiceServer, services::usage::UsageHandler { ctx: context_of() }))
         // Masking rules and a push may be larger than other requests; `concurrency` applies each call's own limit.
         .add_service(
             CdcServiceServer::new(services::cdc::CdcHandler { ctx: context_of() })
@@ -223,14 +177,8 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             SchemaServiceServer::new(services::schema::SchemaHandler { ctx: context_of() })
                 .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),
         )
-        .add_service(serve!(
-            AuditServiceServer,
-            services::audit::AuditHandler { ctx: context_of() }
-        ))
-        .add_service(serve!(
-            AgentServiceServer,
-            services::agent::AgentHandler { ctx: context_of() }
-        ));
+        .add_service(serve!(AuditServiceServer, services::audit::AuditHandler { ctx: context_of() }))
+        .add_service(serve!(AgentServiceServer, services::agent::AgentHandler { ctx: context_of() }));
     let router = services::resolver::route(routes.into_axum_router(), ctx.clone(), request_bytes);
     let mut router = unary::route(router, resolver, request_bytes);
     if options.empty {

@@ -61,20 +61,12 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
 /// very tenant that exists already.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
-    if !is_taken
-        || !state
-            .find_tenant(slug)
-            .is_ok_and(|tenant| tenant.slug.as_str() == slug)
-    {
+    if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
         return refused;
     }
     let message = format!("tenant {slug} already exists; change it, or choose another slug");
     let claim = format!("slug {slug}");
-    error::status(
-        Reason::ClaimTaken,
-        message,
-        &[("claim", &claim), ("field", "slug")],
-    )
+    error::status(Reason::ClaimTaken, message, &[("claim", &claim), ("field", "slug")])
 }
 
 /// The field of a call that a refusal is about.
@@ -191,9 +183,5 @@ fn not_offered(status: &Status) -> Status {
 /// The error for a response type that does not match its command, which is a bug.
 pub(super) fn odd_answer(what: &'static str) -> Status {
     tracing::error!(what, "the state machine returned an unexpected response type");
-    error::status(
-        Reason::Internal,
-        format!("unexpected response for {what}; see this node's log"),
-        &[],
-    )
+    error::status(Reason::Internal, format!("unexpected response for {what}; see this node's log"), &[])
 }

@@ -31,12 +31,8 @@ async fn fill_once(node: &NodeContext) -> bool {
         return false;
     };
     let me = node.node_id.0;
-    let peers = node
-        .consensus
-        .status()
-        .nodes
-        .into_iter()
-        .filter(|n| n.id != me && n.role != NodeRole::Joining);
+    let peers =
+        node.consensus.status().nodes.into_iter().filter(|n| n.id != me && n.role != NodeRole::Joining);
     for peer in peers {
         let changes = match fetch_changes(&node.consensus, peer.id, from).await {
             Ok(changes) if !changes.is_empty() => changes,
@@ -53,10 +49,7 @@ async fn fill_once(node: &NodeContext) -> bool {
                 return false;
             }
         }
-        info!(
-            peer = peer.id,
-            count, "fetched the changes that the archive was missing"
-        );
+        info!(peer = peer.id, count, "fetched the changes that the archive was missing");
         return true;
     }
     false

@@ -59,12 +59,7 @@ mod tests {
     #[test]
     fn a_write_is_due_by_its_age_or_by_how_many_wait() {
         let (at, mut backlog) = (Instant::now(), Backlog::default());
-        let owed = |records| PendingWrite {
-            at,
-            records,
-            shards: Vec::new(),
-            known: Coverage::default(),
-        };
+        let owed = |records| PendingWrite { at, records, shards: Vec::new(), known: Coverage::default() };
         assert!(!backlog.is_due(at + GATHERING));
         backlog.push(owed(1));
         backlog.push(owed(RECORDS_MAX - 1));

@@ -29,11 +29,7 @@ pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<
             _ => {
                 let mut bytes = Vec::with_capacity(BYTES_MAX);
                 bytes.extend(&encoded);
-                blocks.push(Block {
-                    first: revision,
-                    last: revision,
-                    bytes,
-                });
+                blocks.push(Block { first: revision, last: revision, bytes });
             }
         }
     }
@@ -43,9 +39,7 @@ pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<
 /// The changes of a block that begins at this revision; nothing when it is not what it should be.
 pub(super) fn unpack(first: u64, bytes: &[u8]) -> Option<Vec<Change>> {
     let changes = codec::decode_all(bytes).ok()?;
-    let in_order = (first..)
-        .zip(&changes)
-        .all(|(revision, change)| change.revision.0 == revision);
+    let in_order = (first..).zip(&changes).all(|(revision, change)| change.revision.0 == revision);
     (in_order && !changes.is_empty()).then_some(changes)
 }
 
@@ -76,11 +70,7 @@ mod tests {
         assert_eq!(unpack(1, &[]), None);
 
         let large: Vec<Change> = (1..=3).map(|revision| change(revision, 1_000)).collect();
-        let sizes: Vec<usize> = pack(&large)
-            .unwrap()
-            .iter()
-            .map(|block| block.bytes.len())
-            .collect();
+        let sizes: Vec<usize> = pack(&large).unwrap().iter().map(|block| block.bytes.len()).collect();
         assert_eq!(sizes.len(), 3, "{sizes:?}");
     }
 }

@@ -31,10 +31,7 @@ impl Extent {
     /// None of a block itself: no change is as short as an extent.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
         let (offset, len) = bytes.split_first_chunk()?;
-        Some(Extent {
-            offset: u64::from_be_bytes(*offset),
-            len: u32::from_be_bytes(len.try_into().ok()?),
-        })
+        Some(Extent { offset: u64::from_be_bytes(*offset), len: u32::from_be_bytes(len.try_into().ok()?) })
     }
 }
 
@@ -139,10 +136,7 @@ mod tests {
 
     #[test]
     fn an_extent_is_twelve_bytes_and_nothing_else_is_one() {
-        let (extent, bytes) = (
-            Extent { offset: 258, len: 7 },
-            [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 7],
-        );
+        let (extent, bytes) = (Extent { offset: 258, len: 7 }, [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 7]);
         assert_eq!(extent.to_bytes(), bytes);
         assert_eq!(Extent::from_bytes(&bytes), Some(extent));
         assert_eq!(Extent::from_bytes(&[0; 11]), None);
@@ -160,11 +154,7 @@ mod tests {
         assert_eq!(file.append(&[vec![2]]).unwrap(), [Extent { offset: 0, len: 1 }]);
 
         // To read or write where nothing is mapped is answered with EIO.
-        let failing = File::options()
-            .read(true)
-            .write(true)
-            .open("/proc/self/mem")
-            .unwrap();
+        let failing = File::options().read(true).write(true).open("/proc/self/mem").unwrap();
         let real = std::mem::replace(&mut file.file, failing);
         assert!(files::has_failed(&file.append(&[vec![3]]).unwrap_err()));
         assert_eq!(file.read(Extent { offset: 0, len: 1 }).unwrap(), None);

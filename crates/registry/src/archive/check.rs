@@ -40,8 +40,7 @@ impl CheckOutcome {
     }
 
     fn lost(&mut self, from: u64, to: u64, why: &str, offset: Option<u64>) {
-        self.damages
-            .push((offset, format!("revisions {from} to {to}: {why}")));
+        self.damages.push((offset, format!("revisions {from} to {to}: {why}")));
         self.missing.push((from, to));
         self.reading.chains.clear();
         self.reading.next = to + 1;
@@ -51,10 +50,7 @@ impl CheckOutcome {
 impl Store {
     /// Reads a few blocks on.
     pub(super) fn check(&self, reading: CheckCursor) -> Result<CheckOutcome, ArchiveError> {
-        let mut found = CheckOutcome {
-            reading,
-            ..CheckOutcome::default()
-        };
+        let mut found = CheckOutcome { reading, ..CheckOutcome::default() };
         for _ in 0..BLOCKS_AT_ONCE {
             let at = self.real(found.reading.next.max(1));
             found.reading.next = at;
@@ -75,12 +71,7 @@ impl Store {
     fn check_block(&self, at: u64, found: &mut CheckOutcome) -> Result<(), ArchiveError> {
         let read = match self.block(at) {
             Err(ArchiveError::Damaged { what, offset }) => {
-                found.lost(
-                    at,
-                    self.end_of_hole(at)?,
-                    &format!("{what} cannot be decrypted"),
-                    offset,
-                );
+                found.lost(at, self.end_of_hole(at)?, &format!("{what} cannot be decrypted"), offset);
                 return Ok(());
             }
             read => read?,
@@ -100,9 +91,7 @@ impl Store {
         for inside in self.keys_within(first + 1, last)? {
             // It was removed when this one was written, and would be found before it.
             let location = hex::encode(&inside);
-            found.tell(format!(
-                "deleted block {location} has reappeared inside block {first}"
-            ));
+            found.tell(format!("deleted block {location} has reappeared inside block {first}"));
             self.forget_block(&inside)?;
         }
         for change in changes.into_iter().skip((at - first) as usize) {

@@ -37,12 +37,7 @@ fn first() -> u32 {
 
 impl Default for Coverage {
     fn default() -> Coverage {
-        Coverage {
-            layout: SINGLES,
-            last: 0,
-            gaps: Gaps::default(),
-            leaps: Gaps::default(),
-        }
+        Coverage { layout: SINGLES, last: 0, gaps: Gaps::default(), leaps: Gaps::default() }
     }
 }
 

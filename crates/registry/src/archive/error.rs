@@ -111,10 +111,8 @@ impl ArchiveError {
     /// Whether the disk failed under it. sled takes nothing more after that until it is opened again, and of what a flush
     /// that failed left behind nobody knows.
     pub fn is_for_good(&self) -> bool {
-        matches!(
-            self,
-            ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_))
-        ) || files::has_failed(self)
+        matches!(self, ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_)))
+            || files::has_failed(self)
     }
 
     /// Of the kind that ends a node for good.
@@ -124,10 +122,7 @@ impl ArchiveError {
     }
 
     pub(crate) fn damaged(what: impl Into<String>) -> ArchiveError {
-        ArchiveError::Damaged {
-            what: what.into(),
-            offset: None,
-        }
+        ArchiveError::Damaged { what: what.into(), offset: None }
     }
 }
 

@@ -56,12 +56,8 @@ impl Gaps {
 
     /// A range is not missing after all.
     pub(super) fn remove(&mut self, from: u64, to: u64) {
-        let touched: Vec<(u64, u64)> = self
-            .0
-            .range(..=to)
-            .filter(|(_, end)| **end >= from)
-            .map(|(begin, end)| (*begin, *end))
-            .collect();
+        let touched: Vec<(u64, u64)> =
+            self.0.range(..=to).filter(|(_, end)| **end >= from).map(|(begin, end)| (*begin, *end)).collect();
         for (begin, end) in touched {
             self.0.remove(&begin);
             if begin < from {

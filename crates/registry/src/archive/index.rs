@@ -40,8 +40,7 @@ impl AuditIndex {
 
     /// Writes an entry that every program can read.
     pub(super) fn write_single(&self, shard: &str, sequence: u64, revision: u64) -> Result<(), ArchiveError> {
-        self.singles
-            .insert(key(shard, sequence), &revision.to_be_bytes())?;
+        self.singles.insert(key(shard, sequence), &revision.to_be_bytes())?;
         Ok(())
     }
 
@@ -52,10 +51,7 @@ impl AuditIndex {
             others.insert(sequence, revision);
             return false;
         }
-        noted.insert(
-            shard.to_owned(),
-            RevisionsBySequence::from([(sequence, revision)]),
-        );
+        noted.insert(shard.to_owned(), RevisionsBySequence::from([(sequence, revision)]));
         true
     }
 
@@ -114,12 +110,7 @@ impl AuditIndex {
     /// The earliest revision that is in no page yet.
     #[cfg(test)]
     pub(super) fn first_noted(&self) -> Option<u64> {
-        self.noted
-            .lock()
-            .values()
-            .flat_map(RevisionsBySequence::values)
-            .min()
-            .copied()
+        self.noted.lock().values().flat_map(RevisionsBySequence::values).min().copied()
     }
 
     /// How many single entries and pages sled has.
@@ -158,10 +149,7 @@ mod tests {
         let mut page = Vec::new();
         set(&mut page, PAGE + 2, 0x0102);
         set(&mut page, PAGE, 7);
-        assert_eq!(
-            hex::encode(&page),
-            "000000000000000700000000000000000000000000000102"
-        );
+        assert_eq!(hex::encode(&page), "000000000000000700000000000000000000000000000102");
         let found = [0, 1, 2, 3].map(|at| get(&page, PAGE + at));
         assert_eq!(found, [Some(7), None, Some(0x0102), None]);
         assert_eq!(get(&page[..23], PAGE + 2), None);
@@ -172,11 +160,7 @@ mod tests {
     fn a_record_is_found_wherever_it_stands_and_in_whatever_order_it_came() {
         let db = sled::Config::new().temporary(true).open().unwrap();
         let index = AuditIndex::open(&db).unwrap();
-        let found = |shard| {
-            (1..=200)
-                .map(|at| index.find(shard, at).unwrap())
-                .collect::<Vec<_>>()
-        };
+        let found = |shard| (1..=200).map(|at| index.find(shard, at).unwrap()).collect::<Vec<_>>();
         let expected: Vec<_> = (1..=200).map(|at| (at <= 150).then_some(1_000 + at)).collect();
         (1..10).for_each(|at| index.write_single("a", at, 1_000 + at).unwrap());
         // The end first, as a node has it that began with a snapshot.

@@ -31,11 +31,7 @@ pub(super) fn odd_file(dir: &Path) -> String {
 fn first_odd(inside: &Path) -> io::Result<Option<(String, usize)>> {
     for entry in fs::read_dir(inside)? {
         let path = entry?.path();
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let end = match name.as_str() {
             "conf" => CONF_END,
             name if name.starts_with("snap.") => SNAP_END,

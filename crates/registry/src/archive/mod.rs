@@ -138,10 +138,7 @@ impl Shared {
     }
 
     fn store(&self) -> Result<Arc<Store>, ArchiveError> {
-        self.store
-            .get()
-            .map(ArcSwap::load_full)
-            .ok_or(ArchiveError::Opening)
+        self.store.get().map(ArcSwap::load_full).ok_or(ArchiveError::Opening)
     }
 }
 
@@ -225,22 +222,15 @@ impl Archive {
 
     /// Takes what several changes left behind, in order.
     pub fn write_all(&self, changes: Vec<Change>) -> Result<(), ArchiveError> {
-        self.shared
-            .queued
-            .fetch_add(changes.len() as u64, Ordering::SeqCst);
+        self.shared.queued.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.jobs.write(changes)
     }
 
     /// A snapshot brought this State: what lies between is missing here, unless it never was.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
-        let leaps = state
-            .leaps
-            .iter()
-            .map(|revision_bump| (revision_bump.from.0, revision_bump.to.0))
-            .collect();
-        self.shared
-            .version
-            .fetch_max(state.cluster.version, Ordering::SeqCst);
+        let leaps =
+            state.leaps.iter().map(|revision_bump| (revision_bump.from.0, revision_bump.to.0)).collect();
+        self.shared.version.fetch_max(state.cluster.version, Ordering::SeqCst);
         self.shared.queued.fetch_add(1, Ordering::SeqCst);
         self.shared.reaching.fetch_add(1, Ordering::SeqCst);
         self.jobs.ask(Job::Reach(state.revision, leaps))
@@ -255,10 +245,7 @@ impl Archive {
 
     /// A shard's records from a sequence on. Fewer than `limit` means that there are no more.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
-        let head = self
-            .shared
-            .state()
-            .map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
+        let head = self.shared.state().map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
         self.settle()?;
         let from = from.max(1);
         let limit = limit.min(LIMIT_MAX);
@@ -269,11 +256,7 @@ impl Archive {
             && next <= head
         {
             self.met_a_hole();
-            return Err(ArchiveError::Incomplete {
-                what: format!("shard {shard}"),
-                from: next,
-                to: head,
-            });
+            return Err(ArchiveError::Incomplete { what: format!("shard {shard}"), from: next, to: head });
         }
         Ok(found)
     }
@@ -294,10 +277,7 @@ impl Archive {
     /// The events of the revisions after one, in order. Fewer than `limit` means that there are no more.
     pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<RevisionEvents>, ArchiveError> {
         let changes = self.changes(after.next(), limit)?;
-        Ok(changes
-            .into_iter()
-            .map(|change| (change.revision, change.events))
-            .collect())
+        Ok(changes.into_iter().map(|change| (change.revision, change.events)).collect())
     }
 
     /// All that was left behind from a revision on: what a peer needs to fill its gaps.
@@ -321,11 +301,7 @@ impl Archive {
             && next <= head
         {
             self.met_a_hole();
-            return Err(ArchiveError::Incomplete {
-                what: "revisions".to_owned(),
-                from: next.0,
-                to: head.0,
-            });
+            return Err(ArchiveError::Incomplete { what: "revisions".to_owned(), from: next.0, to: head.0 });
         }
         Ok(found)
     }
@@ -394,11 +370,7 @@ impl Archive {
             return Ok(());
         };
         self.shared.missing.notify_one();
-        Err(ArchiveError::Incomplete {
-            what: "revisions".to_owned(),
-            from: from.0,
-            to: to.0,
-        })
+        Err(ArchiveError::Incomplete { what: "revisions".to_owned(), from: from.0, to: to.0 })
     }
 
     /// Waits until everything that was handed in before is in the store, but not for that to be opened.

@@ -53,10 +53,7 @@ pub(super) fn open_or_set_aside(
 /// Moves the archive out of the way.
 pub(super) fn set_aside(dir: &Path) -> Result<(), ArchiveError> {
     let disk = ArchiveError::disk;
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let aside = dir.with_file_name(format!("{name}.aside-{now}"));
     if let Err(error) = files::restrict(dir) {

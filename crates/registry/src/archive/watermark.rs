@@ -41,19 +41,12 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
         Err(error) => return Err(error),
     };
     let text = String::from_utf8_lossy(&bytes);
-    let read = text
-        .trim_end_matches('\n')
-        .split_once(' ')
-        .and_then(|(revision, sum)| {
-            let is_whole = sum == sum_of(revision);
-            is_whole.then(|| revision.parse().ok()).flatten()
-        });
+    let read = text.trim_end_matches('\n').split_once(' ').and_then(|(revision, sum)| {
+        let is_whole = sum == sum_of(revision);
+        is_whole.then(|| revision.parse().ok()).flatten()
+    });
     Ok(read.ok_or_else(|| {
-        format!(
-            "{} is damaged: checksum mismatch in its {} bytes",
-            path.display(),
-            bytes.len()
-        )
+        format!("{} is damaged: checksum mismatch in its {} bytes", path.display(), bytes.len())
     }))
 }
 
@@ -61,9 +54,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
 pub(super) fn write(dir: &Path, revision: u64) -> io::Result<()> {
     let path = path(dir);
     let revision = revision.to_string();
-    AtomicWrite::new(&path)
-        .mode(0o666)
-        .write(format!("{revision} {}\n", sum_of(&revision)).as_bytes())
+    AtomicWrite::new(&path).mode(0o666).write(format!("{revision} {}\n", sum_of(&revision)).as_bytes())
 }
 
 fn sum_of(revision: &str) -> String {

@@ -57,10 +57,7 @@ impl Drop for Unparker {
 
 impl JobSender {
     pub(super) fn new(queue: SyncSender<Job>, thread: Thread) -> JobSender {
-        JobSender {
-            queue,
-            bell: Unparker(thread),
-        }
+        JobSender { queue, bell: Unparker(thread) }
     }
 
     /// Hands changes in, for when the thread looks.
@@ -90,9 +87,7 @@ pub(super) fn spawn(
         is_whole_before_flush: Mutant::WholeBeforeFlush.is_planted(),
     };
     let thread = thread::Builder::new().name("archive".to_owned());
-    let running = thread
-        .spawn(move || work(worker))
-        .map_err(ArchiveError::disk("starting a thread"))?;
+    let running = thread.spawn(move || work(worker)).map_err(ArchiveError::disk("starting a thread"))?;
     Ok(running.thread().clone())
 }
 
@@ -149,8 +144,7 @@ impl Worker {
                 failed(failure);
             }
         }
-        self.on_store(|store| store.write_down(|_| true))
-            .unwrap_or_else(log_failure);
+        self.on_store(|store| store.write_down(|_| true)).unwrap_or_else(log_failure);
     }
 
     /// Not one that was full: reads go on there, and who flushes next hears of it.
@@ -205,9 +199,7 @@ impl Worker {
         let written = self.on_store(|store| store.write(&self.batch, version, Instant::now()));
         self.shared.is_behind.store(written.is_err(), Ordering::SeqCst);
         written?;
-        self.shared
-            .written
-            .fetch_add(self.batch.len() as u64, Ordering::SeqCst);
+        self.shared.written.fetch_add(self.batch.len() as u64, Ordering::SeqCst);
         self.batch.clear();
         Ok(())
     }
@@ -228,8 +220,7 @@ impl Worker {
             Job::Reach(revision, leaps) => {
                 written.unwrap_or_else(log_failure);
                 // Whatever has failed: an archive that did not know what it lacks would say that it is whole.
-                self.on_store(|store| store.reach(revision.0, &leaps))
-                    .unwrap_or_else(log_failure);
+                self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
                 // In this order: who has seen it written looks at the other next.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
@@ -252,9 +243,7 @@ impl Worker {
         let found = self.on_store(|store| store.check(reading.clone()))?;
         for (offset, what) in found.damages {
             let location = damage_location(&self.shared.dir, offset);
-            self.shared
-                .damages
-                .found(DataDirPart::Archive, format!("{location}: {what}"));
+            self.shared.damages.found(DataDirPart::Archive, format!("{location}: {what}"));
         }
         self.on_store(|store| store.miss(&found.missing))?;
         if found.reading.is_done {
@@ -287,21 +276,14 @@ impl Worker {
         // it again; a new store would lack all that was ever durable, and hide the failure.
         broken.check_sound()?;
         let location = odd_file(&self.shared.dir);
-        self.shared.damages.found(
-            DataDirPart::Archive,
-            format!("{location}: {cause}; it is set aside and fetched again"),
-        );
+        self.shared
+            .damages
+            .found(DataDirPart::Archive, format!("{location}: {cause}; it is set aside and fetched again"));
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
         // It knows what it lacks also where it has no room to say so, and the broken one must go.
-        store
-            .reach(before.last(), &before.leaps())
-            .unwrap_or_else(log_failure);
-        self.shared
-            .store
-            .get()
-            .ok_or(ArchiveError::Opening)?
-            .store(Arc::new(store));
+        store.reach(before.last(), &before.leaps()).unwrap_or_else(log_failure);
+        self.shared.store.get().ok_or(ArchiveError::Opening)?.store(Arc::new(store));
         Ok(())
     }
 }

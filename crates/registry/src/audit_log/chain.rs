@@ -71,10 +71,8 @@ impl Stores {
         };
         let published = node.consensus.published();
         let state = &published.state;
-        let is_former = |used: &&UsedStore| {
-            used.find(state)
-                .is_some_and(|store| store.name.as_str() != current.name)
-        };
+        let is_former =
+            |used: &&UsedStore| used.find(state).is_some_and(|store| store.name.as_str() != current.name);
         let former = regional::holding(state, region).into_iter().filter(is_former);
         let former = former.map(|used| store::open_used(node, state, used)).collect();
         Ok(Stores { current, former })
@@ -167,20 +165,12 @@ async fn is_stored(stores: &Stores, head: &MemberHead, segment: &Segment) -> Res
 async fn write(store: &AuditStore, entry: u64, segment: &Segment) -> Result<MemberHead, String> {
     let mut writes = Vec::new();
     for (name, part) in &segment.parts {
-        let object = v1::AuditSegment {
-            parts: vec![part.clone()],
-            ..segment.signed.clone()
-        };
+        let object = v1::AuditSegment { parts: vec![part.clone()], ..segment.signed.clone() };
         writes.push(write_once(store, name.object(), object));
     }
     let writes = stream::iter(writes).buffer_unordered(PARALLEL_WRITES);
     writes.try_collect::<Vec<()>>().await?;
-    write_once(
-        store,
-        layout::entry(&segment.member, entry),
-        segment.signed.clone(),
-    )
-    .await?;
+    write_once(store, layout::entry(&segment.member, entry), segment.signed.clone()).await?;
     Ok(MemberHead {
         entry,
         chain_id: segment.header.chain_id.clone(),
@@ -247,9 +237,8 @@ pub(super) fn heads(node: &NodeContext) -> OrdMap<Name, MemberHead> {
 pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
     let committed = node.consensus.published().state.audit_store.members.clone();
     let all = heads(node).into_iter();
-    let advanced: OrdMap<Name, MemberHead> = all
-        .filter(|(name, head)| committed.get(name) != Some(head))
-        .collect();
+    let advanced: OrdMap<Name, MemberHead> =
+        all.filter(|(name, head)| committed.get(name) != Some(head)).collect();
     match advanced.is_empty() {
         true => Ok(()),
         false => propose(node, Order::Heads(advanced)).await,
@@ -273,10 +262,7 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
             if committed.elapsed() >= COMMIT_EVERY {
                 committed = Instant::now();
                 if let Err(error) = commit_heads(&node).await {
-                    warn!(
-                        error,
-                        "the heads of members' audit records were not committed; retrying"
-                    );
+                    warn!(error, "the heads of members' audit records were not committed; retrying");
                 }
             }
         }

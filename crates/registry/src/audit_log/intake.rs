@@ -26,10 +26,7 @@ pub(crate) async fn receive(
     member: Name,
     wire: v1::SyncAuditLogRequest,
 ) -> Result<u64, String> {
-    let task = node
-        .audit_log
-        .runtime
-        .spawn(receive_here(node.clone(), member, wire));
+    let task = node.audit_log.runtime.spawn(receive_here(node.clone(), member, wire));
     task.await.map_err(|error| error.to_string())?
 }
 
@@ -75,9 +72,7 @@ fn verify(
     let mut verified: Vec<Arc<Segment>> = Vec::new();
     for segment in segments {
         let checked = audit_segment::check(&segment, Some(state.cluster.root_ca_pem.as_str()));
-        let header = checked
-            .map_err(|why| format!("a segment is refused: {why}"))?
-            .header;
+        let header = checked.map_err(|why| format!("a segment is refused: {why}"))?.header;
         if header.member != member.as_str() {
             return Err("a segment is of another member".to_owned());
         }
@@ -94,24 +89,15 @@ fn verify(
 
 fn note_report(node: &NodeContext, member: &Name, wire: &v1::SyncAuditLogRequest) {
     let now = controllers::wall();
-    let plain = |text: &str| -> String {
-        text.chars()
-            .filter(|c| !c.is_control())
-            .take(DETAIL_CHARS_MAX)
-            .collect()
-    };
-    let (accesses, problems): (Vec<_>, Vec<_>) = wire
-        .problems
-        .iter()
-        .take(PROBLEMS_MAX)
-        .partition(|problem| problem.kind == EMERGENCY_ACCESS);
+    let plain =
+        |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(DETAIL_CHARS_MAX).collect() };
+    let (accesses, problems): (Vec<_>, Vec<_>) =
+        wire.problems.iter().take(PROBLEMS_MAX).partition(|problem| problem.kind == EMERGENCY_ACCESS);
     let details = |is_gap: bool| {
         let wanted = problems
             .iter()
             .filter(|problem| matches!(problem.kind.as_str(), "LOG_LOST" | "SPOOL_FULL") == is_gap);
-        wanted
-            .map(|problem| plain(&format!("{}: {}", problem.kind, problem.detail)))
-            .collect::<Vec<String>>()
+        wanted.map(|problem| plain(&format!("{}: {}", problem.kind, problem.detail))).collect::<Vec<String>>()
     };
     let mut memory = memory(node);
     let report = memory.reports.members.entry(member.clone()).or_default();

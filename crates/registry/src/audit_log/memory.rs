@@ -46,10 +46,7 @@ impl Memory {
         let member = self.member(name);
         for segment in segments {
             let mut held = member.waiting.values();
-            if held
-                .next()
-                .is_some_and(|held| held.header.chain_id != segment.header.chain_id)
-            {
+            if held.next().is_some_and(|held| held.header.chain_id != segment.header.chain_id) {
                 member.waiting.clear();
             }
             if !member.is_stored(&segment) {

@@ -47,11 +47,7 @@ pub struct AuditLog {
 impl AuditLog {
     /// Its work runs on the caller's runtime.
     pub fn new(settings: Audit) -> AuditLog {
-        AuditLog {
-            settings: Arc::new(settings),
-            runtime: Handle::current(),
-            memory: Arc::default(),
-        }
+        AuditLog { settings: Arc::new(settings), runtime: Handle::current(), memory: Arc::default() }
     }
 }
 

@@ -45,10 +45,7 @@ impl Probe {
             let open = |used: &UsedStore| (used.url.clone(), store::open_used(&node, &all, used));
             stores.iter().map(open).collect()
         });
-        Probe {
-            state: state.clone(),
-            stores: opened.await.unwrap_or_default(),
-        }
+        Probe { state: state.clone(), stores: opened.await.unwrap_or_default() }
     }
 
     fn opened(&self, used: &UsedStore) -> Result<&AuditStore, Fault> {
@@ -70,12 +67,7 @@ impl Probe {
         let name = objects::checkpoint(last.number);
         match self.checkpoint(&name).await? {
             Some(signed) if signed.hash == last.hash => Ok(()),
-            None if !self
-                .stores
-                .values()
-                .flatten()
-                .any(|store| store.name == last.store.as_str()) =>
-            {
+            None if !self.stores.values().flatten().any(|store| store.name == last.store.as_str()) => {
                 Err(self.absent(&self.fleet(), &name))
             }
             _ => Err(lost(&name)),
@@ -97,9 +89,7 @@ impl Probe {
     pub(crate) async fn last_segment(&self, member: &Name, head: &MemberHead) -> Result<(), Fault> {
         let found = self.entry_and_parts(member, head).await;
         if matches!(found, Err(Fault::Lost(_))) && self.has_expired(member, head).await? {
-            return Err(Fault::NotChecked(format!(
-                "the last records of {member} have expired"
-            )));
+            return Err(Fault::NotChecked(format!("the last records of {member} have expired")));
         }
         found
     }
@@ -114,10 +104,7 @@ impl Probe {
         };
         let stored = stored.filter(|(stored, _)| stored.hash == head.hash);
         let (_, header) = stored.ok_or_else(|| lost(&entry))?;
-        for mut name in segment::part_names(member, &header, &head.hash)
-            .into_iter()
-            .take(PARTS_MAX)
-        {
+        for mut name in segment::part_names(member, &header, &head.hash).into_iter().take(PARTS_MAX) {
             let object = name.object();
             let mut found = self.get(&stores, &object).await?;
             // It is filed under the server if the member could not report on its tenant.

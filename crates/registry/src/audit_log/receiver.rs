@@ -34,9 +34,7 @@ pub(super) async fn send(
     events: &[Event],
 ) -> Result<(), String> {
     let is_socket = matches!(receiver, Receiver::Socket { .. });
-    let text = events
-        .iter()
-        .map(|event| frame(event, settings.format, is_socket, cluster));
+    let text = events.iter().map(|event| frame(event, settings.format, is_socket, cluster));
     let text: String = text.collect();
     let sent = match receiver {
         Receiver::File(path) => {
@@ -57,11 +55,7 @@ fn frame(event: &Event, format: ForwardFormat, is_socket: bool, cluster: &str) -
     }
     let is_warning = event.outcome == "refused" || matches!(event.kind.as_str(), "gap" | "tampering");
     let priority = FACILITY * 8 + if is_warning { 4 } else { 6 };
-    let message = format!(
-        "<{priority}>1 {} {cluster} reeve - {} - {json}",
-        event.time.rfc3339(),
-        event.log
-    );
+    let message = format!("<{priority}>1 {} {cluster} reeve - {} - {json}", event.time.rfc3339(), event.log);
     match is_socket {
         true => format!("{} {message}", message.len()),
         false => format!("{message}\n"),
@@ -71,12 +65,7 @@ fn frame(event: &Event, format: ForwardFormat, is_socket: bool, cluster: &str) -
 /// Opens the file for each batch, so that it can be rotated by renaming.
 fn append(path: &Path, text: &str) -> io::Result<()> {
     let mut options = std::fs::OpenOptions::new();
-    let mut file = options
-        .read(true)
-        .append(true)
-        .create(true)
-        .mode(0o640)
-        .open(path)?;
+    let mut file = options.read(true).append(true).create(true).mode(0o640).open(path)?;
     let mut last = [b'\n'];
     if let Some(end) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, end)?;
@@ -102,11 +91,7 @@ async fn connect_and_send(
     }
     let connector = TlsConnector::from(Arc::new(tls_config(settings).map_err(io::Error::other)?));
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    deliver(
-        timeout(STEP_TIMEOUT, connector.connect(name, socket)).await??,
-        text,
-    )
-    .await
+    deliver(timeout(STEP_TIMEOUT, connector.connect(name, socket)).await??, text).await
 }
 
 /// Neither protocol has acknowledgements. But a receiver closes its side in order only after it has read all of ours.
@@ -149,9 +134,7 @@ fn tls_config(settings: &Forward) -> Result<ClientConfig, String> {
     let chain = chain.map_err(|error| format!("audit.forward.cert_file: {error}"))?;
     let key = PrivateKeyDer::from_pem_file(&settings.key_file);
     let key = key.map_err(|_| "audit.forward.key_file cannot be read as a private key in PEM")?;
-    builder
-        .with_client_auth_cert(chain, key)
-        .map_err(|error| error.to_string())
+    builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -212,11 +195,7 @@ mod tests {
                 text
             };
             let (sent, text) = tokio::join!(send(&settings, &receiver, "hospital", &events), serve);
-            assert_eq!(
-                (sent.is_ok(), text.contains("DROP TABLE")),
-                (reads, reads),
-                "{sent:?}"
-            );
+            assert_eq!((sent.is_ok(), text.contains("DROP TABLE")), (reads, reads), "{sent:?}");
         }
     }
 }

@@ -28,11 +28,7 @@ pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
 
 /// The tenants to search. None: all.
 fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
-    tenants.is_empty()
-        || name
-            .tenant
-            .as_ref()
-            .is_some_and(|tenant| tenants.contains(tenant))
+    tenants.is_empty() || name.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant))
 }
 
 fn is_in_range(hits: &Hits, name: &PartName) -> bool {
@@ -62,10 +58,7 @@ pub(crate) async fn waiting(
         for (segment, index) in parts {
             let (name, part) = &segment.parts[index];
             for event in segment::events(name, part) {
-                hits.offer(Event {
-                    waiting: true,
-                    ..event
-                });
+                hits.offer(Event { waiting: true, ..event });
             }
         }
         hits
@@ -94,13 +87,7 @@ pub(crate) async fn stored(
     for listing in listings {
         let searched = match listing {
             Ok((store, days)) => {
-                let scan = Scan {
-                    store: &store,
-                    tenants,
-                    sees,
-                    pause,
-                    altered: Vec::new(),
-                };
+                let scan = Scan { store: &store, tenants, sees, pause, altered: Vec::new() };
                 one_store(scan, &days, hits, deadline).await
             }
             Err(why) => Err(why),
@@ -118,12 +105,8 @@ async fn one_store(
 ) -> Result<Vec<String>, String> {
     let store = scan.store;
     let scanned = timeout_at(deadline, scan.days(days, hits)).await;
-    scanned.map_err(|_| {
-        format!(
-            "store {}: it did not answer in time; retry, or name a tenant",
-            store.name
-        )
-    })??;
+    scanned
+        .map_err(|_| format!("store {}: it did not answer in time; retry, or name a tenant", store.name))??;
     let sentence = |first: &String| {
         let (count, name) = (scan.altered.len(), &store.name);
         format!(
@@ -144,9 +127,7 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Lists only the folders of the wanted days and tenants, so the rest of the log costs nothing.
     async fn days(&mut self, days: &[String], hits: &mut Hits) -> Result<(), String> {
-        let starts = days
-            .iter()
-            .filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
+        let starts = days.iter().filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
         let days: BTreeSet<(Stamp, Stamp)> = starts.filter(|(start, end)| start < end).collect();
         let mut is_first = true;
         for (start, end) in days.into_iter().rev() {
@@ -176,11 +157,7 @@ impl Scan<'_> {
     /// The parts of a day that may have events for the page, newest first.
     async fn list(&self, day: Stamp, hits: &Hits) -> Result<Vec<PartName>, String> {
         let day = format!("{}/{}", layout::DAYS, layout::day(day));
-        let mut folders: Vec<String> = self
-            .tenants
-            .iter()
-            .map(|tenant| format!("{day}/{tenant}"))
-            .collect();
+        let mut folders: Vec<String> = self.tenants.iter().map(|tenant| format!("{day}/{tenant}")).collect();
         if folders.is_empty() {
             folders.push(day);
         }
@@ -246,29 +223,13 @@ impl Chain {
             let damaged =
                 |_| ArchiveError::damaged(format!("record {} of shard {}", record.sequence, record.shard));
             let fields = audit::decode(&record.canonical).map_err(damaged)?;
-            Ok((
-                if self.shard.is_some() {
-                    fields.sequence
-                } else {
-                    fields.revision.0
-                },
-                fields,
-            ))
+            Ok((if self.shard.is_some() { fields.sequence } else { fields.revision.0 }, fields))
         };
         match &self.shard {
-            Some(id) => self
-                .archive
-                .records(id.as_str(), from, count as usize)?
-                .iter()
-                .map(decode)
-                .collect(),
+            Some(id) => self.archive.records(id.as_str(), from, count as usize)?.iter().map(decode).collect(),
             None => {
                 let changes = self.archive.changes(Revision(from), count as usize)?;
-                changes
-                    .iter()
-                    .filter_map(|change| change.record.as_deref())
-                    .map(decode)
-                    .collect()
+                changes.iter().filter_map(|change| change.record.as_deref()).map(decode).collect()
             }
         }
     }
@@ -287,11 +248,7 @@ impl Chain {
             }
         }
         while last > 0 {
-            if let Some((from, _)) = self
-                .skipped
-                .iter()
-                .find(|(from, to)| (*from..=*to).contains(&last))
-            {
+            if let Some((from, _)) = self.skipped.iter().find(|(from, to)| (*from..=*to).contains(&last)) {
                 last = from.saturating_sub(1);
                 continue;
             }

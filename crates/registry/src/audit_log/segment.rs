@@ -37,27 +37,13 @@ impl Segment {
         let (hash, bytes) = (hash_of(&signed), signed.encoded_len());
         let mut parts = Vec::new();
         for (mut name, summary) in part_names(member, &header, &hash).into_iter().zip(&header.parts) {
-            let at = signed
-                .parts
-                .iter()
-                .position(|part| part.tenant_id == summary.tenant_id);
-            let part = signed
-                .parts
-                .swap_remove(at.ok_or("a segment lacks one of its parts")?);
-            name.tenant = name
-                .tenant
-                .filter(|tenant| tenants::may_report(state, member, tenant));
+            let at = signed.parts.iter().position(|part| part.tenant_id == summary.tenant_id);
+            let part = signed.parts.swap_remove(at.ok_or("a segment lacks one of its parts")?);
+            name.tenant = name.tenant.filter(|tenant| tenants::may_report(state, member, tenant));
             parts.push((name, part));
         }
         signed.parts.clear();
-        Ok(Segment {
-            member: member.clone(),
-            header,
-            hash,
-            signed,
-            parts,
-            bytes,
-        })
+        Ok(Segment { member: member.clone(), header, hash, signed, parts, bytes })
     }
 
     /// What is wrong if it is appended after this head.
@@ -70,11 +56,7 @@ impl Segment {
             return Some(format!("it started the new chain {chain} after segment {last}"));
         }
         if sequence > last.saturating_add(1) {
-            return Some(format!(
-                "segments {} to {} of chain {chain} are missing",
-                last + 1,
-                sequence - 1
-            ));
+            return Some(format!("segments {} to {} of chain {chain} are missing", last + 1, sequence - 1));
         }
         let follows = sequence > last && self.header.previous_hash == head.hash;
         (!follows)

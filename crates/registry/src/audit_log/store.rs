@@ -111,9 +111,7 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
         && !path.is_dir()
     {
         let (path, id) = (path.display(), node.node_id);
-        return Err(failed(format!(
-            "{path} is not a folder on node {id}; mount it there"
-        )));
+        return Err(failed(format!("{path} is not a folder on node {id}; mount it there")));
     }
     let access =
         store_message(&node.authority, store).map_err(|status| failed(status.message().to_owned()))?;
@@ -130,9 +128,7 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
         settings.region = options.region;
     }
     let inline = Inline {
-        keys: access
-            .keys
-            .map(|keys| (keys.access_key.into(), keys.secret_key.into())),
+        keys: access.keys.map(|keys| (keys.access_key.into(), keys.secret_key.into())),
         ca_pem: options.ca_pem,
     };
     let objects =
@@ -141,27 +137,14 @@ fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<Audi
     let secret = sealed.and_then(|sealed| node.authority.open(sealed, FLEET_AUDIT_KEY).ok());
     let secret = secret.ok_or_else(|| failed("the fleet's audit key cannot be decrypted".to_owned()))?;
     let retention = Duration::from_millis(state.checkpoints.retention_ms());
-    Ok(AuditStore::new(
-        store.name.to_string(),
-        objects,
-        &secret,
-        retention,
-    ))
+    Ok(AuditStore::new(store.name.to_string(), objects, &secret, retention))
 }
 
 impl AuditStore {
     pub(crate) fn new(name: String, store: Store, audit_key: &[u8], retention: Duration) -> AuditStore {
-        let derived = hmac::sign(
-            &hmac::Key::new(hmac::HMAC_SHA256, audit_key),
-            b"reeve audit store 1",
-        );
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, audit_key), b"reeve audit store 1");
         let key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
-        AuditStore {
-            name,
-            store,
-            key,
-            retention,
-        }
+        AuditStore { name, store, key, retention }
     }
 
     /// Writing to an empty mount point would leave the records on this node's own disk.
@@ -196,10 +179,7 @@ impl AuditStore {
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> Result<bool, String> {
-        let put = self
-            .store
-            .put_retained(name, bytes, SystemTime::now() + self.retention)
-            .await;
+        let put = self.store.put_retained(name, bytes, SystemTime::now() + self.retention).await;
         let put = put.map_err(|error| format!("store {}: {error}", self.name))?;
         Ok(put == Put::Stored)
     }
@@ -234,11 +214,7 @@ impl AuditStore {
         let path = self.store.path(folder);
         let listing = self.store.objects().list_with_delimiter(Some(&path)).await;
         let folders = listing.map_err(|error| self.failed(&error))?.common_prefixes;
-        Ok(folders
-            .iter()
-            .filter_map(|path| path.filename())
-            .map(str::to_owned)
-            .collect())
+        Ok(folders.iter().filter_map(|path| path.filename()).map(str::to_owned).collect())
     }
 
     fn failed(&self, error: &object_store::Error) -> String {

@@ -26,10 +26,7 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
         }
         // A zone in brackets without an offset would be ignored.
         time if time.contains(':') && !time.contains('[') => {
-            let (date, clock) = time
-                .trim_end_matches(" utc")
-                .split_once(['t', ' '])
-                .ok_or(FORMS)?;
+            let (date, clock) = time.trim_end_matches(" utc").split_once(['t', ' ']).ok_or(FORMS)?;
             // In a URL, the plus sign of an offset arrives as a space.
             let clock = clock.replace(" +", "+").replace(" -", "-").replace(' ', "+");
             let time = format!("{date}T{}", clock.to_uppercase());
@@ -38,9 +35,7 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
                 Err(_) => in_utc(time.parse().map_err(|_| FORMS)?)?,
             }
         }
-        age => now
-            .0
-            .saturating_sub(age_ms(age.trim_end_matches("ago")).ok_or(FORMS)?),
+        age => now.0.saturating_sub(age_ms(age.trim_end_matches("ago")).ok_or(FORMS)?),
     };
     Ok((Stamp(exact), Stamp(exact)))
 }
@@ -95,18 +90,9 @@ mod tests {
             let shown = [from, to].map(|time| time.rfc3339()[5..16].to_owned());
             assert_eq!(shown, [start, end], "{text}");
         }
-        for text in [
-            "ago",
-            "2",
-            "h",
-            "-2h",
-            "2x",
-            "2026-02-30",
-            "01/11/2026",
-            "09:30",
-            "é:",
-            "2026-11-01T09:30[CET]",
-        ] {
+        for text in
+            ["ago", "2", "h", "-2h", "2x", "2026-02-30", "01/11/2026", "09:30", "é:", "2026-11-01T09:30[CET]"]
+        {
             assert!(parse(text, now).is_err(), "{text}");
         }
     }

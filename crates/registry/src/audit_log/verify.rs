@@ -45,9 +45,7 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
 async fn attempt(node: &NodeContext, state: &State) -> Attempt {
     let (mut attempt, mut stores, mut down) = (Attempt::default(), Vec::new(), Vec::new());
     // What was in a store that has been removed from the registry counts as missing.
-    let registered = regional::all(state)
-        .into_iter()
-        .filter(|used| used.find(state).is_some());
+    let registered = regional::all(state).into_iter().filter(|used| used.find(state).is_some());
     for used in registered.rev() {
         match reach(node, state, used).await {
             Ok((opened, lock)) => {
@@ -86,28 +84,19 @@ async fn attempt(node: &NodeContext, state: &State) -> Attempt {
 async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(AuditStore, Lock), String> {
     let opened = store::open_used(node, state, used)?;
     let failed = |error: StoreError| format!("store {}: {error}", used.name);
-    objects::read(&opened.store, layout::MARKER)
-        .await
-        .map_err(failed)?;
+    objects::read(&opened.store, layout::MARKER).await.map_err(failed)?;
     let lock = opened.lock().await.map_err(failed)?;
     Ok((opened, lock))
 }
 
 /// A store that was cut off at a checkpoint is consistent in itself.
 fn details(state: &State, report: Report) -> Vec<String> {
-    let newest = report
-        .newest
-        .map(|newest| (newest.checkpoint.number, newest.hash));
+    let newest = report.newest.map(|newest| (newest.checkpoint.number, newest.hash));
     let lost = state.checkpoints.last.as_ref().filter(|last| {
         newest.is_some_and(|(number, hash)| {
             number < last.number || (number == last.number && hash != last.hash)
         })
     });
     let lost = lost.map(|last| format!("the store lacks checkpoint {}", last.number));
-    report
-        .problems
-        .into_iter()
-        .map(|problem| problem.detail)
-        .chain(lost)
-        .collect()
+    report.problems.into_iter().map(|problem| problem.detail).chain(lost).collect()
 }

@@ -25,10 +25,6 @@ impl Authority {
         now: &Credential,
     ) -> Result<NextCredential, keys::Error> {
         let (slot, version) = (now.active.other(), now.version + 1);
-        Ok(NextCredential {
-            version,
-            slot,
-            sealed: self.new_credential(tenant, slot, version)?,
-        })
+        Ok(NextCredential { version, slot, sealed: self.new_credential(tenant, slot, version)? })
     }
 }

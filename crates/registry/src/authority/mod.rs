@@ -62,11 +62,7 @@ pub enum IssueError {
 
 impl Authority {
     pub fn new(root: Arc<KeyRing>, consensus: Consensus, access: Access) -> Authority {
-        Authority {
-            root,
-            consensus,
-            access,
-        }
+        Authority { root, consensus, access }
     }
 
     /// The lifetime of an agent's or a service's certificates, which is longer at a site that works offline.
@@ -140,13 +136,7 @@ pub fn issue_offline(
     usage: Usage,
     ttl: Duration,
 ) -> Result<String, IssueError> {
-    sign::issue(
-        root,
-        state,
-        &SigningRequest::new(csr_pem, principal, usage),
-        |_| ttl,
-        SystemTime::now(),
-    )
+    sign::issue(root, state, &SigningRequest::new(csr_pem, principal, usage), |_| ttl, SystemTime::now())
 }
 
 /// A new 256-bit key under a provider, sealed to its place.

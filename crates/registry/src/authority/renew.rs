@@ -54,14 +54,10 @@ pub async fn run(
             Ok(()) => {
                 (is_requested, retry) = (false, RETRY_MIN);
                 info!("this node's certificate was renewed");
-                stop.run_until_cancelled(check_after(Duration::ZERO, &credentials, node, &api))
-                    .await;
+                stop.run_until_cancelled(check_after(Duration::ZERO, &credentials, node, &api)).await;
             }
             Err(error) => {
-                warn!(
-                    error = format!("{error:#}"),
-                    "this node's certificate could not be renewed yet"
-                );
+                warn!(error = format!("{error:#}"), "this node's certificate could not be renewed yet");
                 tokio::select! {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(retry) => {}
@@ -106,10 +102,7 @@ async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api:
         anyhow::Ok(response.into_inner().renew)
     };
     check.await.unwrap_or_else(|error| {
-        debug!(
-            error = format!("{error:#}"),
-            "this node's certificate was not checked"
-        );
+        debug!(error = format!("{error:#}"), "this node's certificate was not checked");
         false
     })
 }
@@ -119,9 +112,7 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let request = KeyRequest::generate()?;
     let dial = connector(credentials, ExpectedNode::Node(node))?;
     let mut client = ClusterServiceClient::new(channel(api, dial, &Tuning::default())?);
-    let order = RenewNodeRequest {
-        csr_pem: request.csr_pem.clone(),
-    };
+    let order = RenewNodeRequest { csr_pem: request.csr_pem.clone() };
     let answer = tokio::time::timeout(TIMEOUT, client.renew_node(order)).await??;
     let chain = answer.into_inner().certificate_chain_pem;
     let trusted = std::fs::read_to_string(&identity.ca)?;

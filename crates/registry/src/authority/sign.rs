@@ -40,11 +40,7 @@ impl SigningRequest {
             Usage::Client => RequestedUsage::Client,
             Usage::Postgres { hosts } => RequestedUsage::Postgres { hosts },
         };
-        SigningRequest {
-            csr_pem: csr_pem.to_owned(),
-            principal: principal.to_string(),
-            usage,
-        }
+        SigningRequest { csr_pem: csr_pem.to_owned(), principal: principal.to_string(), usage }
     }
 
     fn usage(&self) -> Usage {
@@ -59,10 +55,7 @@ impl SigningRequest {
 impl Authority {
     /// Signs, once leadership is confirmed and the State is no older than the question.
     pub async fn sign(&self, order: &SigningRequest) -> Result<String, IssueError> {
-        let read = self
-            .consensus
-            .read(ReadConsistency::Linearizable, Instant::now() + TIMEOUT)
-            .await;
+        let read = self.consensus.read(ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
         if !self.consensus.is_leader() {
             return Err(IssueError::NotLeader("another node is the leader".to_owned()));
@@ -90,10 +83,8 @@ pub(super) fn issue(
     may_hold(state, &id, &order.usage)?;
 
     let cluster = &state.cluster;
-    let sealed = cluster
-        .issuing_key
-        .as_ref()
-        .ok_or_else(|| refused(&"the cluster is not bootstrapped yet"))?;
+    let sealed =
+        cluster.issuing_key.as_ref().ok_or_else(|| refused(&"the cluster is not bootstrapped yet"))?;
     let issuing = first_block(&cluster.issuing_chain_pem);
     let key = root.open(sealed, ISSUING_KEY).map_err(|error| refused(&error))?;
     let key = Zeroizing::new(
@@ -102,10 +93,7 @@ pub(super) fn issue(
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
     // Whoever was let in anew by a clock that was ahead of this one needs a certificate from after that.
-    let reenrolled_at = state
-        .principals
-        .get(&order.principal)
-        .and_then(|known| known.anew);
+    let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
     let issued = match sign(issuer) {
@@ -129,16 +117,12 @@ fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), 
         RequestedUsage::Client => !matches!(id.kind(), Kind::Node(_) | Kind::Token(_)),
     };
     if !fits {
-        return Err(IssueError::Refused(format!(
-            "{id} may not hold a certificate of this kind"
-        )));
+        return Err(IssueError::Refused(format!("{id} may not hold a certificate of this kind")));
     }
     match state.principals.get(&id.to_string()) {
         // At a first sign-in. The certificate is useless until the session that names it is committed.
         None if matches!(id.kind(), Kind::Sso(_)) => Ok(()),
-        None => Err(IssueError::Refused(format!(
-            "{id} is not a principal of this cluster"
-        ))),
+        None => Err(IssueError::Refused(format!("{id} is not a principal of this cluster"))),
         Some(known) if known.revoked => Err(IssueError::Refused(format!("{id} was revoked"))),
         Some(_) => Ok(()),
     }

@@ -25,18 +25,8 @@ fn founded() -> TestCluster {
     state.cluster.issuing_key = Some(root.seal(ISSUING_KEY, issuing.key_pem.as_bytes()).unwrap());
     state.cluster.issuing_chain_pem = format!("{}{}", issuing.cert_pem, authority.cert_pem);
     state.cluster.root_ca_pem = authority.cert_pem;
-    for (id, role) in [
-        ("node/1", Role::Node),
-        ("agent/vn-1", Role::Agent),
-        ("svc/ehr", Role::Service),
-    ] {
-        access::admit(
-            &mut state,
-            Stamp(1),
-            &format!("spiffe://hospital/{id}"),
-            role,
-            Scope::Fleet,
-        );
+    for (id, role) in [("node/1", Role::Node), ("agent/vn-1", Role::Agent), ("svc/ehr", Role::Service)] {
+        access::admit(&mut state, Stamp(1), &format!("spiffe://hospital/{id}"), role, Scope::Fleet);
     }
     TestCluster { root, state }
 }
@@ -46,14 +36,8 @@ impl TestCluster {
         let request = KeyRequest::generate().unwrap();
         let id = SpiffeId::parse(id).unwrap();
         let order = SigningRequest::new(&request.csr_pem, &id, usage);
-        issue(
-            &self.root,
-            &self.state,
-            &order,
-            ca::default_ttl,
-            SystemTime::now(),
-        )
-        .map(|chain| (chain, request))
+        issue(&self.root, &self.state, &order, ca::default_ttl, SystemTime::now())
+            .map(|chain| (chain, request))
     }
 }
 
@@ -67,24 +51,15 @@ fn the_roots_key_bridges_an_issuing_ca_that_expired_while_the_cluster_was_down()
     let then = SystemTime::now() - 2 * ca::ISSUING_TTL;
     let root = ca::root("hospital", then).unwrap();
     let issuing = ca::issuing(&root, "hospital", then).unwrap();
-    cluster.state.cluster.issuing_key = Some(
-        cluster
-            .root
-            .seal(ISSUING_KEY, issuing.key_pem.as_bytes())
-            .unwrap(),
-    );
+    cluster.state.cluster.issuing_key =
+        Some(cluster.root.seal(ISSUING_KEY, issuing.key_pem.as_bytes()).unwrap());
     cluster.state.cluster.issuing_chain_pem = format!("{}{}", issuing.cert_pem, root.cert_pem);
     cluster.state.cluster.root_ca_pem.clone_from(&root.cert_pem);
     let node =
         |cluster: &TestCluster| cluster.issue("spiffe://hospital/node/1", Usage::Node { hosts: hosts() });
     assert!(node(&cluster).is_err() && super::ca::renewal_time(&cluster.state).is_none());
 
-    cluster.state.ca.root_key = Some(
-        cluster
-            .root
-            .seal(super::ROOT_CA_KEY, root.key_pem.as_bytes())
-            .unwrap(),
-    );
+    cluster.state.ca.root_key = Some(cluster.root.seal(super::ROOT_CA_KEY, root.key_pem.as_bytes()).unwrap());
     let (chain, request) = node(&cluster).unwrap();
     let credentials = Credentials::from_pem(&chain, &request.key_pem, &root.cert_pem).unwrap();
     assert!(credentials.not_after() > SystemTime::now());
@@ -94,46 +69,25 @@ fn the_roots_key_bridges_an_issuing_ca_that_expired_while_the_cluster_was_down()
 #[test]
 fn each_kind_gets_its_own_certificates_and_no_other() {
     let founded = founded();
-    let (chain, request) = founded
-        .issue("spiffe://hospital/node/1", Usage::Node { hosts: hosts() })
-        .unwrap();
+    let (chain, request) = founded.issue("spiffe://hospital/node/1", Usage::Node { hosts: hosts() }).unwrap();
     let credentials =
         Credentials::from_pem(&chain, &request.key_pem, &founded.state.cluster.root_ca_pem).unwrap();
     assert_eq!(credentials.spiffe().to_string(), "spiffe://hospital/node/1");
     assert_eq!(chain.matches("BEGIN CERTIFICATE").count(), 3);
-    assert!(
-        founded
-            .issue("spiffe://hospital/agent/vn-1", Usage::Postgres { hosts: hosts() })
-            .is_ok()
-    );
+    assert!(founded.issue("spiffe://hospital/agent/vn-1", Usage::Postgres { hosts: hosts() }).is_ok());
     assert!(founded.issue("spiffe://hospital/svc/ehr", Usage::Client).is_ok());
 
-    assert!(
-        founded
-            .issue("spiffe://hospital/svc/ehr", Usage::Node { hosts: hosts() })
-            .is_err()
-    );
+    assert!(founded.issue("spiffe://hospital/svc/ehr", Usage::Node { hosts: hosts() }).is_err());
     assert!(founded.issue("spiffe://hospital/node/1", Usage::Client).is_err());
-    assert!(
-        founded
-            .issue("spiffe://hospital/svc/ehr", Usage::Postgres { hosts: hosts() })
-            .is_err()
-    );
-    assert!(
-        founded
-            .issue("spiffe://hospital/svc/stranger", Usage::Client)
-            .is_err()
-    );
+    assert!(founded.issue("spiffe://hospital/svc/ehr", Usage::Postgres { hosts: hosts() }).is_err());
+    assert!(founded.issue("spiffe://hospital/svc/stranger", Usage::Client).is_err());
 }
 
 #[test]
 fn a_revoked_principal_gets_none() {
     let mut founded = founded();
     access::revoke(&mut founded.state, "spiffe://hospital/svc/ehr").unwrap();
-    let refused = founded
-        .issue("spiffe://hospital/svc/ehr", Usage::Client)
-        .err()
-        .unwrap();
+    let refused = founded.issue("spiffe://hospital/svc/ehr", Usage::Client).err().unwrap();
     assert!(refused.to_string().contains("revoked"), "{refused}");
 }
 
@@ -152,11 +106,7 @@ fn a_swap_that_a_crash_cut_in_two_is_finished_or_forgotten() {
     for crashed_after in 0..=4 {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        let identity = Identity {
-            cert: at("node.crt"),
-            key: at("node.key"),
-            ca: at("root.crt"),
-        };
+        let identity = Identity { cert: at("node.crt"), key: at("node.key"), ca: at("root.crt") };
         std::fs::write(&identity.ca, &founded.state.cluster.root_ca_pem).unwrap();
         let (old, old_key) = founded.issue("spiffe://hospital/node/1", usage()).unwrap();
         renew::swap(&identity, &old, &old_key.key_pem).unwrap();
@@ -178,11 +128,7 @@ fn a_swap_that_a_crash_cut_in_two_is_finished_or_forgotten() {
         let credentials = Credentials::from_files(&identity.cert, &identity.key, &identity.ca);
         let expected = if crashed_after >= 3 { &new } else { &old };
         let serial = serial_of(expected);
-        assert_eq!(
-            credentials.unwrap().serial(),
-            serial,
-            "crash after {crashed_after}"
-        );
+        assert_eq!(credentials.unwrap().serial(), serial, "crash after {crashed_after}");
         assert!(!at("node.crt.next").exists() && !at("node.key.next").exists());
     }
 }

@@ -53,16 +53,10 @@ pub fn testimony(folder: &Path, state: &State) -> Result<AgentRecords, BackupErr
     }
     files.sort();
     if files.is_empty() || files.len() > FILES_MAX {
-        let why = format!(
-            "it has {} .{EXTENSION} files; 1 to {FILES_MAX} are allowed",
-            files.len()
-        );
+        let why = format!("it has {} .{EXTENSION} files; 1 to {FILES_MAX} are allowed", files.len());
         return Err(BackupError::file(folder, why));
     }
-    let mut testimony = AgentRecords {
-        files: files.len() as u64,
-        ..AgentRecords::default()
-    };
+    let mut testimony = AgentRecords { files: files.len() as u64, ..AgentRecords::default() };
     for path in files {
         hear(&path, state, &verifier, &mut testimony)?;
     }
@@ -75,19 +69,10 @@ fn hear(
     verifier: &RecordVerifier,
     testimony: &mut AgentRecords,
 ) -> Result<(), BackupError> {
-    let file = path
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
-    let length = fs::metadata(path)
-        .map_err(|error| BackupError::file(path, error))?
-        .len();
+    let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let length = fs::metadata(path).map_err(|error| BackupError::file(path, error))?.len();
     if length > FILE_BYTES_MAX {
-        return Err(BackupError::file(
-            path,
-            "it is too large to be an agent's records",
-        ));
+        return Err(BackupError::file(path, "it is too large to be an agent's records"));
     }
     let bytes = fs::read(path).map_err(|error| BackupError::file(path, error))?;
     let export = match RecordExport::from_bytes(&bytes) {
@@ -116,16 +101,13 @@ fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> R
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
     }
-    let (statement, node) = verifier
-        .open_stored(signed)
-        .map_err(|error: Error| error.to_string())?;
+    let (statement, node) = verifier.open_stored(signed).map_err(|error: Error| error.to_string())?;
     let principal = format!("spiffe://{}/node/{node}", state.cluster.name);
     match state.principals.get(&principal) {
         // A node that was taken off the roll has nothing to say of what came later.
-        Some(known) if known.revoked && statement.revision > known.modified => Err(format!(
-            "it was signed by node {node}, which was removed at revision {}",
-            known.modified
-        )),
+        Some(known) if known.revoked && statement.revision > known.modified => {
+            Err(format!("it was signed by node {node}, which was removed at revision {}", known.modified))
+        }
         _ => Ok(statement),
     }
 }
@@ -134,10 +116,7 @@ fn refused(file: &str, signed: &SignedRecord, why: String) -> RejectedRecord {
     let statement = read(signed).ok();
     RejectedRecord {
         file: file.to_owned(),
-        subject: statement
-            .as_ref()
-            .map(|statement| statement.said.subject().to_string())
-            .unwrap_or_default(),
+        subject: statement.as_ref().map(|statement| statement.said.subject().to_string()).unwrap_or_default(),
         revision: statement.map_or(Revision(0), |statement| statement.revision).0,
         why,
     }

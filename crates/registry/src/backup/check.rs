@@ -91,10 +91,7 @@ fn key_frame(frame: &Frame) -> Result<KeyFrame, BackupError> {
 }
 
 fn sealer(root: &dyn KeyProvider, frame: &KeyFrame) -> Result<EnvelopeKey, BackupError> {
-    let wrong = || BackupError::WrongKey {
-        sealed: frame.key.parts().kid.to_owned(),
-        given: root.kid(),
-    };
+    let wrong = || BackupError::WrongKey { sealed: frame.key.parts().kid.to_owned(), given: root.kid() };
     let key = match root.open_export(&frame.key, frame.ring.as_deref(), KEY_AAD) {
         Ok(key) => key,
         Err(error @ (keys::Error::Locked(_) | keys::Error::Provider { .. })) => return Err(error.into()),
@@ -151,24 +148,16 @@ fn check_contents<R: Read>(
         return Err(odd("blocks follow its footer"));
     }
     let inside = chains.end(&header)?;
-    let counted = Footer {
-        state_bytes,
-        changes: header.changes,
-        records: inside.records,
-    };
+    let counted = Footer { state_bytes, changes: header.changes, records: inside.records };
     if foot != counted {
-        return Err(BackupError::Odd(format!(
-            "its footer lists {foot:?}, but it contains {counted:?}"
-        )));
+        return Err(BackupError::Odd(format!("its footer lists {foot:?}, but it contains {counted:?}")));
     }
     Ok((inside, state))
 }
 
 fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
     if state.hash() != header.state_hash {
-        return Err(BackupError::Odd(
-            "the state's hash does not match the header".to_owned(),
-        ));
+        return Err(BackupError::Odd("the state's hash does not match the header".to_owned()));
     }
     let declared = (header.revision, header.tenants, &header.cluster_id);
     if declared != (state.revision.0, state.tenants.len() as u64, &state.cluster.id) {
@@ -191,17 +180,9 @@ impl ChainVerifier {
     fn new(state: &State) -> ChainVerifier {
         let mut chains = ChainVerifier {
             next: Revision(1),
-            leaps: state
-                .leaps
-                .iter()
-                .map(|revision_bump| (revision_bump.from, revision_bump.to))
-                .collect(),
+            leaps: state.leaps.iter().map(|revision_bump| (revision_bump.from, revision_bump.to)).collect(),
             shards: BTreeMap::new(),
-            heads: state
-                .heads
-                .iter()
-                .map(|(shard, head)| (shard.to_string(), *head))
-                .collect(),
+            heads: state.heads.iter().map(|(shard, head)| (shard.to_string(), *head)).collect(),
             last: state.revision,
             records: 0,
         };
@@ -217,10 +198,7 @@ impl ChainVerifier {
 
     fn hear(&mut self, change: &Change) -> Result<(), BackupError> {
         if change.revision != self.next {
-            let why = format!(
-                "found revision {} where {} was expected",
-                change.revision, self.next
-            );
+            let why = format!("found revision {} where {} was expected", change.revision, self.next);
             return Err(BackupError::Odd(why));
         }
         self.next = self.next.next();
@@ -230,16 +208,9 @@ impl ChainVerifier {
         };
         self.records += 1;
         let begin = || Verifier::new(&record.shard);
-        let shown = self
-            .shards
-            .entry(record.shard.clone())
-            .or_insert_with(begin)
-            .check(record)?;
+        let shown = self.shards.entry(record.shard.clone()).or_insert_with(begin).check(record)?;
         if shown.revision != change.revision {
-            let why = format!(
-                "the record of revision {} is stored at {}",
-                shown.revision, change.revision
-            );
+            let why = format!("the record of revision {} is stored at {}", shown.revision, change.revision);
             return Err(BackupError::Odd(why));
         }
         Ok(())
@@ -247,10 +218,8 @@ impl ChainVerifier {
 
     fn end(self, header: &Header) -> Result<BackupContents, BackupError> {
         if self.next != self.last.next() {
-            let why = format!(
-                "its archive ends before revision {}, but its state is at {}",
-                self.next, self.last
-            );
+            let why =
+                format!("its archive ends before revision {}, but its state is at {}", self.next, self.last);
             return Err(BackupError::Odd(why));
         }
         let shards = self.shards.len() as u64;
@@ -262,10 +231,6 @@ impl ChainVerifier {
         for (shard, verifier) in self.shards {
             verifier.finish(&self.heads.get(&shard).copied().unwrap_or_default())?;
         }
-        Ok(BackupContents {
-            header: header.clone(),
-            shards,
-            records: self.records,
-        })
+        Ok(BackupContents { header: header.clone(), shards, records: self.records })
     }
 }

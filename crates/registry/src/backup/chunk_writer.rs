@@ -13,10 +13,7 @@ pub struct ChunkWriter<F> {
 impl<F: FnMut(Vec<u8>) -> io::Result<()>> ChunkWriter<F> {
     /// For one who waits for each piece until it is taken.
     pub fn new(give: F) -> ChunkWriter<F> {
-        ChunkWriter {
-            give,
-            piece: Vec::with_capacity(PIECE_BYTES),
-        }
+        ChunkWriter { give, piece: Vec::with_capacity(PIECE_BYTES) }
     }
 }
 

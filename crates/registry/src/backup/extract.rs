@@ -39,11 +39,7 @@ pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractR
     let written = write(&survivor, &root, work.path(), file);
     drop(work);
     let (header, missing) = written?;
-    Ok(ExtractReport {
-        header,
-        rolled_back_from: survivor.rolled_back_from,
-        missing,
-    })
+    Ok(ExtractReport { header, rolled_back_from: survivor.rolled_back_from, missing })
 }
 
 fn write(
@@ -65,11 +61,8 @@ fn write(
         return Err(BackupError::Odd(why.to_owned()));
     }
     // The log may end with a change of keys that the node had yet to follow.
-    if let Some(ring) = state
-        .keys
-        .ring
-        .as_ref()
-        .filter(|ring| Some(ring.generation) > root.ring().map(|own| own.generation))
+    if let Some(ring) =
+        state.keys.ring.as_ref().filter(|ring| Some(ring.generation) > root.ring().map(|own| own.generation))
     {
         root.activate(ring)?;
     }

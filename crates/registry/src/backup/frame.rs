@@ -72,11 +72,7 @@ pub(super) struct FrameWriter<W> {
 impl<W: Write> FrameWriter<W> {
     pub(super) fn begin(mut to: W) -> io::Result<FrameWriter<W>> {
         to.write_all(MAGIC)?;
-        Ok(FrameWriter {
-            to,
-            sum: Sha256::new_with_prefix(MAGIC),
-            number: 0,
-        })
+        Ok(FrameWriter { to, sum: Sha256::new_with_prefix(MAGIC), number: 0 })
     }
 
     /// The number of the next frame.
@@ -117,11 +113,7 @@ pub(super) struct Frame {
 
 impl Frame {
     pub(super) fn damaged(&self, why: impl Into<String>) -> BackupError {
-        BackupError::Damaged {
-            block: self.number,
-            at: self.at,
-            why: why.into(),
-        }
+        BackupError::Damaged { block: self.number, at: self.at, why: why.into() }
     }
 }
 
@@ -138,8 +130,7 @@ pub(super) struct FrameReader<R> {
 impl<R: Read> FrameReader<R> {
     pub(super) fn begin(mut from: R) -> Result<FrameReader<R>, BackupError> {
         let mut magic = [0; MAGIC.len()];
-        from.read_exact(&mut magic)
-            .map_err(|_| BackupError::NoSnapshot("it is too short".to_owned()))?;
+        from.read_exact(&mut magic).map_err(|_| BackupError::NoSnapshot("it is too short".to_owned()))?;
         if &magic != MAGIC {
             let why = "byte 0: the file header is missing or damaged";
             return Err(BackupError::NoSnapshot(why.to_owned()));
@@ -169,11 +160,7 @@ impl<R: Read> FrameReader<R> {
     }
 
     fn damaged(&self, why: impl Into<String>) -> BackupError {
-        BackupError::Damaged {
-            block: self.number,
-            at: self.at,
-            why: why.into(),
-        }
+        BackupError::Damaged { block: self.number, at: self.at, why: why.into() }
     }
 
     fn take(&mut self, into: &mut [u8]) -> Result<(), BackupError> {
@@ -204,12 +191,7 @@ impl<R: Read> FrameReader<R> {
         if u32::from_be_bytes(sum) != sum_of(self.number, &head, &body) {
             return Err(self.damaged("its checksum does not match"));
         }
-        let frame = Frame {
-            kind,
-            number: self.number,
-            at: self.at,
-            body,
-        };
+        let frame = Frame { kind, number: self.number, at: self.at, body };
         if kind == FrameKind::Sum {
             self.end(&frame)?;
             self.at += (head.len() + sum.len() + length) as u64;

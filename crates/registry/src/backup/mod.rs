@@ -110,9 +110,6 @@ impl From<envelope::Error> for BackupError {
 
 impl BackupError {
     fn file(path: &std::path::Path, why: impl std::fmt::Display) -> BackupError {
-        BackupError::File {
-            path: path.to_owned(),
-            why: why.to_string(),
-        }
+        BackupError::File { path: path.to_owned(), why: why.to_string() }
     }
 }

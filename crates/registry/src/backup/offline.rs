@@ -91,10 +91,7 @@ impl From<BackupStoreError> for Error {
             BackupStoreError::Backup(error) => Error::Backup(error),
             other => {
                 let diagnosis = other.diagnosis();
-                Error::Store {
-                    fix: diagnosis.cause.fix(),
-                    what: diagnosis.to_string(),
-                }
+                Error::Store { fix: diagnosis.cause.fix(), what: diagnosis.to_string() }
             }
         }
     }
@@ -136,15 +133,7 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
                 }
             }
         }
-        OfflineCommand::Restore {
-            from,
-            root_key,
-            out,
-            api,
-            peer,
-            admin,
-            records,
-        } => {
+        OfflineCommand::Restore { from, root_key, out, api, peer, admin, records } => {
             let source = from.source().await?;
             let fetched = match &source {
                 Some(source) => Some(DownloadedFile::get(source, &out).await?),
@@ -166,11 +155,7 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
             }
             Ok(made)
         }
-        OfflineCommand::Extract {
-            data_dir,
-            root_key,
-            file,
-        } => {
+        OfflineCommand::Extract { data_dir, root_key, file } => {
             let found = extract(&data_dir, &root_key, &file)?;
             let mut output = about(&found.header);
             output["rolled_back_from"] = found.rolled_back_from.into();

@@ -104,10 +104,7 @@ impl MergeVerdict {
 /// Makes it. What is left after a failure is good for nothing.
 pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupError> {
     if order.out.exists() {
-        return Err(BackupError::file(
-            &order.out,
-            "it already exists; name another folder",
-        ));
+        return Err(BackupError::file(&order.out, "it already exists; name another folder"));
     }
     let hosts = hosts(&[&order.api_address, &order.peer_address])?;
     let root = KeyRing::read(&order.root_key)?;
@@ -137,35 +134,13 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
     }
     let sealer = open_or_make(&data_dir, &header.cluster, &root)?;
     fill_archive(&data_dir, &sealer, &state, &restored, order, &root)?;
-    plant(
-        &data_dir,
-        &header.cluster,
-        node_id,
-        &order.peer_address,
-        sealer,
-        &state,
-    )
-    .await?;
+    plant(&data_dir, &header.cluster, node_id, &order.peer_address, sealer, &state).await?;
 
     let node = SpiffeId::new(&header.cluster, Kind::Node(node_id));
     let node = node.map_err(|error| BackupError::Odd(error.to_string()))?;
-    certify(
-        &root,
-        &state,
-        &node,
-        Usage::Node { hosts },
-        &node_dir,
-        ["node.crt", "node.key.pem"],
-    )?;
+    certify(&root, &state, &node, Usage::Node { hosts }, &node_dir, ["node.crt", "node.key.pem"])?;
     let admin_dir = order.out.join("admin");
-    certify(
-        &root,
-        &state,
-        &admin,
-        Usage::Client,
-        &admin_dir,
-        ["admin.crt", "admin.key"],
-    )?;
+    certify(&root, &state, &admin, Usage::Client, &admin_dir, ["admin.crt", "admin.key"])?;
     let key = std::fs::read(&order.root_key).map_err(|error| BackupError::file(&order.root_key, error))?;
     files::write(&order.out.join("root.key"), &key)?;
     Ok(RestoreReport {
@@ -183,11 +158,7 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
         heard: order.records.as_ref().map(|_| MergeReport {
             files: testimony.files,
             records: testimony.statements.len() as u64,
-            verdicts: restored
-                .verdicts
-                .iter()
-                .map(|(verdict, _)| MergeVerdict::of(verdict))
-                .collect(),
+            verdicts: restored.verdicts.iter().map(|(verdict, _)| MergeVerdict::of(verdict)).collect(),
             refused: testimony.refused,
             unsaid: restored.unsaid,
         }),
@@ -247,22 +218,17 @@ fn fill_archive(
     let cipher = Arc::new(ArchiveCipher::new(sealer.clone()));
     let archive = Archive::open(data_dir.join("archive"), cipher)?;
     archive.reach(state)?;
-    check(open(&order.file)?, Some(root), &mut |change| {
-        Ok(archive.write(change)?)
-    })?;
+    check(open(&order.file)?, Some(root), &mut |change| Ok(archive.write(change)?))?;
     let merged = restored.verdicts.iter().map(|(_, applied)| applied);
-    for change in std::iter::once(&restored.applied)
-        .chain(merged)
-        .filter_map(Change::of)
-    {
+    for change in std::iter::once(&restored.applied).chain(merged).filter_map(Change::of) {
         archive.write(change)?;
     }
     archive.flush_durable()?;
     match archive.gap()? {
         None => Ok(()),
-        Some((from, to)) => Err(BackupError::Odd(format!(
-            "revisions {from} to {to} did not reach the new archive"
-        ))),
+        Some((from, to)) => {
+            Err(BackupError::Odd(format!("revisions {from} to {to} did not reach the new archive")))
+        }
     }
 }
 
@@ -289,9 +255,7 @@ fn certify(
 fn hosts(addresses: &[&str]) -> Result<Vec<String>, BackupError> {
     let mut hosts = Vec::new();
     for address in addresses {
-        let host = address
-            .rsplit_once(':')
-            .filter(|(_, port)| port.parse::<u16>().is_ok());
+        let host = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         let (host, _) = host.ok_or_else(|| BackupError::Odd(format!("{address:?} is not host:port")))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         if !hosts.contains(&host) {

@@ -52,11 +52,8 @@ pub struct BackupSource<'a> {
 
 /// What a file of this State will say of itself.
 pub fn header(state: &State, node: u64, now: SystemTime) -> Header {
-    let never: u64 = state
-        .leaps
-        .iter()
-        .map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0)
-        .sum();
+    let never: u64 =
+        state.leaps.iter().map(|revision_bump| revision_bump.to.0 + 1 - revision_bump.from.0).sum();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Header {
         format: FORMAT,
@@ -83,31 +80,16 @@ pub fn save(
 ) -> Result<[u8; 32], BackupError> {
     let mut key = Zeroizing::new([0; 32]);
     rand::fill(key.as_mut_slice()).map_err(|_| envelope::Error::NoRandomness)?;
-    let mut out = EncryptingWriter {
-        frames: FrameWriter::begin(to)?,
-        sealer: EnvelopeKey::new(&key),
-    };
+    let mut out = EncryptingWriter { frames: FrameWriter::begin(to)?, sealer: EnvelopeKey::new(&key) };
     let (sealed, ring) = root.seal_for_export(KEY_AAD, key.as_slice())?;
-    let frame = KeyFrame {
-        format: FORMAT,
-        key: sealed,
-        ring,
-    };
+    let frame = KeyFrame { format: FORMAT, key: sealed, ring };
     out.frames.put(FrameKind::Key, &pack(&frame)?)?;
     out.put(FrameKind::Header, &pack(header)?)?;
 
-    let mut blocks = BlockWriter {
-        out: &mut out,
-        block: Vec::new(),
-        bytes: 0,
-    };
+    let mut blocks = BlockWriter { out: &mut out, block: Vec::new(), bytes: 0 };
     reeve_codec::state::write(copy.state, &mut blocks)?;
     blocks.flush_block()?;
-    let mut foot = Footer {
-        state_bytes: blocks.bytes,
-        changes: 0,
-        records: 0,
-    };
+    let mut foot = Footer { state_bytes: blocks.bytes, changes: 0, records: 0 };
     put_changes(&mut out, copy, &mut foot)?;
     out.put(FrameKind::Foot, &pack(&foot)?)?;
     Ok(out.frames.end()?)
@@ -172,9 +154,7 @@ struct BlockWriter<'a, W> {
 impl<W: Write> BlockWriter<'_, W> {
     fn flush_block(&mut self) -> io::Result<()> {
         if !self.block.is_empty() {
-            self.out
-                .put(FrameKind::State, &self.block)
-                .map_err(io::Error::other)?;
+            self.out.put(FrameKind::State, &self.block).map_err(io::Error::other)?;
             self.block.clear();
         }
         Ok(())

@@ -52,11 +52,7 @@ impl ScheduleError {
             ScheduleError::Unsaid(_) => Diagnosis::new(Cause::Registry, self.to_string()),
             ScheduleError::Late(_) => Diagnosis::new(Cause::Deadline, self.to_string()),
         };
-        BackupFailure {
-            reason: diagnosis.cause.label(),
-            what: diagnosis.what,
-            fix: diagnosis.cause.fix(),
-        }
+        BackupFailure { reason: diagnosis.cause.label(), what: diagnosis.what, fix: diagnosis.cause.fix() }
     }
 }
 
@@ -67,10 +63,8 @@ pub async fn run(node: NodeContext, settings: Backup, stop: CancellationToken) {
     if every.is_zero() {
         return;
     }
-    let (poll_interval, deadline) = (
-        (every / POLLS_PER_PERIOD).min(POLL_INTERVAL_MAX),
-        Duration::from_millis(settings.deadline_ms),
-    );
+    let (poll_interval, deadline) =
+        ((every / POLLS_PER_PERIOD).min(POLL_INTERVAL_MAX), Duration::from_millis(settings.deadline_ms));
     let mut failed = 0;
     loop {
         let round = timeout(deadline, round(&node, &settings));
@@ -116,12 +110,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     if state.cluster.id.is_empty() {
         return Ok(());
     }
-    let store = BackupStore::open(
-        &settings.url,
-        &settings.s3,
-        &state.cluster.name,
-        &state.cluster.id,
-    )?;
+    let store = BackupStore::open(&settings.url, &settings.s3, &state.cluster.name, &state.cluster.id)?;
     let seen = store.inventory().await?;
     has_come(seen.newest(), now_ms()).map_err(BackupStoreError::from)?;
     tell(node, seen.newest());
@@ -151,9 +140,7 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     };
     let response = policy::propose(node, permit, Command::Witness(witness), TIMEOUT).await;
     let response = response.map_err(|error| ScheduleError::Unsaid(error.to_string()))?;
-    response
-        .outcome
-        .map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
+    response.outcome.map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
 
     let state = node.consensus.published().state.clone();
     let header = header(&state, node.node_id.0, SystemTime::now());
@@ -219,9 +206,7 @@ fn oldest(settings: &Backup) -> Slot {
 }
 
 fn now_ms() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -60,13 +60,11 @@ impl Bootstrap {
             &self.api_address,
             &self.peer_address,
         ];
-        let regions = self
-            .regions
-            .iter()
-            .flat_map(|r| [r.name.as_str(), r.display_name.as_str()]);
-        fields.into_iter().chain(regions).fold(0, |sum, field| {
-            crc32c::crc32c_append(crc32c::crc32c_append(sum, field.as_bytes()), &[0])
-        })
+        let regions = self.regions.iter().flat_map(|r| [r.name.as_str(), r.display_name.as_str()]);
+        fields
+            .into_iter()
+            .chain(regions)
+            .fold(0, |sum, field| crc32c::crc32c_append(crc32c::crc32c_append(sum, field.as_bytes()), &[0]))
     }
 }
 
@@ -124,16 +122,10 @@ pub async fn found(
         principal_rev: 0,
         policy_rev: 0,
         request: None,
-        seed: Seed {
-            salt: rand::random(),
-            ..Seed::default()
-        },
+        seed: Seed { salt: rand::random(), ..Seed::default() },
         command: Command::Found(command),
     };
-    let proposal = ForwardedProposal {
-        entry,
-        caller: Vec::new(),
-    };
+    let proposal = ForwardedProposal { entry, caller: Vec::new() };
     let response = consensus.propose(proposal, Instant::now() + TIMEOUT).await?;
     match response.outcome {
         Ok(_) => info!("bootstrapped the cluster"),
@@ -146,22 +138,13 @@ pub async fn found(
 fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapCluster> {
     let region = |r: BootstrapRegion| {
         let name = Name::parse(&r.name).with_context(|| format!("region {:?}", r.name))?;
-        anyhow::Ok(Region {
-            name,
-            display_name: r.display_name,
-        })
+        anyhow::Ok(Region { name, display_name: r.display_name })
     };
     let version = reeve_consensus::release::known().max;
-    let mut keys = from
-        .issuing_key_pem
-        .split_inclusive("-----END PRIVATE KEY-----\n");
+    let mut keys = from.issuing_key_pem.split_inclusive("-----END PRIVATE KEY-----\n");
     let issuing_key = root.seal(ISSUING_KEY, keys.next().unwrap_or_default().as_bytes())?;
-    let root_ca_key = keys
-        .next()
-        .filter(|_| version >= reeve_domain::version::RELEASE_0_2);
-    let root_ca_key = root_ca_key
-        .map(|key| root.seal(ROOT_CA_KEY, key.as_bytes()))
-        .transpose()?;
+    let root_ca_key = keys.next().filter(|_| version >= reeve_domain::version::RELEASE_0_2);
+    let root_ca_key = root_ca_key.map(|key| root.seal(ROOT_CA_KEY, key.as_bytes())).transpose()?;
     Ok(BootstrapCluster {
         cluster: Name::parse(&from.cluster).context("cluster")?,
         cluster_id: from.cluster_id,
@@ -170,11 +153,7 @@ fn command(root: &dyn KeyProvider, from: Bootstrap) -> anyhow::Result<BootstrapC
         issuing_key,
         root_ca_key,
         audit_key: seal_new_key(root, FLEET_AUDIT_KEY)?,
-        regions: from
-            .regions
-            .into_iter()
-            .map(region)
-            .collect::<anyhow::Result<_>>()?,
+        regions: from.regions.into_iter().map(region).collect::<anyhow::Result<_>>()?,
         admin: from.admin,
         node: NodeId(from.node_id),
         api_address: from.api_address,
@@ -212,10 +191,9 @@ mod tests {
             std::fs::write(&file, odd).unwrap();
             match read(folder.path()) {
                 Ok(read) => assert_eq!(read.unwrap().sum(), sum, "byte {at} bit {bit}: it was believed"),
-                Err(error) => assert!(
-                    format!("{error:#}").contains("bootstrap.json"),
-                    "byte {at} bit {bit}: {error:#}"
-                ),
+                Err(error) => {
+                    assert!(format!("{error:#}").contains("bootstrap.json"), "byte {at} bit {bit}: {error:#}")
+                }
             }
         }
     }

@@ -66,9 +66,7 @@ pub fn check_seeds(config: &Config) -> anyhow::Result<()> {
 /// A quorum must be there without this node, still know it, and take its word.
 pub async fn check_quorum(config: &Config, former: &Credentials) -> anyhow::Result<()> {
     let request = GetClusterRequest {
-        read: Some(ReadLevel {
-            level: Some(Level::Linearizable(Default::default())),
-        }),
+        read: Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) }),
         ..Default::default()
     };
     let dial = connector(former, ExpectedNode::AnyNode)?;
@@ -107,10 +105,7 @@ pub async fn join_if(
         Some(former) => connector(former, ExpectedNode::AnyNode)?,
         None => pinned(token.pin())?,
     };
-    let answer = ask(config, &dial, async |mut seed| {
-        seed.join_node(order.clone()).await
-    })
-    .await?;
+    let answer = ask(config, &dial, async |mut seed| seed.join_node(order.clone()).await).await?;
     if answer.cluster != config.cluster {
         bail!(
             "cluster: the token is for cluster {}, but the configuration says {}",
@@ -139,10 +134,7 @@ pub async fn join_if(
     tracing::info!(identity = %spiffe, "joined the cluster");
     // One that is off the roll is shown without its address until the group has let it go.
     let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
-    Ok(JoinOutcome {
-        id: answer.node_id,
-        roll: listed.map(|node| node.id).collect(),
-    })
+    Ok(JoinOutcome { id: answer.node_id, roll: listed.map(|node| node.id).collect() })
 }
 
 /// Takes key and request away, should they be there: nobody is to be shown them again.
@@ -191,10 +183,7 @@ fn request(data_dir: &Path) -> anyhow::Result<KeyRequest> {
 /// What an earlier try left. A request that is not of this key would cost a token and an id, and bring nothing.
 fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     let damaged = |path: &Path| {
-        format!(
-            "{} is damaged; remove it, and run the same command again with another token",
-            path.display()
-        )
+        format!("{} is damaged; remove it, and run the same command again with another token", path.display())
     };
     let csr_pem = std::fs::read_to_string(csr).with_context(|| damaged(csr))?;
     ca::check_request(&csr_pem).with_context(|| damaged(csr))?;
@@ -267,14 +256,12 @@ mod tests {
                 odd[at] ^= 1 << bit;
                 std::fs::write(file, odd).unwrap();
                 match request(folder.path()) {
-                    Ok(key_request) => assert!(
-                        is_good(&key_request),
-                        "{name} byte {at} bit {bit}: it was believed"
-                    ),
-                    Err(error) => assert!(
-                        format!("{error:#}").contains(name),
-                        "{name} byte {at} bit {bit}: {error:#}"
-                    ),
+                    Ok(key_request) => {
+                        assert!(is_good(&key_request), "{name} byte {at} bit {bit}: it was believed")
+                    }
+                    Err(error) => {
+                        assert!(format!("{error:#}").contains(name), "{name} byte {at} bit {bit}: {error:#}")
+                    }
                 }
             }
             std::fs::write(file, whole).unwrap();
@@ -288,10 +275,7 @@ mod tests {
         let [key, csr] = request_paths(folder.path());
         std::fs::write(&key, KeyRequest::generate().unwrap().key_pem.as_bytes()).unwrap();
         let refused = format!("{:#}", request(folder.path()).unwrap_err());
-        assert!(
-            refused.contains("join.key is damaged") && refused.contains("another token"),
-            "{refused}"
-        );
+        assert!(refused.contains("join.key is damaged") && refused.contains("another token"), "{refused}");
         // As it says.
         std::fs::remove_file(key).unwrap();
         let before = std::fs::read_to_string(&csr).unwrap();

@@ -55,19 +55,13 @@ struct RejoinProgress {
 
 impl RejoinProgress {
     fn sum(&self) -> u32 {
-        let message = format!(
-            "{:?}/{}/{:?}/{:?}",
-            self.was, self.quarantine, self.former, self.joined
-        );
+        let message = format!("{:?}/{}/{:?}/{:?}", self.was, self.quarantine, self.former, self.joined);
         crc32c::crc32c(message.as_bytes())
     }
 
     fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
         let crc32c = Some(self.sum());
-        let whole = RejoinProgress {
-            crc32c,
-            ..self.clone()
-        };
+        let whole = RejoinProgress { crc32c, ..self.clone() };
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
@@ -82,11 +76,7 @@ impl RejoinProgress {
             );
         }
         let joined = Some(id);
-        RejoinProgress {
-            joined,
-            ..self.clone()
-        }
-        .write(data_dir)
+        RejoinProgress { joined, ..self.clone() }.write(data_dir)
     }
 }
 
@@ -105,10 +95,7 @@ pub struct RejoinOutcome {
 pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Result<RejoinOutcome> {
     let data_dir = &config.data_dir;
     if !data_dir.is_dir() {
-        bail!(
-            "data_dir: {} does not exist; use `join` for a node without data",
-            data_dir.display()
-        );
+        bail!("data_dir: {} does not exist; use `join` for a node without data", data_dir.display());
     }
     let _lock = Consensus::lock_folder(data_dir).context("data_dir")?;
     let begun = read_note(data_dir)?;
@@ -350,9 +337,7 @@ mod tests {
 
     fn names(folder: &Path) -> BTreeSet<String> {
         let entries = fs::read_dir(folder).unwrap();
-        entries
-            .map(|e| e.unwrap().file_name().into_string().unwrap())
-            .collect()
+        entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect()
     }
 
     fn set(names: &[&str]) -> BTreeSet<String> {
@@ -363,16 +348,8 @@ mod tests {
     fn everything_is_kept_but_what_holds_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let (data, aside) = (folder.path(), folder.path().join("quarantine-7"));
-        for name in [
-            "owner.json",
-            "node_id",
-            "node.key",
-            "durable.json",
-            "ballast",
-            "lock",
-            NOTE,
-            "join.key",
-        ] {
+        for name in ["owner.json", "node_id", "node.key", "durable.json", "ballast", "lock", NOTE, "join.key"]
+        {
             fs::write(data.join(name), name).unwrap();
         }
         for name in ["wal", "archive", "quarantine-3", "quarantine-7"] {
@@ -382,31 +359,15 @@ mod tests {
         set_aside(data, &aside, true).unwrap();
         assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
         assert_eq!(names(data), set(&["lock", NOTE, "quarantine-3", "quarantine-7"]));
-        let kept = [
-            "archive",
-            "durable.json",
-            "join.key",
-            "node.key",
-            "node_id",
-            "owner.json",
-            "wal",
-        ];
+        let kept = ["archive", "durable.json", "join.key", "node.key", "node_id", "owner.json", "wal"];
         assert_eq!(names(&aside), set(&kept));
 
         // It goes on after it was cut off: a request that was shown stays.
         fs::write(data.join("join.key"), "shown").unwrap();
         fs::write(data.join("stray"), "").unwrap();
         set_aside(data, &aside, false).unwrap();
-        assert_eq!(
-            names(data),
-            set(&["join.key", "lock", NOTE, "quarantine-3", "quarantine-7"])
-        );
-        assert!(
-            check(data)
-                .unwrap_err()
-                .to_string()
-                .contains("run the same `rejoin` again")
-        );
+        assert_eq!(names(data), set(&["join.key", "lock", NOTE, "quarantine-3", "quarantine-7"]));
+        assert!(check(data).unwrap_err().to_string().contains("run the same `rejoin` again"));
     }
 
     #[test]
@@ -415,10 +376,7 @@ mod tests {
         let cert = folder.path().join("node.crt");
         fs::write(&cert, "its certificate").unwrap();
         fs::set_permissions(&cert, fs::Permissions::from_mode(0o644)).unwrap();
-        let mut config = Config {
-            data_dir: folder.path().join("data"),
-            ..Config::default()
-        };
+        let mut config = Config { data_dir: folder.path().join("data"), ..Config::default() };
         config.identity.key = cert.clone();
         config.identity.cert = cert;
         fs::create_dir(&config.data_dir).unwrap();
@@ -449,15 +407,10 @@ mod tests {
             odd[at] ^= 1 << bit;
             fs::write(&file, odd).unwrap();
             match read_note(folder.path()) {
-                Ok(read) => assert_eq!(
-                    read.unwrap().sum(),
-                    note.sum(),
-                    "byte {at} bit {bit}: it was believed"
-                ),
-                Err(error) => assert!(
-                    format!("{error:#}").contains(NOTE),
-                    "byte {at} bit {bit}: {error:#}"
-                ),
+                Ok(read) => {
+                    assert_eq!(read.unwrap().sum(), note.sum(), "byte {at} bit {bit}: it was believed")
+                }
+                Err(error) => assert!(format!("{error:#}").contains(NOTE), "byte {at} bit {bit}: {error:#}"),
             }
         }
     }
@@ -466,18 +419,10 @@ mod tests {
     fn nothing_is_moved_for_what_cannot_work_or_while_a_process_is_there() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("owner.json"), "x").unwrap();
-        let config = Config {
-            data_dir: folder.path().to_owned(),
-            ..Config::default()
-        };
+        let config = Config { data_dir: folder.path().to_owned(), ..Config::default() };
         let error_of = |config: &Config| {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            format!(
-                "{:#}",
-                runtime
-                    .block_on(rejoin(config, Some(Path::new("/no/token"))))
-                    .unwrap_err()
-            )
+            format!("{:#}", runtime.block_on(rejoin(config, Some(Path::new("/no/token")))).unwrap_err())
         };
         assert!(error_of(&config).contains("/no/token"));
         assert_eq!(names(folder.path()), set(&["lock", "owner.json"]));
@@ -487,10 +432,7 @@ mod tests {
         let mut keys_inside = config.clone();
         keys_inside.keys.path = folder.path().join("root.key");
         assert!(error_of(&keys_inside).contains("root.key is inside data_dir"));
-        let gone = Config {
-            data_dir: folder.path().join("gone"),
-            ..config
-        };
+        let gone = Config { data_dir: folder.path().join("gone"), ..config };
         assert!(error_of(&gone).contains("use `join`"));
     }
 }

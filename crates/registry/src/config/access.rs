@@ -55,10 +55,7 @@ impl Access {
 
     pub(super) fn validate(&self) -> Result<(), Error> {
         if !PERSON_IDLE_MS.contains(&self.person_idle_ms) {
-            return Err(Error::field(
-                "access.person_idle_ms",
-                "must be between 1 hour and 365 days",
-            ));
+            return Err(Error::field("access.person_idle_ms", "must be between 1 hour and 365 days"));
         }
         if !CERTIFICATE_LIFETIME_MS.contains(&self.certificate_lifetime_ms) {
             return Err(Error::field(

@@ -96,10 +96,8 @@ impl Forward {
         let url = Url::parse(&format!("http://{address}")).map_err(|_| SHAPE)?;
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         if scheme == "tcp" && !self.allow_plain_tcp && !is_loopback(url.host()) {
-            return Err(
-                "uses plain TCP, which can be read and changed in transit; use tls://, or set \
-                 audit.forward.allow_plain_tcp",
-            );
+            return Err("uses plain TCP, which can be read and changed in transit; use tls://, or set \
+                 audit.forward.allow_plain_tcp");
         }
         Ok(Some(Receiver::Socket {
             host: url.host_str().ok_or(SHAPE)?.trim_matches(['[', ']']).to_owned(),
@@ -121,18 +119,9 @@ mod tests {
 
     #[test]
     fn only_files_and_sockets_with_a_port_are_receivers() {
-        let socket = Receiver::Socket {
-            host: "::1".into(),
-            port: 80,
-            tls: false,
-        };
+        let socket = Receiver::Socket { host: "::1".into(), port: 80, tls: false };
         assert_eq!(with_url("tcp://[::1]:80/").forward.receiver(), Ok(Some(socket)));
-        for url in [
-            "",
-            "file:///var/log/a.jsonl",
-            "tls://siem.example:6514",
-            "tcp://127.0.0.1:514",
-        ] {
+        for url in ["", "file:///var/log/a.jsonl", "tls://siem.example:6514", "tcp://127.0.0.1:514"] {
             assert!(with_url(url).validate().is_ok(), "{url}");
         }
         for url in [
@@ -146,10 +135,7 @@ mod tests {
             "file:///var/log/",
         ] {
             let error = with_url(url).validate().unwrap_err().to_string();
-            assert!(
-                error.contains("audit.forward.url") && !error.contains("hush"),
-                "{error}"
-            );
+            assert!(error.contains("audit.forward.url") && !error.contains("hush"), "{error}");
         }
     }
 }

@@ -41,11 +41,7 @@ impl Backup {
     /// For how long a backup is kept while later ones succeed. `None` if none are taken.
     pub fn kept_ms(&self) -> Option<u64> {
         let by_count = self.every_ms.saturating_mul(self.keep as u64);
-        let kept = if self.keep_ms == 0 {
-            by_count
-        } else {
-            by_count.min(self.keep_ms)
-        };
+        let kept = if self.keep_ms == 0 { by_count } else { by_count.min(self.keep_ms) };
         // It is deleted when the next one has been taken.
         (self.every_ms > 0).then(|| kept.saturating_add(self.every_ms))
     }
@@ -55,10 +51,7 @@ impl Backup {
             return Ok(());
         }
         if self.every_ms < 1_000 {
-            return Err(Error::field(
-                "backup.every_ms",
-                "must be 0 (none) or at least 1000",
-            ));
+            return Err(Error::field("backup.every_ms", "must be 0 (none) or at least 1000"));
         }
         if self.keep == 0 {
             return Err(Error::field("backup.keep", "must be at least 1"));
@@ -67,20 +60,14 @@ impl Backup {
             return Err(Error::field("backup.keep", format!("must be at most {KEEP_MAX}")));
         }
         if self.keep_ms != 0 && self.keep_ms < self.every_ms {
-            return Err(Error::field(
-                "backup.keep_ms",
-                "must be 0 or at least backup.every_ms",
-            ));
+            return Err(Error::field("backup.keep_ms", "must be 0 or at least backup.every_ms"));
         }
         if self.deadline_ms < 1_000 {
             return Err(Error::field("backup.deadline_ms", "must be at least 1000"));
         }
         match Location::parse(&self.url).map_err(|why| Error::field("backup.url", why))? {
             Location::Folder(_) => Ok(()),
-            Location::Bucket { .. } => self
-                .s3
-                .validate()
-                .map_err(|(field, why)| Error::field(field, why)),
+            Location::Bucket { .. } => self.s3.validate().map_err(|(field, why)| Error::field(field, why)),
         }
     }
 }

@@ -14,12 +14,7 @@ pub fn load(
     env: impl IntoIterator<Item = (String, String)>,
     flags: &[String],
 ) -> Result<Layered<Config>, Error> {
-    let sources = Sources {
-        file: Some(file),
-        env_prefix: ENV_PREFIX,
-        env: env.into_iter().collect(),
-        flags,
-    };
+    let sources = Sources { file: Some(file), env_prefix: ENV_PREFIX, env: env.into_iter().collect(), flags };
     reeve_config::load(&sources, Config::validate)
 }
 
@@ -36,11 +31,6 @@ pub fn load_backup(
         let why = format!("{} is not a file", file.display());
         return Err(Error::field("--settings", why));
     }
-    let sources = Sources {
-        file,
-        env_prefix: ENV_PREFIX,
-        env: env.into_iter().collect(),
-        flags: &[],
-    };
+    let sources = Sources { file, env_prefix: ENV_PREFIX, env: env.into_iter().collect(), flags: &[] };
     Ok(reeve_config::load::<Part>(&sources, |_| Ok(()))?.config.backup)
 }

@@ -124,12 +124,7 @@ impl Default for Rates {
         const WRITE: Rate = Rate::new(20_000, 20_000);
         const SECRET: Rate = Rate::new(500, 5_000);
         const JOIN: Rate = Rate::new(20, 60);
-        Rates {
-            read: READ,
-            write: WRITE,
-            secret: SECRET,
-            join: JOIN,
-        }
+        Rates { read: READ, write: WRITE, secret: SECRET, join: JOIN }
     }
 }
 
@@ -197,18 +192,12 @@ impl Limits {
             ("limits.connections_per_address", self.connections_per_address),
             ("limits.connections_per_principal", self.connections_per_principal),
             ("limits.connections_nameless", self.connections_nameless),
-            (
-                "limits.connections_nameless_per_address",
-                self.connections_nameless_per_address,
-            ),
+            ("limits.connections_nameless_per_address", self.connections_nameless_per_address),
             ("limits.connections_silent", self.connections_silent),
             ("limits.handshakes", self.handshakes),
             ("limits.handshakes_per_address", self.handshakes_per_address),
             ("limits.handshake_ms", self.handshake_ms as usize),
-            (
-                "limits.streams_per_connection",
-                self.streams_per_connection as usize,
-            ),
+            ("limits.streams_per_connection", self.streams_per_connection as usize),
             ("limits.calls", self.calls),
             ("limits.calls_per_principal", self.calls_per_principal),
             ("limits.joins", self.joins),
@@ -236,18 +225,10 @@ impl Limits {
         let (request, answer) = (("request", self.request_bytes), ("response", MESSAGE_BYTES_MAX));
         let hold_one = [
             ("limits.request_bytes_total", self.request_bytes_total, request),
-            (
-                "limits.request_bytes_per_principal",
-                self.request_bytes_per_principal,
-                request,
-            ),
+            ("limits.request_bytes_per_principal", self.request_bytes_per_principal, request),
             ("limits.request_bytes_agents", self.request_bytes_agents, request),
             ("limits.answer_bytes_total", self.answer_bytes_total, answer),
-            (
-                "limits.answer_bytes_per_principal",
-                self.answer_bytes_per_principal,
-                answer,
-            ),
+            ("limits.answer_bytes_per_principal", self.answer_bytes_per_principal, answer),
         ];
         for (field, bytes, (one, least)) in hold_one {
             if bytes < least {

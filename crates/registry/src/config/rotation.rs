@@ -23,11 +23,7 @@ const AT_ONCE_MAX: usize = 64;
 
 impl Default for Rotation {
     fn default() -> Rotation {
-        Rotation {
-            every_ms: 90 * 86_400_000,
-            grace_ms: 600_000,
-            at_once: 4,
-        }
+        Rotation { every_ms: 90 * 86_400_000, grace_ms: 600_000, at_once: 4 }
     }
 }
 

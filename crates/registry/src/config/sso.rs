@@ -118,11 +118,7 @@ impl Sso {
         }
         let emails = |field, listed: &[String]| {
             let are_valid = listed.iter().all(|email| profile::is_email(email));
-            (
-                are_valid,
-                field,
-                "must list complete e-mail addresses, without patterns",
-            )
+            (are_valid, field, "must list complete e-mail addresses, without patterns")
         };
         let checks = [
             (
@@ -130,21 +126,9 @@ impl Sso {
                 "sso.issuer",
                 "must be an https URL without a query, or an http URL on loopback",
             ),
-            (
-                !self.client_id.is_empty(),
-                "sso.client_id",
-                "is required with sso.issuer",
-            ),
-            (
-                self.scopes.split(' ').any(|scope| scope == "openid"),
-                "sso.scopes",
-                "must include openid",
-            ),
-            (
-                !self.groups_claim.is_empty(),
-                "sso.groups_claim",
-                "must name a claim",
-            ),
+            (!self.client_id.is_empty(), "sso.client_id", "is required with sso.issuer"),
+            (self.scopes.split(' ').any(|scope| scope == "openid"), "sso.scopes", "must include openid"),
+            (!self.groups_claim.is_empty(), "sso.groups_claim", "must name a claim"),
             (
                 self.maps_groups() || self.maps_emails(),
                 "sso.admin_groups",
@@ -207,57 +191,17 @@ mod tests {
             "https://id.example#a",
             "https://a:b@id.example",
         ] {
-            let sso = Sso {
-                issuer: issuer.into(),
-                ..valid()
-            };
-            assert!(
-                sso.validate().unwrap_err().to_string().contains("sso.issuer"),
-                "{issuer}"
-            );
+            let sso = Sso { issuer: issuer.into(), ..valid() };
+            assert!(sso.validate().unwrap_err().to_string().contains("sso.issuer"), "{issuer}");
         }
-        let no_groups = Sso {
-            issuer: valid().issuer,
-            client_id: "reeve".into(),
-            ..Sso::default()
-        };
+        let no_groups = Sso { issuer: valid().issuer, client_id: "reeve".into(), ..Sso::default() };
         for (sso, field) in [
-            (
-                Sso {
-                    client_id: String::new(),
-                    ..valid()
-                },
-                "sso.client_id",
-            ),
-            (
-                Sso {
-                    scopes: "profile".into(),
-                    ..valid()
-                },
-                "sso.scopes",
-            ),
+            (Sso { client_id: String::new(), ..valid() }, "sso.client_id"),
+            (Sso { scopes: "profile".into(), ..valid() }, "sso.scopes"),
             (no_groups, "sso.admin_groups"),
-            (
-                Sso {
-                    auditor_emails: vec!["*@clinic.example".into()],
-                    ..valid()
-                },
-                "sso.auditor_emails",
-            ),
-            (
-                Sso {
-                    cli_client_secret_file: "cli.secret".into(),
-                    ..valid()
-                },
-                "sso.cli_client_id",
-            ),
-            (
-                Sso {
-                    recheck_ms: 15,
-                    ..valid()
-                },
-                "sso.recheck_ms",
-            ),
+            (Sso { auditor_emails: vec!["*@clinic.example".into()], ..valid() }, "sso.auditor_emails"),
+            (Sso { cli_client_secret_file: "cli.secret".into(), ..valid() }, "sso.cli_client_id"),
+            (Sso { recheck_ms: 15, ..valid() }, "sso.recheck_ms"),
         ] {
             assert!(sso.validate().unwrap_err().to_string().contains(field), "{field}");
         }

@@ -20,9 +20,7 @@ fn read(env: &[(&str, &str)], flags: &[&str]) -> Result<reeve_config::Layered<su
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("reeve.toml");
     std::fs::write(&path, FILE).unwrap();
-    let env = env
-        .iter()
-        .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()));
+    let env = env.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned()));
     let flags: Vec<_> = flags.iter().map(|f| (*f).to_owned()).collect();
     load(&path, env, &flags)
 }
@@ -48,20 +46,9 @@ fn the_later_layer_wins() {
 fn each_setting_says_where_it_came_from() {
     let env = [("REEVE_REGISTRY_LISTEN__PEER", "127.0.0.1:9401")];
     let page = read(&env, &["runtime.drain_ms=10"]).unwrap().print(true);
-    let line = |key: &str| {
-        page.lines()
-            .find(|l| l.starts_with(key))
-            .unwrap_or_default()
-            .to_owned()
-    };
-    assert!(
-        line("listen.api = \"127.0.0.1:9400\"").contains("reeve.toml"),
-        "{page}"
-    );
-    assert!(
-        line("listen.peer").ends_with("# REEVE_REGISTRY_LISTEN__PEER"),
-        "{page}"
-    );
+    let line = |key: &str| page.lines().find(|l| l.starts_with(key)).unwrap_or_default().to_owned();
+    assert!(line("listen.api = \"127.0.0.1:9400\"").contains("reeve.toml"), "{page}");
+    assert!(line("listen.peer").ends_with("# REEVE_REGISTRY_LISTEN__PEER"), "{page}");
     assert!(line("runtime.drain_ms = 10").ends_with("# flag --set"), "{page}");
     assert!(line("raft.profile = \"lan\"").ends_with("# default"), "{page}");
     assert!(line("bench.empty = false").ends_with("# default"), "{page}");
@@ -123,21 +110,13 @@ fn a_store_that_cannot_be_is_told_by_its_field() {
         ("backup.s3.access_key_file=/a", "backup.s3.secret_key_file"),
         ("backup.s3.endpoint=here", "backup.s3.endpoint"),
         ("backup.s3.endpoint=ftp://x.example", "backup.s3.endpoint"),
-        (
-            "backup.s3.endpoint=https://a:hush@x.example",
-            "backup.s3.endpoint",
-        ),
-        (
-            "backup.s3.endpoint=https://x.example/b?hush",
-            "backup.s3.endpoint",
-        ),
+        ("backup.s3.endpoint=https://a:hush@x.example", "backup.s3.endpoint"),
+        ("backup.s3.endpoint=https://x.example/b?hush", "backup.s3.endpoint"),
         ("backup.s3.endpoint=http://x.example:9000", "allow_plain_http"),
         ("backup.s3.endpoint=http://10.0.0.1", "allow_plain_http"),
     ];
     for (flag, field) in wrong {
-        let message = read(&[], &[BUCKET.as_slice(), &[flag]].concat())
-            .unwrap_err()
-            .to_string();
+        let message = read(&[], &[BUCKET.as_slice(), &[flag]].concat()).unwrap_err().to_string();
         assert!(message.contains(field), "{flag}: {message}");
         assert!(!message.contains("hush@"), "{flag}: {message}");
     }
@@ -149,10 +128,7 @@ fn a_store_that_cannot_be_is_told_by_its_field() {
     ] {
         read(&[], &[BUCKET.as_slice(), &[fine]].concat()).unwrap();
     }
-    let plain = [
-        "backup.s3.endpoint=http://10.0.0.1",
-        "backup.s3.allow_plain_http=true",
-    ];
+    let plain = ["backup.s3.endpoint=http://10.0.0.1", "backup.s3.allow_plain_http=true"];
     read(&[], &[BUCKET.as_slice(), &plain].concat()).unwrap();
 }
 
@@ -174,10 +150,7 @@ fn a_webhook_or_runbooks_that_cannot_be_are_told_by_their_field() {
     for flag in wrong {
         let field = flag.split('=').next().unwrap();
         let message = read(&[], &[flag]).unwrap_err().to_string();
-        assert!(
-            message.contains(field) && !message.contains("hush"),
-            "{flag}: {message}"
-        );
+        assert!(message.contains(field) && !message.contains("hush"), "{flag}: {message}");
     }
     for fine in [
         "alerts.webhook=https://pager.example/x?key=1",
@@ -193,17 +166,11 @@ fn a_webhook_or_runbooks_that_cannot_be_are_told_by_their_field() {
 fn the_store_alone_can_be_read_from_a_nodes_file_and_the_environment() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("registry.toml");
-    std::fs::write(
-        &path,
-        "cluster = \"hospital\"\n[backup.s3]\nendpoint = \"https://a\"\nregion = \"r\"\n",
-    )
-    .unwrap();
+    std::fs::write(&path, "cluster = \"hospital\"\n[backup.s3]\nendpoint = \"https://a\"\nregion = \"r\"\n")
+        .unwrap();
     let env = [("REEVE_REGISTRY_BACKUP__S3__REGION".to_owned(), "other".to_owned())];
     let backup = super::load_backup(Some(&path), env).unwrap();
-    assert_eq!(
-        (backup.s3.endpoint.as_str(), backup.s3.region.as_str()),
-        ("https://a", "other")
-    );
+    assert_eq!((backup.s3.endpoint.as_str(), backup.s3.region.as_str()), ("https://a", "other"));
     let none = super::load_backup(Some(&folder.path().join("no")), []).unwrap_err();
     assert!(none.to_string().contains("--settings"), "{none}");
 }

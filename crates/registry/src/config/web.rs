@@ -85,18 +85,8 @@ impl Web {
             false => Err(Error::field(field, format!("must be {least} to {most}"))),
         };
         within("web.connections", self.connections as u64, 1, 1 << 20)?;
-        within(
-            "web.connections_per_address",
-            self.connections_per_address as u64,
-            1,
-            1 << 20,
-        )?;
-        within(
-            "web.header_bytes",
-            self.header_bytes as u64,
-            HEADER_BYTES_MIN as u64,
-            1 << 20,
-        )?;
+        within("web.connections_per_address", self.connections_per_address as u64, 1, 1 << 20)?;
+        within("web.header_bytes", self.header_bytes as u64, HEADER_BYTES_MIN as u64, 1 << 20)?;
         within("web.body_bytes", self.body_bytes as u64, 1 << 10, 64 << 20)?;
         within("web.request_ms", self.request_ms, 100, 3_600_000)?;
         within("web.idle_ms", self.idle_ms, 100, 3_600_000)
@@ -161,13 +151,7 @@ mod tests {
         };
         assert_eq!(url(""), "");
         assert_eq!(url("listen = '0.0.0.0:7402'"), "https://n1.example:7402");
-        assert_eq!(
-            url("listen = '127.0.0.1:80'\nplain_http = true"),
-            "http://127.0.0.1:80"
-        );
-        assert_eq!(
-            url("listen = '0.0.0.0:7402'\nurl = 'https://a.example/'"),
-            "https://a.example"
-        );
+        assert_eq!(url("listen = '127.0.0.1:80'\nplain_http = true"), "http://127.0.0.1:80");
+        assert_eq!(url("listen = '0.0.0.0:7402'\nurl = 'https://a.example/'"), "https://a.example");
     }
 }

@@ -43,11 +43,9 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
     let number = node.consensus.term();
     let term = match led {
         Some(term) if term.number == number => term,
-        _ => led.insert(TermState {
-            number,
-            memory: AlertHistory::default(),
-            census: TenantCounts::default(),
-        }),
+        _ => {
+            led.insert(TermState { number, memory: AlertHistory::default(), census: TenantCounts::default() })
+        }
     };
     // Most looks find nothing new, and ask nobody whether this node leads.
     let mut memory = term.memory.clone();
@@ -103,11 +101,7 @@ async fn news(
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {
-            let seen = AlertInputs {
-                liveness: &liveness,
-                stats,
-                census: &counted,
-            };
+            let seen = AlertInputs { liveness: &liveness, stats, census: &counted };
             evaluate(&all.state, seen, terms, now)
         });
         (found, counted)
@@ -115,8 +109,7 @@ async fn news(
     let (mut found, counted) = evaluation.await.ok()?;
     node.usage
         .with_reports(|reports| usage::alerts::evaluate(&mut found, state, reports, controllers::wall()));
-    node.integrity
-        .with_reports(|reports| integrity::alerts(&mut found, state, reports, controllers::wall()));
+    node.integrity.with_reports(|reports| integrity::alerts(&mut found, state, reports, controllers::wall()));
     let (reports, liveness) = (crate::audit_log::reports(node), node.liveness.own());
     audit_store::alerts::evaluate(&mut found, state, &reports, &liveness, controllers::wall());
     crate::audit_log::presence::alerts(&mut found, state, controllers::wall());

@@ -34,10 +34,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             let (state, now) = (&published.state, controllers::now(&published.state));
             let operation = || OperationId::from_random(rand::random());
             let expired = copy::due(state, now).take(COPIES_PER_ROUND).map(|tenant| {
-                let order = ExpireCopy {
-                    tenant: tenant.clone(),
-                    operation: operation(),
-                };
+                let order = ExpireCopy { tenant: tenant.clone(), operation: operation() };
                 (tenant.clone(), backup::Command::ExpireCopy(order))
             });
             let scheduled = schedule::plan(state, &agents, now).into_iter();

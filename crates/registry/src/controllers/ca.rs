@@ -19,10 +19,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         loop {
             tokio::time::sleep(EVERY).await;
             if let Err(error) = renew_if_due(&node).await {
-                warn!(
-                    error = format!("{error:#}"),
-                    "the issuing CA was not renewed; retrying"
-                );
+                warn!(error = format!("{error:#}"), "the issuing CA was not renewed; retrying");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -38,9 +35,7 @@ async fn renew_if_due(node: &NodeContext) -> anyhow::Result<()> {
     }
     let permit = policy::for_controller(&node.consensus).await?;
     let order = node.authority.renew_issuing(&published.state, None, false)?;
-    policy::propose(node, permit, Command::Ca(Order::Renew(order)), TIMEOUT)
-        .await?
-        .outcome?;
+    policy::propose(node, permit, Command::Ca(Order::Renew(order)), TIMEOUT).await?.outcome?;
     info!("the issuing CA was renewed");
     Ok(())
 }

@@ -53,10 +53,7 @@ async fn verify_when_due(node: &NodeContext, reading: &tokio::sync::Mutex<()>, s
         let result = audit_log::verify::run(node, stop).await;
         drop(held);
         if let Err(error) = result {
-            warn!(
-                error,
-                "the verification of the audit stores was not recorded; retrying"
-            );
+            warn!(error, "the verification of the audit stores was not recorded; retrying");
             tokio::time::sleep(TIMEOUT).await;
         }
     }
@@ -96,27 +93,17 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
 
 async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
     let signer = signer(node).await?;
-    let opened = audit_log::store::current(node)
-        .await
-        .map_err(|why| anyhow!(why))?;
+    let opened = audit_log::store::current(node).await.map_err(|why| anyhow!(why))?;
     let in_store = || format!("store {}", opened.name);
-    let writer = Writer::open(&opened.store, &signer)
-        .await
-        .with_context(in_store)?;
-    audit_log::presence::record_lost_checkpoint(node)
-        .await
-        .map_err(|why| anyhow!(why))?;
-    audit_log::chain::commit_heads(node)
-        .await
-        .map_err(|why| anyhow!(why))?;
+    let writer = Writer::open(&opened.store, &signer).await.with_context(in_store)?;
+    audit_log::presence::record_lost_checkpoint(node).await.map_err(|why| anyhow!(why))?;
+    audit_log::chain::commit_heads(node).await.map_err(|why| anyhow!(why))?;
     // A leader that was replaced would sign an older State after a newer one.
     policy::for_controller(&node.consensus).await?;
     let state = node.consensus.published().state.clone();
     let archive = node.archive.clone();
     let archive: write::Archive = Arc::new(move |shard: &str, from: u64, count: usize| {
-        archive
-            .records(shard, from, count)
-            .map_err(|error| error.to_string())
+        archive.records(shard, from, count).map_err(|error| error.to_string())
     });
     let held = checkpoint::held(&state);
     let signed = writer.write(&state, &held, archive, super::now(&state)).await;
@@ -129,11 +116,7 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
         store: Name::parse(&opened.name)?,
         lock: opened.lock().await?,
     };
-    info!(
-        number = written.number,
-        lock = written.lock.as_str(),
-        "an audit checkpoint was written"
-    );
+    info!(number = written.number, lock = written.lock.as_str(), "an audit checkpoint was written");
     propose(node, Order::Record(written)).await?;
     Ok(signed.checkpoint)
 }
@@ -169,10 +152,9 @@ async fn expire_after_each(
                 info!(removed, "expired audit records were removed");
                 next = Instant::now() + EXPIRE_EVERY;
             }
-            Err(error) => warn!(
-                error,
-                "expired audit records were not removed; retrying after the next checkpoint"
-            ),
+            Err(error) => {
+                warn!(error, "expired audit records were not removed; retrying after the next checkpoint")
+            }
         }
     }
 }
@@ -186,10 +168,7 @@ async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> 
     let is_held = |shard: &str| {
         let (published, mut known) = (node.consensus.published(), known.lock());
         if known.0 != published.state.revision {
-            *known = (
-                published.state.revision,
-                write::held_shards(&checkpoint::held(&published.state)),
-            );
+            *known = (published.state.revision, write::held_shards(&checkpoint::held(&published.state)));
         }
         // Only the leader is sure to know the newest holds.
         !node.consensus.is_leader() || known.1.contains(shard)
@@ -200,8 +179,6 @@ async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> 
 
 async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
     let permit = policy::for_controller(&node.consensus).await?;
-    policy::propose(node, permit, Command::Checkpoint(order), TIMEOUT)
-        .await?
-        .outcome?;
+    policy::propose(node, permit, Command::Checkpoint(order), TIMEOUT).await?.outcome?;
     Ok(())
 }

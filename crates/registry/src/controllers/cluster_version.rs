@@ -46,11 +46,7 @@ async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; raising the cluster version waits"),
     };
-    info!(
-        to = order.to,
-        from = published.state.cluster.version,
-        "raising the cluster version"
-    );
+    info!(to = order.to, from = published.state.cluster.version, "raising the cluster version");
     match policy::propose(node, permit, Command::RaiseVersion(order), TIMEOUT).await {
         Ok(committed) => {
             if let Err(refusal) = committed.outcome {

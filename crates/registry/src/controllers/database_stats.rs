@@ -49,10 +49,7 @@ struct TermStats {
 
 impl DatabaseStatsTracker {
     pub fn new(consensus: Consensus) -> DatabaseStatsTracker {
-        DatabaseStatsTracker {
-            consensus,
-            own: Shared::default(),
-        }
+        DatabaseStatsTracker { consensus, own: Shared::default() }
     }
 
     /// Passes what was measured on to the leader. When nobody leads it is lost, and said again in the next round.
@@ -105,10 +102,7 @@ impl DatabaseStatsTracker {
                     growth: own.stats.get(&one.tenant).and_then(|known| known.growth),
                     tried: one.tried_ago_ms.map(at),
                     audited: one.audited_ago_ms.map(at),
-                    integrity_checked: own
-                        .stats
-                        .get(&one.tenant)
-                        .and_then(|known| known.integrity_checked),
+                    integrity_checked: own.stats.get(&one.tenant).and_then(|known| known.integrity_checked),
                     ..one.vitals
                 };
                 own.stats.insert(one.tenant, stats);
@@ -133,11 +127,8 @@ impl DatabaseStatsTracker {
         self.this_term(|own| {
             for (tenant, load) in loads {
                 if let Some(known) = own.stats.get_mut(tenant) {
-                    known.growth = Some(Growth {
-                        at,
-                        size_bytes: load.size_bytes,
-                        is_blocked: load.growth_blocked,
-                    });
+                    known.growth =
+                        Some(Growth { at, size_bytes: load.size_bytes, is_blocked: load.growth_blocked });
                 }
             }
         });
@@ -147,10 +138,7 @@ impl DatabaseStatsTracker {
         let term = self.consensus.term();
         let mut own = self.own.lock();
         if own.term != term {
-            *own = TermStats {
-                term,
-                ..TermStats::default()
-            };
+            *own = TermStats { term, ..TermStats::default() };
         }
         f(&mut own)
     }

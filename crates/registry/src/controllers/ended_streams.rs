@@ -34,9 +34,7 @@ async fn round(node: &NodeContext) -> Result<()> {
         warn!(%stream, "the sink of an ended change stream did not get its last event");
         let permit = policy::for_controller(&node.consensus).await?;
         let command = Command::Cdc(Order::Expire);
-        policy::propose(node, permit, command, PROPOSE_TIMEOUT)
-            .await?
-            .outcome?;
+        policy::propose(node, permit, command, PROPOSE_TIMEOUT).await?.outcome?;
     }
     Ok(())
 }

@@ -83,10 +83,8 @@ mod tests {
             cache.get((Name::parse("vn-1").unwrap(), None), now, || {
                 questions.set(questions.get() + 1);
                 let (send, receiver) = oneshot::channel();
-                let answer = MemberActivity {
-                    history: answers.then(MemberHistory::default),
-                    ..Default::default()
-                };
+                let answer =
+                    MemberActivity { history: answers.then(MemberHistory::default), ..Default::default() };
                 send.send(answer).unwrap();
                 receiver
             })

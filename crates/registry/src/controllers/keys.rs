@@ -40,10 +40,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             if !node.consensus.is_leader() {
                 progress = Progress::default();
             } else if let Err(error) = round(&node, &mut progress).await {
-                warn!(
-                    error = format!("{error:#}"),
-                    "a change of keys is delayed; retrying"
-                );
+                warn!(error = format!("{error:#}"), "a change of keys is delayed; retrying");
                 tokio::time::sleep(RESCAN_SOON).await;
             }
         }
@@ -64,26 +61,14 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
         && is_over(progress.next_attempt)
     {
         progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);
-        let edit = Edit {
-            add: vec![Kind::Root],
-            ..Edit::default()
-        };
-        return stage(node, state, edit, "scheduled")
-            .await
-            .context("the scheduled rotation failed");
-    } else if let Some(ring) = state
-        .keys
-        .ring
-        .as_ref()
-        .filter(|ring| ring.provider.is_kms_alias())
+        let edit = Edit { add: vec![Kind::Root], ..Edit::default() };
+        return stage(node, state, edit, "scheduled").await.context("the scheduled rotation failed");
+    } else if let Some(ring) = state.keys.ring.as_ref().filter(|ring| ring.provider.is_kms_alias())
         && state.cluster.version >= version::RELEASE_0_3
         && is_over(progress.next_attempt)
     {
         progress.next_attempt = Some(Instant::now() + SCHEDULE_RETRY);
-        let edit = Edit {
-            provider: Some(ring.provider.clone()),
-            ..Edit::default()
-        };
+        let edit = Edit { provider: Some(ring.provider.clone()), ..Edit::default() };
         let staged = stage(node, state, edit, "to name the KMS key by its ARN").await;
         return staged.context("the KMS key's alias was not replaced with its ARN");
     }
@@ -98,9 +83,7 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
     if !has_old_keys || !is_over(progress.next_pass) || own.ring().as_ref() != Some(ring) {
         return Ok(());
     }
-    let order = rewrap::plan(state, &own.kid(), progress.after.as_ref(), |sealed| {
-        own.reseal(sealed).ok()
-    });
+    let order = rewrap::plan(state, &own.kid(), progress.after.as_ref(), |sealed| own.reseal(sealed).ok());
     let after = order.tenants.last().cloned();
     if !order.secrets.is_empty() {
         propose(node, Order::Rewrap(order), "").await?;
@@ -118,17 +101,11 @@ async fn round(node: &NodeContext, progress: &mut Progress) -> anyhow::Result<()
 async fn stage(node: &NodeContext, state: &State, edit: Edit, reason: &str) -> anyhow::Result<()> {
     keys::check_idle(state)?;
     let own = node.authority.ring();
-    ensure!(
-        own.ring() == state.keys.ring,
-        "this node does not use the current key ring yet"
-    );
+    ensure!(own.ring() == state.keys.ring, "this node does not use the current key ring yet");
     let (generation, now) = (state.keys.generation + 1, super::now(state));
     let ring = tokio::task::spawn_blocking(move || own.next(generation, now, edit)).await??;
     info!(generation, reason, "staging a new key ring");
-    let order = Order::Stage {
-        purpose: Purpose::Rotate,
-        ring: Arc::new(ring),
-    };
+    let order = Order::Stage { purpose: Purpose::Rotate, ring: Arc::new(ring) };
     propose(node, order, reason).await
 }
 

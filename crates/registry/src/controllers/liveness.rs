@@ -112,13 +112,7 @@ impl LivenessTracker {
 
     /// Writes a heartbeat down in this node's own memory.
     pub fn note(&self, beat: AgentHeartbeat) {
-        let AgentHeartbeat {
-            agent,
-            lag_bytes,
-            connections,
-            last_audit_ms,
-            progress,
-        } = beat;
+        let AgentHeartbeat { agent, lag_bytes, connections, last_audit_ms, progress } = beat;
         let seen = wall();
         let heartbeat = HeartbeatSample {
             seen,
@@ -135,10 +129,7 @@ impl LivenessTracker {
         let term = self.consensus.term();
         let mut own = self.own.lock();
         if own.term != term {
-            *own = TermHeartbeats {
-                term,
-                liveness: AgentLiveness::default(),
-            };
+            *own = TermHeartbeats { term, liveness: AgentLiveness::default() };
         }
         f(&mut own)
     }
@@ -154,10 +145,7 @@ impl LivenessTracker {
     }
 
     fn is_wanted(&self) -> bool {
-        self.copy
-            .lock()
-            .wanted
-            .is_some_and(|at| at.elapsed() < WANTED_FOR)
+        self.copy.lock().wanted.is_some_and(|at| at.elapsed() < WANTED_FOR)
     }
 }
 

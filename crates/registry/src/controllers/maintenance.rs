@@ -35,20 +35,13 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             let ended = follow_checks(&node, &published.state, &mut requested);
             let due = plan::due(&published.state).into_iter().map(|(id, tenant)| {
                 let operation = OperationId::from_random(rand::random());
-                Order::Begin(Begin {
-                    id,
-                    tenant,
-                    operation,
-                })
+                Order::Begin(Begin { id, tenant, operation })
             });
             ended.into_iter().map(Order::EndCheck).chain(due).collect()
         };
         for order in orders {
             if let Err(error) = propose(&node, order).await {
-                warn!(
-                    error,
-                    "a maintenance run was not continued; the leader keeps trying"
-                );
+                warn!(error, "a maintenance run was not continued; the leader keeps trying");
                 break;
             }
         }
@@ -69,9 +62,8 @@ fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -
             let mut since = before.get(&key).copied();
             // First, so that a request that ends meanwhile is in the report.
             let members = group.members.iter().map(|member| &member.name);
-            let unanswered: Vec<_> = members
-                .filter(|name| node.integrity.is_requested(name, tenant.id.as_str()))
-                .collect();
+            let unanswered: Vec<_> =
+                members.filter(|name| node.integrity.is_requested(name, tenant.id.as_str())).collect();
             let verdict = since.map_or(Verdict::Lost, |since| {
                 node.integrity.with_reports(|reports| {
                     check::verdict(state, tenant, reports, (since, wall()), |member| {
@@ -84,15 +76,12 @@ fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -
                 Verdict::Lost => {
                     since = since.or(Some(wall()));
                     for member in &group.members {
-                        node.integrity
-                            .request(member.name.clone(), [tenant.id.to_string()]);
+                        node.integrity.request(member.name.clone(), [tenant.id.to_string()]);
                     }
                 }
-                Verdict::Ended(result) => ended.push(EndCheck {
-                    id: run.id.clone(),
-                    tenant: tenant.id.clone(),
-                    result,
-                }),
+                Verdict::Ended(result) => {
+                    ended.push(EndCheck { id: run.id.clone(), tenant: tenant.id.clone(), result })
+                }
             }
             requested.extend(since.map(|since| (key, since)));
         }

@@ -78,22 +78,13 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
             return Round::Failed;
         }
     };
-    let propose = |order| {
-        policy::propose(
-            context,
-            permit.clone(),
-            Command::Migration(order),
-            PROPOSE_TIMEOUT,
-        )
-    };
+    let propose =
+        |order| policy::propose(context, permit.clone(), Command::Migration(order), PROPOSE_TIMEOUT);
     let mut round = Round::Advanced;
     for committed in join_all(orders.into_iter().map(propose)).await {
         let outcome = committed.map_err(|error| error.to_string());
         if let Err(error) = outcome.and_then(|done| done.outcome.map_err(|refusal| refusal.to_string())) {
-            warn!(
-                error,
-                "a migration or drift check was not started; the next round tries again"
-            );
+            warn!(error, "a migration or drift check was not started; the next round tries again");
             round = Round::Failed;
         }
     }
@@ -111,34 +102,17 @@ fn plan(state: &State, liveness: &AgentLiveness, with_schedule: bool) -> Vec<Ord
     for running in rollout::all(state).filter(|one| one.status == Status::Running) {
         let moves = match migrations::plan(state, running, liveness, now) {
             Decision::Migrate(tenants) => {
-                let migrate = |tenant| Move::Migrate {
-                    tenant,
-                    operation: new_id(),
-                };
+                let migrate = |tenant| Move::Migrate { tenant, operation: new_id() };
                 tenants.into_iter().map(migrate).collect()
             }
             Decision::EndWave => vec![Move::EndWave],
             Decision::Wait(_) => Vec::new(),
         };
-        let advance = |next| {
-            Order::AdvanceRollout(Advance {
-                rollout: running.id.clone(),
-                next,
-            })
-        };
+        let advance = |next| Order::AdvanceRollout(Advance { rollout: running.id.clone(), next });
         orders.extend(moves.into_iter().map(advance));
     }
-    let check = |tenant| {
-        Order::StartDriftCheck(drift::Start {
-            tenant,
-            operation: new_id(),
-        })
-    };
-    orders.extend(
-        migrations::drift_checks(state, liveness, now)
-            .into_iter()
-            .map(check),
-    );
+    let check = |tenant| Order::StartDriftCheck(drift::Start { tenant, operation: new_id() });
+    orders.extend(migrations::drift_checks(state, liveness, now).into_iter().map(check));
     let overdue = with_schedule.then(|| migrations::overdue_drift_checks(state, now));
     let overdue = overdue.filter(|tenants| !tenants.is_empty());
     orders.extend(overdue.map(|tenants| Order::RequestDriftChecks(drift::Request::Scheduled(tenants))));

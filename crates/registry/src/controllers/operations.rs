@@ -38,10 +38,7 @@ struct LeaderTenure {
 impl LeaderTenure {
     fn for_long(&mut self, term: u64) -> bool {
         if self.term != term || self.since.is_none() {
-            *self = LeaderTenure {
-                term,
-                since: Some(Instant::now()),
-            };
+            *self = LeaderTenure { term, since: Some(Instant::now()) };
         }
         let long = Duration::from_millis(AGENT_SILENT_MS);
         self.since.is_some_and(|since| since.elapsed() > long)

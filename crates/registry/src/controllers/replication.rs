@@ -115,17 +115,11 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let transition = match decision {
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
-            Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate {
-                target: target.clone(),
-            },
+            Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate { target: target.clone() },
             // Its agent learns of that with a heartbeat.
             Step::Restart(_) => return None,
         },
         Decision::Wait(_) => return None,
     };
-    Some(Advance {
-        group: name.clone(),
-        planned_at: group.modified,
-        transition,
-    })
+    Some(Advance { group: name.clone(), planned_at: group.modified, transition })
 }

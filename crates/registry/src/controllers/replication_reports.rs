@@ -165,9 +165,7 @@ impl TermReports {
         let last = LastReport {
             arrived: now,
             role_since: same_role.map_or(now, |last| last.role_since),
-            as_primary: renews_lease
-                .then_some((now, details.lsn))
-                .or(last.and_then(|last| last.as_primary)),
+            as_primary: renews_lease.then_some((now, details.lsn)).or(last.and_then(|last| last.as_primary)),
             report,
             details,
         };
@@ -190,13 +188,8 @@ impl TermReports {
         for name in group.members.iter().map(|member| &member.name) {
             if let Some(last) = self.members.get(name).filter(|last| last.is_fresh(now)) {
                 let mut report = last.report.clone();
-                report
-                    .standbys
-                    .retain(|standby, _| standby != name && group.has_member(standby));
-                let role = ReportedRole {
-                    role: report.role,
-                    for_ms: age_ms(last.role_since, last.arrived),
-                };
+                report.standbys.retain(|standby, _| standby != name && group.has_member(standby));
+                let role = ReportedRole { role: report.role, for_ms: age_ms(last.role_since, last.arrived) };
                 view.roles.insert(name.clone(), role);
                 view.seen.reports.insert(name.clone(), report);
                 view.details.insert(name.clone(), last.details.clone());

@@ -18,9 +18,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, settings: Rotation, stop: CancellationToken) {
-    node.metrics
-        .rotation_every_seconds
-        .set((settings.every_ms / 1_000) as i64);
+    node.metrics.rotation_every_seconds.set((settings.every_ms / 1_000) as i64);
     if settings.every_ms == 0 {
         return;
     }
@@ -42,10 +40,7 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     }
     let published = node.consensus.published();
     let state = &published.state;
-    let schedule = Schedule {
-        every_ms: settings.every_ms,
-        at_once_max: settings.at_once,
-    };
+    let schedule = Schedule { every_ms: settings.every_ms, at_once_max: settings.at_once };
     // It may read every tenant, and no call shall wait for that. Without a thread the next round looks again.
     let (seen, liveness) = (published.clone(), node.liveness.own());
     let due = threads::in_background(move || {
@@ -92,10 +87,7 @@ fn order(node: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Opt
             next,
             leaked: false,
             grace_ms,
-            turn: SchedulingOptions {
-                queue: false,
-                priority: Priority::Background,
-            },
+            turn: SchedulingOptions { queue: false, priority: Priority::Background },
         }),
         Err(cause) => {
             error!(tenant = %id, %cause, "cannot encrypt a credential");

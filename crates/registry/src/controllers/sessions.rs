@@ -79,13 +79,11 @@ async fn check(
     let token = node.authority.open(sealed, &aad)?;
     let person = state.identities.people.get(&own.principal);
     let had_groups = person.is_some_and(|person| !person.groups.is_empty());
-    let (next_token, account) = match provider
-        .refresh(own.kind, remote, had_groups, std::str::from_utf8(&token)?)
-        .await
-    {
-        Ok(refreshed) => (refreshed.refresh_token, refreshed.account),
-        Err(error) => (None, Err(error)),
-    };
+    let (next_token, account) =
+        match provider.refresh(own.kind, remote, had_groups, std::str::from_utf8(&token)?).await {
+            Ok(refreshed) => (refreshed.refresh_token, refreshed.account),
+            Err(error) => (None, Err(error)),
+        };
     let withdrawal = match &account {
         Err(Error::Refused(why)) => Some(Withdraw {
             principal: own.principal.clone(),

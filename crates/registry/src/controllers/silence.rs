@@ -30,10 +30,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
         };
         info!(began = ?report.began, ended = ?report.ended, "the silent members have changed");
         if let Err(error) = propose(&node, report).await {
-            warn!(
-                error,
-                "the silent members were not recorded; the leader keeps trying"
-            );
+            warn!(error, "the silent members were not recorded; the leader keeps trying");
         }
     }
 }

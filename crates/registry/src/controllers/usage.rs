@@ -51,11 +51,7 @@ impl UsageTracker {
 
     pub fn with_measurements<T>(&self, read: impl FnOnce(Measurements<'_>) -> T) -> T {
         let (reports, averages) = (self.reports.lock(), self.averages.lock());
-        read(Measurements {
-            reports: &reports,
-            averages: &averages,
-            now: wall(),
-        })
+        read(Measurements { reports: &reports, averages: &averages, now: wall() })
     }
 
     /// Keeps a question for a member's next call. Dropping the receiver withdraws it.
@@ -63,11 +59,7 @@ impl UsageTracker {
         let (answer, receiver) = oneshot::channel();
         let id = rand::random();
         question.id = id;
-        let open = OpenQuestion {
-            member,
-            unsent: Some(question),
-            answer,
-        };
+        let open = OpenQuestion { member, unsent: Some(question), answer };
         let mut questions = self.questions.lock();
         questions.retain(|_, open| !open.answer.is_closed());
         questions.insert(id, open);

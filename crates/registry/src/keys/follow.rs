@@ -47,11 +47,7 @@ pub async fn run(node: NodeContext, config: Config, stop: CancellationToken) {
         opened_by_provider: 0,
     };
     let (mut seen, mut due) = (None, Instant::now());
-    while stop
-        .run_until_cancelled(tokio::time::sleep(EVERY))
-        .await
-        .is_some()
-    {
+    while stop.run_until_cancelled(tokio::time::sleep(EVERY)).await.is_some() {
         let keys = node.consensus.published().state.keys.clone();
         let step = (keys.generation, keys.pending.is_some());
         if keys.generation == 0 || (seen == Some(step) && Instant::now() < due) {
@@ -69,10 +65,7 @@ pub async fn run(node: NodeContext, config: Config, stop: CancellationToken) {
         if is_current
             && let Some(Err(error)) = stop.run_until_cancelled(report(&node, &follower.report)).await
         {
-            debug!(
-                error = format!("{error:#}"),
-                "the state of this node's keys was not reported"
-            );
+            debug!(error = format!("{error:#}"), "the state of this node's keys was not reported");
             seen = None;
         }
     }
@@ -83,37 +76,23 @@ async fn report(node: &NodeContext, report: &NodeReport) -> anyhow::Result<()> {
     if published.state.keys.nodes.get(&node.node_id) == Some(report) {
         return Ok(());
     }
-    let order = Order::ReportNode {
-        node: node.node_id,
-        report: report.clone(),
-    };
+    let order = Order::ReportNode { node: node.node_id, report: report.clone() };
     propose(node, order).await
 }
 
 /// Proposes this node's report about itself.
 pub(super) async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<()> {
     let published = node.consensus.published();
-    let caller = Caller::new(
-        Some(node.signer.spiffe()),
-        None,
-        SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-    );
+    let caller = Caller::new(Some(node.signer.spiffe()), None, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let permit = policy::decide(&published.state, &caller, Action::KnowSelf, None)?;
-    policy::propose(node, permit, Command::Keys(order), TIMEOUT)
-        .await?
-        .outcome?;
+    policy::propose(node, permit, Command::Keys(order), TIMEOUT).await?.outcome?;
     Ok(())
 }
 
 impl Follower {
     /// Returns false while the node replays a log that is older than the ring on its disk.
     fn step(&mut self, keys: &Keys) -> bool {
-        let on_disk = |name| {
-            saved::read(&self.data_dir, name)
-                .ok()
-                .flatten()
-                .map(|ring| ring.generation)
-        };
+        let on_disk = |name| saved::read(&self.data_dir, name).ok().flatten().map(|ring| ring.generation);
         let (active, pending) = (on_disk(ACTIVE), on_disk(PENDING));
         if active > keys.ring.as_ref().map(|ring| ring.generation) || pending > Some(keys.generation) {
             return false;
@@ -166,11 +145,7 @@ impl Follower {
                 continue;
             };
             let id = file.plain_key().map(|key| key.id());
-            if ring
-                .former_files
-                .iter()
-                .any(|former| Some(former.id.as_str()) == id)
-            {
+            if ring.former_files.iter().any(|former| Some(former.id.as_str()) == id) {
                 match files::wipe(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
                         left = format!("{} holds a former root key ({error})", path.display());

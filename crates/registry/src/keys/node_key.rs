@@ -17,20 +17,12 @@ const FILE: &str = "node.key";
 pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Result<EnvelopeKey, Error> {
     let path = folder.join(FILE);
     let aad = format!("node-key/{cluster}");
-    let unreadable = |source| Error::Read {
-        path: path.clone(),
-        source,
-    };
+    let unreadable = |source| Error::Read { path: path.clone(), source };
     if path.exists() {
         let bytes = fs::read(&path).map_err(unreadable)?;
         let sealed: Sealed = rmp_serde::from_slice(&bytes).map_err(|_| Error::WrongRoot(path.clone()))?;
-        let key = root
-            .open(&sealed, &aad)
-            .map_err(|_| Error::WrongRoot(path.clone()))?;
-        let key: [u8; 32] = key
-            .as_slice()
-            .try_into()
-            .map_err(|_| Error::WrongRoot(path.clone()))?;
+        let key = root.open(&sealed, &aad).map_err(|_| Error::WrongRoot(path.clone()))?;
+        let key: [u8; 32] = key.as_slice().try_into().map_err(|_| Error::WrongRoot(path.clone()))?;
         return Ok(EnvelopeKey::new(&Zeroizing::new(key)));
     }
     let mut key = Zeroizing::new([0; 32]);
@@ -49,21 +41,13 @@ pub(super) fn rewrap(folder: &Path, cluster: &str, keys: &KeyRing) -> Result<(),
         return Ok(());
     }
     let aad = format!("node-key/{cluster}");
-    write(
-        &path,
-        &keys.seal(&aad, &keys.open(&sealed, &aad).map_err(|_| wrong())?)?,
-    )
+    write(&path, &keys.seal(&aad, &keys.open(&sealed, &aad).map_err(|_| wrong())?)?)
 }
 
 fn write(path: &Path, sealed: &Sealed) -> Result<(), Error> {
     let bytes = rmp_serde::to_vec_named(sealed).map_err(|_| Error::NoKey(path.to_owned()))?;
-    let written = AtomicWrite::new(path)
-        .temporary(path.with_extension("tmp"))
-        .write(&bytes);
-    written.map_err(|source| Error::Read {
-        path: path.to_owned(),
-        source,
-    })
+    let written = AtomicWrite::new(path).temporary(path.with_extension("tmp")).write(&bytes);
+    written.map_err(|source| Error::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
@@ -75,10 +59,7 @@ mod tests {
     fn each_bit_of_a_node_key_is_harmless_or_missed_by_name() {
         let folder = tempfile::tempdir().unwrap();
         let root = RootKey::new(&[1; 32]);
-        let sealed = open_or_make(folder.path(), "hospital", &root)
-            .unwrap()
-            .seal(b"x", b"y")
-            .unwrap();
+        let sealed = open_or_make(folder.path(), "hospital", &root).unwrap().seal(b"x", b"y").unwrap();
         let path = folder.path().join(FILE);
         let whole = fs::read(&path).unwrap();
         for (at, bit) in (0..whole.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
@@ -87,10 +68,7 @@ mod tests {
             fs::write(&path, odd).unwrap();
             match open_or_make(folder.path(), "hospital", &root) {
                 Ok(key) => assert_eq!(key.open(b"x", &sealed).unwrap(), b"y", "byte {at} bit {bit}"),
-                Err(error) => assert!(
-                    error.to_string().contains("node.key"),
-                    "byte {at} bit {bit}: {error}"
-                ),
+                Err(error) => assert!(error.to_string().contains("node.key"), "byte {at} bit {bit}: {error}"),
             }
         }
     }

@@ -40,11 +40,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         let current = node.authority.ring().ring();
         if current != ring {
             // The node has just opened the new ring.
-            let pause = if reported.is_empty() {
-                EVERY + STAGGER * position as u32
-            } else {
-                Duration::ZERO
-            };
+            let pause = if reported.is_empty() { EVERY + STAGGER * position as u32 } else { Duration::ZERO };
             (ring, due) = (current, Instant::now() + pause);
         }
         if Instant::now() < due {
@@ -66,29 +62,17 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
             Err(_) => "the check crashed; see the node's log".to_owned(),
         };
         if !error.is_empty() {
-            warn!(
-                error,
-                "the key provider does not open the key ring; do not restart this node"
-            );
+            warn!(error, "the key provider does not open the key ring; do not restart this node");
             due = Instant::now() + WHILE_FAILING;
         }
         let is_news = error.is_empty() != reported.is_empty()
             || (error != reported && reported_at.elapsed() > REWORD_AFTER);
         if is_news && state.cluster.version >= version::RELEASE_0_3 {
             (reported_at, due) = (Instant::now(), Instant::now() + WHILE_FAILING);
-            if let Err(error) = follow::propose(
-                node,
-                Order::ReportProvider {
-                    node: node.node_id,
-                    error,
-                },
-            )
-            .await
+            if let Err(error) =
+                follow::propose(node, Order::ReportProvider { node: node.node_id, error }).await
             {
-                debug!(
-                    error = format!("{error:#}"),
-                    "the key provider's check was not reported"
-                );
+                debug!(error = format!("{error:#}"), "the key provider's check was not reported");
             }
         }
     }
@@ -100,10 +84,7 @@ fn check(key_path: &Path, ring: Option<&Ring>, state: &State) -> Result<(), Erro
         let first = keys::first_id(state);
         return match KeyRing::read(key_path)?.has(first) {
             true => Ok(()),
-            false => Err(Error::Locked(format!(
-                "{} does not hold key {first}",
-                key_path.display()
-            ))),
+            false => Err(Error::Locked(format!("{} does not hold key {first}", key_path.display()))),
         };
     };
     let file = match KeyFile::read(key_path) {

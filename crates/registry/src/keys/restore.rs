@@ -16,13 +16,7 @@ pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Resu
         StatementBody::Group(hosted) => hosted.key_ring.clone(),
         _ => None,
     });
-    let found = state
-        .keys
-        .ring
-        .clone()
-        .into_iter()
-        .chain(ring.ring())
-        .chain(recorded);
+    let found = state.keys.ring.clone().into_iter().chain(ring.ring()).chain(recorded);
     let mut found: Vec<Arc<Ring>> = found.filter(|one| one.first == keys::first_id(state)).collect();
     found.sort_by_key(|one| one.generation);
     found.dedup();

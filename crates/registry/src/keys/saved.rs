@@ -42,16 +42,11 @@ pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
             Err(error @ Error::Provider { .. }) => error.to_string(),
             loaded => return Ok(loaded?),
         };
-        warn!(
-            error,
-            "waiting for the key provider; if it is lost, set keys.path to the recovery key"
-        );
+        warn!(error, "waiting for the key provider; if it is lost, set keys.path to the recovery key");
         let status = format!("waiting for the key provider: {error}");
         // Without systemd there is nothing to notify.
-        let _ = sd_notify::notify(&[
-            NotifyState::Status(&status),
-            NotifyState::ExtendTimeoutUsec(600_000_000),
-        ]);
+        let _ =
+            sd_notify::notify(&[NotifyState::Status(&status), NotifyState::ExtendTimeoutUsec(600_000_000)]);
         tokio::time::sleep(pause).await;
         pause = RETRY_MAX.min(pause * 2);
     }

@@ -30,8 +30,7 @@ impl AppliedSink for ChangeSink {
         }
         self.metrics.audit_records.inc_by(count);
         let changed = batch.iter().filter(|applied| applied.record.is_some());
-        self.hub
-            .publish_all(changed.map(|applied| (applied.revision, applied.events.clone())));
+        self.hub.publish_all(changed.map(|applied| (applied.revision, applied.events.clone())));
     }
 
     fn installed(&self, state: &State) {

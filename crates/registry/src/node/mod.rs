@@ -81,22 +81,15 @@ pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
         replication: ctx.replication.clone(),
         carrier: Arc::new(bearer),
     });
-    let peer_listener = serve_peers(
-        config.listen.peer,
-        ctx.clone(),
-        credentials.clone(),
-        parts.peers.clone(),
-    );
+    let peer_listener =
+        serve_peers(config.listen.peer, ctx.clone(), credentials.clone(), parts.peers.clone());
     home.spawn(peer_listener).await.context("listen.peer")??;
     if let Some(bootstrap) = bootstrap {
         first_node::found(&ctx.consensus, root.as_ref(), bootstrap, &config.data_dir).await?;
     }
     serve_api(&config, &ctx, &credentials, &parts.calls).await?;
     let probes = parts.peers.clone();
-    parts
-        .peers
-        .tasks
-        .spawn(serve_http(config.listen.http, ctx.clone(), shutdown, probes.stop));
+    parts.peers.tasks.spawn(serve_http(config.listen.http, ctx.clone(), shutdown, probes.stop));
     spawn_loops(&config, &ctx, credentials, node_id, &parts.loops);
     info!(node = node_id, api = %config.listen.api, peer = %config.listen.peer, "the node is up");
 
@@ -124,28 +117,16 @@ fn spawn_loops(
         node.authority.check_interval(),
         stop.clone(),
     ));
-    tasks.spawn(admin_token::serve(
-        node.clone(),
-        config.data_dir.clone(),
-        stop.clone(),
-    ));
+    tasks.spawn(admin_token::serve(node.clone(), config.data_dir.clone(), stop.clone()));
     tasks.spawn(audit_log::run(node.clone(), stop.clone()));
     tasks.spawn(audit_log::forward::run(node.clone(), stop.clone()));
     tasks.spawn(keys::follow::run(node.clone(), config.clone(), stop.clone()));
-    tasks.spawn(keys::provider_check::run(
-        node.clone(),
-        config.keys.path.clone(),
-        stop.clone(),
-    ));
+    tasks.spawn(keys::provider_check::run(node.clone(), config.keys.path.clone(), stop.clone()));
     controllers::spawn(node, config.rotation, tasks, stop);
     tasks.spawn(crate::webhooks::run(node.clone(), stop.clone()));
     let alerts = config.alerts.with_console(config.web_url());
     tasks.spawn(notify::run(node.clone(), alerts, stop.clone()));
-    tasks.spawn(backup::schedule::run(
-        node.clone(),
-        config.backup.clone(),
-        stop.clone(),
-    ));
+    tasks.spawn(backup::schedule::run(node.clone(), config.backup.clone(), stop.clone()));
 }
 
 /// The id that the configuration, the bootstrap file or joining gave.
@@ -241,39 +222,21 @@ async fn build(
             other => fatal.raise_for("the archive cannot be opened", &other.into()),
         };
         let archive = Archive::open_soon(config.data_dir.join("archive"), cipher, failed);
-        (
-            archive,
-            recalled.join().unwrap_or_else(|panic| resume_unwind(panic)),
-        )
+        (archive, recalled.join().unwrap_or_else(|panic| resume_unwind(panic)))
     });
     let archive = archive.context("the archive cannot be opened")?;
     let recalled = recalled.context("cannot open the Raft log and state")?;
     let metrics = Arc::new(Metrics::new(node_id, &config.cluster));
     let hub = WatchHub::default();
     let answers = Arc::new(PeerRpcHandler::new(archive.clone()));
-    let sink = ChangeSink {
-        archive: archive.clone(),
-        hub: hub.clone(),
-        metrics: metrics.clone(),
-    };
-    let dialer = PeerDialer {
-        credentials: credentials.clone(),
-        elsewhere: config.dialled()?,
-    };
-    let consensus = Consensus::open(
-        settings,
-        recalled,
-        Arc::new(dialer),
-        Arc::new(sink),
-        answers.clone(),
-        fatal,
-    )
-    .await
-    .context("cannot open the Raft log and state")?;
+    let sink = ChangeSink { archive: archive.clone(), hub: hub.clone(), metrics: metrics.clone() };
+    let dialer = PeerDialer { credentials: credentials.clone(), elsewhere: config.dialled()? };
+    let consensus =
+        Consensus::open(settings, recalled, Arc::new(dialer), Arc::new(sink), answers.clone(), fatal)
+            .await
+            .context("cannot open the Raft log and state")?;
     let published = consensus.clone();
-    archive
-        .follow(move || Arc::new(published.published().state.clone()))
-        .context("the archive")?;
+    archive.follow(move || Arc::new(published.published().state.clone())).context("the archive")?;
     let node = NodeContext {
         authority: Authority::new(root, consensus.clone(), config.access),
         liveness: LivenessTracker::new(consensus.clone()),
@@ -291,9 +254,7 @@ async fn build(
         replication: ReplicationTracker::new(consensus.clone()),
         audit_log,
         refusals: Default::default(),
-        terms: AgeLimits {
-            credential_ms: config.rotation.every_ms,
-        },
+        terms: AgeLimits { credential_ms: config.rotation.every_ms },
         consensus,
         hub,
         archive,
@@ -312,9 +273,8 @@ async fn serve_peers(
     credentials: Credentials,
     part: TaskGroup,
 ) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(listen)
-        .await
-        .with_context(|| format!("listen.peer: cannot listen at {listen}"))?;
+    let listener =
+        TcpListener::bind(listen).await.with_context(|| format!("listen.peer: cannot listen at {listen}"))?;
     let tls = server_config(&credentials, ClientAuth::NodesOnly)?;
     let connections = incoming(listener, tls, &credentials, ConnectionLimits::default());
     let server = Server::builder()

@@ -141,10 +141,8 @@ pub async fn ask_leader(
     consensus: &Consensus,
     question: &LeaderRequest,
 ) -> Result<LeaderResponse, PeerRpcError> {
-    let response = consensus
-        .ask(pack(question)?)
-        .await
-        .map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
+    let response =
+        consensus.ask(pack(question)?).await.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
     match unpack(&response)? {
         LeaderResponse::Refused(why) => Err(PeerRpcError::Refused(why)),
         reply => Ok(reply),
@@ -161,9 +159,7 @@ pub async fn fetch_changes(
     let response = consensus.fetch_archive(node, pack(&range)?).await;
     let response = response.map_err(|error| PeerRpcError::Unanswered(error.to_string()))?;
     let changes = response.iter().map(|bytes| reeve_codec::archive::decode(bytes));
-    changes
-        .collect::<Result<_, _>>()
-        .map_err(|_| PeerRpcError::Garbled)
+    changes.collect::<Result<_, _>>().map_err(|_| PeerRpcError::Garbled)
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -189,10 +185,7 @@ pub struct LeaderServices {
 
 impl PeerRpcHandler {
     pub fn new(archive: Archive) -> PeerRpcHandler {
-        PeerRpcHandler {
-            archive,
-            node: OnceLock::new(),
-        }
+        PeerRpcHandler { archive, node: OnceLock::new() }
     }
 
     /// From now on questions to the leader are answered.
@@ -255,9 +248,7 @@ impl PeerHandlers for PeerRpcHandler {
         let range: ArchiveRequest = unpack(&range).map_err(|error| error.to_string())?;
         let archive = self.archive.clone();
         let read = tokio::task::spawn_blocking(move || archive.changes(range.from, LIMIT_MAX)).await;
-        let changes = read
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
+        let changes = read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         changes
             .iter()
             .map(|change| reeve_codec::archive::encode(change).map(Bytes::from))
@@ -281,28 +272,10 @@ fn seen(liveness: &AgentLiveness) -> Vec<LastHeartbeat> {
 impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
     fn from_iter<T: IntoIterator<Item = LastHeartbeat>>(all: T) -> LeaderHeartbeats {
         let agents = all.into_iter().map(|seen| {
-            let LastHeartbeat {
-                agent,
-                seen,
-                lag_bytes,
-                connections,
-                audited,
-                progress,
-            } = seen;
-            (
-                agent,
-                HeartbeatSample {
-                    seen,
-                    lag_bytes,
-                    connections,
-                    audited,
-                    progress,
-                },
-            )
+            let LastHeartbeat { agent, seen, lag_bytes, connections, audited, progress } = seen;
+            (agent, HeartbeatSample { seen, lag_bytes, connections, audited, progress })
         });
-        LeaderHeartbeats(AgentLiveness {
-            agents: agents.collect(),
-        })
+        LeaderHeartbeats(AgentLiveness { agents: agents.collect() })
     }
 }
 
@@ -310,9 +283,7 @@ impl FromIterator<LastHeartbeat> for LeaderHeartbeats {
 pub struct LeaderHeartbeats(pub AgentLiveness);
 
 fn pack<T: Serialize>(value: &T) -> Result<Bytes, PeerRpcError> {
-    rmp_serde::to_vec_named(value)
-        .map(Bytes::from)
-        .map_err(|_| PeerRpcError::Garbled)
+    rmp_serde::to_vec_named(value).map(Bytes::from).map_err(|_| PeerRpcError::Garbled)
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerRpcError> {
@@ -398,15 +369,9 @@ mod tests {
         keep("question.v1", &questions);
         keep("reply.v1", &replies);
         let beat = r#"{"agent":"vn-1","lag_bytes":7,"connections":3,"last_audit_ms":1500}"#;
-        gold::kept(
-            "message.v2/beat",
-            &serde_json::from_str::<AgentHeartbeat>(beat).unwrap(),
-        );
+        gold::kept("message.v2/beat", &serde_json::from_str::<AgentHeartbeat>(beat).unwrap());
         let seen = r#"{"agent":"vn-1","seen":9,"lag_bytes":7,"connections":3,"audited":8}"#;
-        gold::kept(
-            "message.v2/seen",
-            &serde_json::from_str::<LastHeartbeat>(seen).unwrap(),
-        );
+        gold::kept("message.v2/seen", &serde_json::from_str::<LastHeartbeat>(seen).unwrap());
         gold::kept("message.v1/archive_range", &ArchiveRequest { from: Revision(9) });
     }
 
@@ -416,10 +381,6 @@ mod tests {
             assert_eq!(format!("{read:?}"), format!("{one:?}"));
         }
         let names: Vec<String> = all.iter().map(gold::variant_name).collect();
-        assert_eq!(
-            names,
-            gold::variants::<T>(),
-            "{name}: a variant without its golden file"
-        );
+        assert_eq!(names, gold::variants::<T>(), "{name}: a variant without its golden file");
     }
 }

@@ -37,9 +37,7 @@ pub async fn serve(
         .route("/metrics", get(metrics))
         .with_state((node, shutdown));
     let listener = tokio::net::TcpListener::bind(listen).await?;
-    axum::serve(listener, router)
-        .with_graceful_shutdown(stop.cancelled_owned())
-        .await
+    axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await
 }
 
 async fn ready(
@@ -52,11 +50,7 @@ async fn ready(
     let fresh = staleness.is_some_and(|age| age <= STALENESS_MAX);
     let stopping = shutdown.is_cancelled();
     let is_ready = founded && leader.is_some() && fresh && !stopping;
-    let code = if is_ready {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut text = String::from(if is_ready { "ready\n" } else { "not ready\n" });
     if query.is_some_and(|query| query.contains("verbose")) {
         let age = staleness.map_or("unknown".to_owned(), |age| format!("{} ms", age.as_millis()));

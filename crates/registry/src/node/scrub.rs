@@ -31,17 +31,12 @@ pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
             let pause = if archive.is_ok() { every } else { every.min(AGAIN) };
             let log = node.consensus.check_log(bytes_per_second).await;
             let snapshots = node.consensus.check_snapshots(bytes_per_second).await;
-            match archive
-                .and(log.map_err(Into::into))
-                .and(snapshots.map_err(Into::into))
-            {
+            match archive.and(log.map_err(Into::into)).and(snapshots.map_err(Into::into)) {
                 Ok(()) => {
                     info!("scrub completed: all data on this node's disk was checked");
                     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
                     let now = now.unwrap_or_default().as_secs();
-                    node.metrics
-                        .data_scrub_last
-                        .set(i64::try_from(now).unwrap_or(i64::MAX));
+                    node.metrics.data_scrub_last.set(i64::try_from(now).unwrap_or(i64::MAX));
                 }
                 Err(error) => warn!(
                     error = format!("{error:#}"),

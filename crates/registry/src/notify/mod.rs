@@ -96,11 +96,7 @@ pub async fn run(node: NodeContext, settings: Alerts, stop: CancellationToken) {
                 warn!(%failure, "cannot deliver alerts to the webhook; delivery will be retried");
             }
         }
-        if stop
-            .run_until_cancelled(sleep(pause(failed).max(asked)))
-            .await
-            .is_none()
-        {
+        if stop.run_until_cancelled(sleep(pause(failed).max(asked))).await.is_none() {
             return;
         }
     }
@@ -149,9 +145,7 @@ async fn round(
     let command = Command::NoteTold(MarkDelivered { through });
     let committed = policy::propose(node, permit, command, TIMEOUT).await;
     let committed = committed.map_err(|error| DeliveryError::Unsaid(error.to_string()))?;
-    committed
-        .outcome
-        .map_err(|refusal| DeliveryError::Unsaid(refusal.to_string()))?;
+    committed.outcome.map_err(|refusal| DeliveryError::Unsaid(refusal.to_string()))?;
     Ok(next.len())
 }
 
@@ -168,10 +162,7 @@ impl DeliveryProgress {
     /// Whether this message need not be sent any more: it was taken, or refused often enough.
     fn is_settled(&mut self, alert: &Alert) -> bool {
         if self.turned != alert.turned {
-            *self = DeliveryProgress {
-                turned: alert.turned,
-                ..DeliveryProgress::default()
-            };
+            *self = DeliveryProgress { turned: alert.turned, ..DeliveryProgress::default() };
         }
         let refused = self.refused.get(&alert.id);
         self.taken.contains(&alert.id) || refused.is_some_and(|times| *times >= REFUSALS_MAX)
@@ -184,11 +175,8 @@ impl DeliveryProgress {
     /// Once more; whether that was often enough to leave it out. What another address, token or hour may mend is not
     /// counted.
     fn was_refused(&mut self, alert: &Alert, status: StatusCode) -> bool {
-        let by_what_it_says = [
-            StatusCode::BAD_REQUEST,
-            StatusCode::PAYLOAD_TOO_LARGE,
-            StatusCode::UNPROCESSABLE_ENTITY,
-        ];
+        let by_what_it_says =
+            [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
         if by_what_it_says.contains(&status) {
             *self.refused.entry(alert.id.clone()).or_default() += 1;
         }
@@ -235,9 +223,7 @@ fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, DeliveryError
     if settings.token_file.as_os_str().is_empty() {
         return Ok(None);
     }
-    let length = std::fs::metadata(&settings.token_file)
-        .map_err(DeliveryError::Token)?
-        .len();
+    let length = std::fs::metadata(&settings.token_file).map_err(DeliveryError::Token)?.len();
     if length > TOKEN_BYTES_MAX {
         return Err(DeliveryError::OddToken);
     }

@@ -68,10 +68,7 @@ pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     annotations.extend(names.tenant.map(|id| ("tenant_id", id.to_string())));
     annotations.extend(names.slug.map(|slug| ("tenant_slug", slug.to_string())));
     annotations.extend(names.group.map(|name| ("group", name.to_string())));
-    let named: Vec<String> = labels
-        .iter()
-        .map(|(name, value)| format!("{name}={value:?}"))
-        .collect();
+    let named: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
     let over = alert.resolved.map(|at| time::timestamp(at).to_string());
     let payload = PayloadAlert {
         status: status(alert.is_open()),

@@ -46,17 +46,9 @@ fn a_message_reads_as_one_of_alertmanagers() {
     let kept = "https://wiki.example/reeve/TenantsNotReady.md";
     for (status, ends, runbooks, runbook) in [
         ("firing", "0001-01-01T00:00:00Z", "", named),
-        (
-            "resolved",
-            "2026-09-21T14:13:20Z",
-            "https://wiki.example/reeve/",
-            kept,
-        ),
+        ("resolved", "2026-09-21T14:13:20Z", "https://wiki.example/reeve/", kept),
     ] {
-        let settings = Alerts {
-            runbooks: runbooks.to_owned(),
-            ..Alerts::default()
-        };
+        let settings = Alerts { runbooks: runbooks.to_owned(), ..Alerts::default() };
         let alert = state.alerts[&raised(0).id()].clone();
         let body: Value = serde_json::from_slice(&payload::body(&state, &alert, &settings)).unwrap();
         let labels = json!({
@@ -102,25 +94,11 @@ fn a_message_reads_as_one_of_alertmanagers() {
 fn runbooks_are_the_consoles_unless_the_settings_name_others() {
     for (runbooks, console, expected) in [
         ("", None, "docs/runbooks/Test.md"),
-        (
-            "",
-            Some("https://reeve.example"),
-            "https://reeve.example/runbooks/Test.md",
-        ),
-        (
-            "https://wiki.example",
-            Some("https://reeve.example"),
-            "https://wiki.example/Test.md",
-        ),
+        ("", Some("https://reeve.example"), "https://reeve.example/runbooks/Test.md"),
+        ("https://wiki.example", Some("https://reeve.example"), "https://wiki.example/Test.md"),
     ] {
-        let settings = Alerts {
-            runbooks: runbooks.to_owned(),
-            ..Alerts::default()
-        };
-        assert_eq!(
-            settings.with_console(console.map(str::to_owned)).runbook("Test"),
-            expected
-        );
+        let settings = Alerts { runbooks: runbooks.to_owned(), ..Alerts::default() };
+        assert_eq!(settings.with_console(console.map(str::to_owned)).runbook("Test"), expected);
     }
 }
 
@@ -135,12 +113,7 @@ fn each_turn_is_told_in_its_order_and_what_is_told_once_is_told_to_its_end() {
     report(&mut state, Vec::new(), vec![raised(1).id(), raised(2).id()]);
     let mut delivered = Vec::new();
     while let Some((through, turned)) = next(&state) {
-        delivered.push(
-            turned
-                .iter()
-                .map(|alert| alert.subject.clone())
-                .collect::<Vec<_>>(),
-        );
+        delivered.push(turned.iter().map(|alert| alert.subject.clone()).collect::<Vec<_>>());
         alert::mark_delivered(&mut state, MarkDelivered { through }).unwrap();
     }
     let mut together = delivered.pop().unwrap();
@@ -160,11 +133,7 @@ fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is()
     for time in 1..=REFUSALS_MAX {
         for alert in [first, second] {
             assert!(!unwanted.is_settled(alert));
-            for passing in [
-                StatusCode::UNAUTHORIZED,
-                StatusCode::NOT_FOUND,
-                StatusCode::BAD_GATEWAY,
-            ] {
+            for passing in [StatusCode::UNAUTHORIZED, StatusCode::NOT_FOUND, StatusCode::BAD_GATEWAY] {
                 assert!(!unwanted.was_refused(alert, passing));
             }
             assert_eq!(unwanted.was_refused(alert, bad), time == REFUSALS_MAX, "{time}");
@@ -172,11 +141,7 @@ fn what_is_refused_for_what_it_says_is_left_out_in_the_end_and_nothing_else_is()
         assert_eq!(unwanted.is_settled(third), time > 1);
         unwanted.was_taken(third);
     }
-    assert!(
-        [first, second, third]
-            .iter()
-            .all(|alert| unwanted.is_settled(alert))
-    );
+    assert!([first, second, third].iter().all(|alert| unwanted.is_settled(alert)));
     // The same alert has turned again: it is another message.
     let mut again = first.clone();
     again.turned = Revision(99);
@@ -207,34 +172,18 @@ async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Part
 
 #[tokio::test]
 async fn only_a_success_says_that_it_was_told() {
-    let (settings, received) = webhook(&[
-        StatusCode::INTERNAL_SERVER_ERROR,
-        StatusCode::FOUND,
-        StatusCode::NO_CONTENT,
-    ])
-    .await;
+    let (settings, received) =
+        webhook(&[StatusCode::INTERNAL_SERVER_ERROR, StatusCode::FOUND, StatusCode::NO_CONTENT]).await;
     let token = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(token.path(), "t0ken\n").unwrap();
-    let settings = Alerts {
-        token_file: token.path().into(),
-        ..settings
-    };
+    let settings = Alerts { token_file: token.path().into(), ..settings };
     let say = || post(&settings, Bytes::from_static(b"{\"a\":1}"));
-    assert!(matches!(
-        say().await,
-        Err(DeliveryError::Refused(StatusCode::INTERNAL_SERVER_ERROR))
-    ));
+    assert!(matches!(say().await, Err(DeliveryError::Refused(StatusCode::INTERNAL_SERVER_ERROR))));
     // A redirect could lead the token anywhere.
-    assert!(matches!(
-        say().await,
-        Err(DeliveryError::Refused(StatusCode::FOUND))
-    ));
+    assert!(matches!(say().await, Err(DeliveryError::Refused(StatusCode::FOUND))));
     say().await.unwrap();
     let failure = say().await.expect_err("it says nothing at all");
-    assert!(
-        matches!(failure, DeliveryError::Request(RequestError::Timeout { .. })),
-        "{failure}"
-    );
+    assert!(matches!(failure, DeliveryError::Request(RequestError::Timeout { .. })), "{failure}");
     for request in received.lock().iter() {
         assert_eq!(request.method, "POST");
         assert_eq!(request.uri, "/hook?key=7");
@@ -245,10 +194,7 @@ async fn only_a_success_says_that_it_was_told() {
 
 #[tokio::test]
 async fn who_cannot_be_reached_is_named_without_what_may_be_a_key() {
-    let settings = Alerts {
-        webhook: "http://127.0.0.1:1/T0/s3cret?key=7".into(),
-        ..Alerts::default()
-    };
+    let settings = Alerts { webhook: "http://127.0.0.1:1/T0/s3cret?key=7".into(), ..Alerts::default() };
     let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
     assert!(
         failure.contains("127.0.0.1:1") && !failure.contains("s3cret") && !failure.contains("key"),
@@ -257,10 +203,7 @@ async fn who_cannot_be_reached_is_named_without_what_may_be_a_key() {
     for (content, says) in [("two\nlines", "one line"), (" \n", "one line")] {
         let token = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(token.path(), content).unwrap();
-        let settings = Alerts {
-            token_file: token.path().into(),
-            ..settings.clone()
-        };
+        let settings = Alerts { token_file: token.path().into(), ..settings.clone() };
         let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
         assert!(failure.contains(says), "{failure}");
     }
@@ -268,9 +211,7 @@ async fn who_cannot_be_reached_is_named_without_what_may_be_a_key() {
 
 #[test]
 fn pauses_grow_and_end() {
-    let seconds: Vec<u64> = [0, 1, 2, 6, 7, 31, 32, u32::MAX]
-        .map(|failed| pause(failed).as_secs())
-        .into();
+    let seconds: Vec<u64> = [0, 1, 2, 6, 7, 31, 32, u32::MAX].map(|failed| pause(failed).as_secs()).into();
     assert_eq!(seconds, [1, 2, 4, 60, 60, 60, 60, 60]);
     assert!(pause(0) > Duration::ZERO);
 }
@@ -279,17 +220,11 @@ fn pauses_grow_and_end() {
 async fn whoever_shows_a_certificate_that_nobody_vouches_for_is_told_nothing() {
     let options = reeve_support::s3::Options::default();
     let server = reeve_support::s3::Server::start(options).await.unwrap();
-    let settings = Alerts {
-        webhook: format!("{}/hook", server.endpoint()),
-        ..Alerts::default()
-    };
+    let settings = Alerts { webhook: format!("{}/hook", server.endpoint()), ..Alerts::default() };
     let failure = post(&settings, Bytes::new()).await.unwrap_err().to_string();
     assert!(failure.contains("not trusted"), "{failure}");
     assert_eq!(server.requests(), Vec::<String>::new(), "nothing was said to it");
-    let trusting = Alerts {
-        ca_file: server.ca_file(),
-        ..settings
-    };
+    let trusting = Alerts { ca_file: server.ca_file(), ..settings };
     // It is a store of backups and no webhook, and says so.
     let failure = post(&trusting, Bytes::new()).await.unwrap_err();
     assert!(matches!(failure, DeliveryError::Refused(_)), "{failure}");

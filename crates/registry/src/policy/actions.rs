@@ -98,12 +98,7 @@ impl Row {
         groups: &'static [&'static str],
         words: &'static str,
     ) -> Row {
-        Row {
-            permission,
-            name,
-            groups,
-            words: Some(words),
-        }
+        Row { permission, name, groups, words: Some(words) }
     }
 }
 
@@ -114,12 +109,7 @@ fn change(permission: Action, name: &'static str, words: &'static str) -> Row {
 
 /// Reads and programs' reports are named after their permission.
 fn plain(permission: Action) -> Row {
-    Row {
-        permission,
-        name: permission.as_str(),
-        groups: &[READ],
-        words: None,
-    }
+    Row { permission, name: permission.as_str(), groups: &[READ], words: None }
 }
 
 #[rustfmt::skip]
@@ -419,18 +409,9 @@ mod tests {
                 row.words.is_some() || !is_change(permission),
                 "{name} is a change: can it lose data, or hand data out?"
             );
-            assert!(
-                permission != Action::DeleteTenant || row.groups.contains(&DESTROY),
-                "{name}"
-            );
-            assert!(
-                permission != Action::ExportTenant || row.groups.contains(&DATA),
-                "{name}"
-            );
-            assert!(
-                row.words.is_none() || rules::permission_of(name).is_some(),
-                "{name} is no action"
-            );
+            assert!(permission != Action::DeleteTenant || row.groups.contains(&DESTROY), "{name}");
+            assert!(permission != Action::ExportTenant || row.groups.contains(&DATA), "{name}");
+            assert!(row.words.is_none() || rules::permission_of(name).is_some(), "{name} is no action");
             assert_eq!(BY_NAME[name], row, "{name} has two rows that differ");
         }
     }

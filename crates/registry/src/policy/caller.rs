@@ -48,19 +48,8 @@ impl Caller {
 
     /// A caller that another node authenticated.
     pub fn new(spiffe: Option<SpiffeId>, certificate: Option<Hash>, address: SocketAddr) -> Caller {
-        let id = spiffe
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default()
-            .into();
-        Caller {
-            spiffe,
-            id,
-            certificate,
-            issued: None,
-            address,
-            sign_in: None,
-        }
+        let id = spiffe.as_ref().map(ToString::to_string).unwrap_or_default().into();
+        Caller { spiffe, id, certificate, issued: None, address, sign_in: None }
     }
 
     /// The same caller, authenticated by an API token or a session.
@@ -71,9 +60,7 @@ impl Caller {
 
     /// The person's groups at the identity provider. Empty without single sign-on.
     pub fn groups(&self) -> &[String] {
-        self.sign_in
-            .as_ref()
-            .map_or(&[], |sign_in| sign_in.groups.as_slice())
+        self.sign_in.as_ref().map_or(&[], |sign_in| sign_in.groups.as_slice())
     }
 
     /// When the identity provider confirmed the person. None for API tokens and for enrolled certificates, which renew

@@ -69,9 +69,7 @@ pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
 /// Keeps an API token that is limited to tenants from every call that may show or change more. A new read is refused
 /// until it is listed here.
 fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
-    let principal = caller
-        .secret_hash()
-        .and_then(|_| state.principals.get(&**caller.id()));
+    let principal = caller.secret_hash().and_then(|_| state.principals.get(&**caller.id()));
     if principal.is_none_or(|principal| principal.scope == Scope::Fleet) {
         return Ok(());
     }

@@ -33,12 +33,7 @@ pub type Losses = BTreeSet<String>;
 
 /// Identifies a channel's migrations, with their down scripts, and the rules by which they are read.
 pub(super) fn fingerprint(channel: &Channel) -> Hash {
-    digest::of(&(
-        &channel.layout,
-        channel.options(),
-        &channel.versions,
-        &channel.repeatables,
-    ))
+    digest::of(&(&channel.layout, channel.options(), &channel.versions, &channel.repeatables))
 }
 
 /// Of the files that take a tenant forward to a version.
@@ -48,28 +43,15 @@ pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
     };
     let lacking =
         (tenant.schema.applied + 1..=target).filter(|version| !versions::has(state, tenant, *version));
-    of_channel(
-        state,
-        channel,
-        lacking,
-        versions::lacks_repeatables(state, tenant),
-    )
+    of_channel(state, channel, lacking, versions::lacks_repeatables(state, tenant))
 }
 
 /// Of the files that a rollout runs on its way forward. Repeatable files count while a tenant lacks them.
 pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
-    let Some(channel) = state
-        .schemas
-        .get(&rollout.channel)
-        .filter(|_| rollout.jobs.is_none())
-    else {
+    let Some(channel) = state.schemas.get(&rollout.channel).filter(|_| rollout.jobs.is_none()) else {
         return Losses::new();
     };
-    let from = rollout
-        .members
-        .values()
-        .map(|member| member.from)
-        .fold(rollout.from, u32::min);
+    let from = rollout.members.values().map(|member| member.from).fold(rollout.from, u32::min);
     let mut tenants = rollout.members.keys().filter_map(|id| state.tenants.get(id));
     let repeats = rollout.is_open() && tenants.any(|tenant| versions::lacks_repeatables(state, tenant));
     of_channel(state, channel, from + 1..=rollout.to, repeats)
@@ -78,36 +60,22 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
 /// Of the changed files in a push that an open rollout or migration would run without another call.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
-        state
-            .tenants
-            .get(&operation.tenant)
-            .is_some_and(|tenant| tenant.schema.channel == push.channel)
+        state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
     });
     let targets = on_channel.filter_map(Migrate::of).map(|migrate| migrate.target);
-    let target = targets
-        .chain(rollout::open(state, &push.channel).map(|open| open.to))
-        .max();
+    let target = targets.chain(rollout::open(state, &push.channel).map(|open| open.to)).max();
     let Some((channel, target)) = state.schemas.get(&push.channel).zip(target) else {
         return Losses::new();
     };
     let due = || channel.versions.iter().take(target as usize);
     // A new version comes after the target, unless it replaces others.
-    let versions = push
-        .versions
-        .iter()
-        .filter(|new| push.replace || due().any(|old| old.name == new.name));
+    let versions = push.versions.iter().filter(|new| push.replace || due().any(|old| old.name == new.name));
     let is_new = |file: &Migration, old: &[Migration]| old.iter().all(|old| old.file != file.file);
     let versions = versions.filter(|file| is_new(file, &channel.versions));
-    let repeatables = push
-        .repeatables
-        .iter()
-        .filter(|file| is_new(file, &channel.repeatables));
+    let repeatables = push.repeatables.iter().filter(|file| is_new(file, &channel.repeatables));
     of_files(
         state,
-        (
-            &push.layout,
-            push.settings.options.as_deref().or(channel.options()),
-        ),
+        (&push.layout, push.settings.options.as_deref().or(channel.options())),
         versions,
         repeatables,
     )
@@ -120,13 +88,9 @@ pub(super) fn of_channel(
     numbers: impl IntoIterator<Item = u32>,
     repeats: bool,
 ) -> Losses {
-    let versions = numbers
-        .into_iter()
-        .filter_map(|number| channel.versions.get(number as usize - 1));
-    let repeatables = channel
-        .repeatables
-        .iter()
-        .filter(|file| repeats || callbacks::phase(&file.name).is_some());
+    let versions = numbers.into_iter().filter_map(|number| channel.versions.get(number as usize - 1));
+    let repeatables =
+        channel.repeatables.iter().filter(|file| repeats || callbacks::phase(&file.name).is_some());
     of_files(state, (&channel.layout, channel.options()), versions, repeatables)
 }
 
@@ -136,11 +100,9 @@ fn of_files<'a>(
     versions: impl Iterator<Item = &'a Migration>,
     repeatables: impl Iterator<Item = &'a Migration>,
 ) -> Losses {
-    let all = versions
-        .map(|file| (Kind::Version, file))
-        .chain(repeatables.map(|file| (Kind::Repeatable, file)));
-    all.filter_map(|(kind, file)| of_file(state, rules, kind, file))
-        .collect()
+    let all =
+        versions.map(|file| (Kind::Version, file)).chain(repeatables.map(|file| (Kind::Repeatable, file)));
+    all.filter_map(|(kind, file)| of_file(state, rules, kind, file)).collect()
 }
 
 fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -> Option<String> {
@@ -178,12 +140,7 @@ fn objects(dropped: &[String]) -> String {
     let mut named: Vec<String> = dropped
         .iter()
         .take(OBJECTS_MAX)
-        .map(|name| {
-            name.chars()
-                .filter(|c| !c.is_control())
-                .take(OBJECT_CHARS_MAX)
-                .collect()
-        })
+        .map(|name| name.chars().filter(|c| !c.is_control()).take(OBJECT_CHARS_MAX).collect())
         .collect();
     if dropped.len() > OBJECTS_MAX {
         named.push(format!("{} more", dropped.len() - OBJECTS_MAX));
@@ -202,9 +159,7 @@ fn parse(
     }
     let file = reeve_schema::File {
         path: migration.file.path.clone(),
-        bytes: chunks::unpack(stored)
-            .ok()
-            .filter(|bytes| bytes.len() as u64 <= FILE_BYTES_MAX)?,
+        bytes: chunks::unpack(stored).ok().filter(|bytes| bytes.len() as u64 <= FILE_BYTES_MAX)?,
     };
     let (layout, options) = rules;
     let roles = RoleMap::new(options.into_iter().flat_map(|options| &options.roles));

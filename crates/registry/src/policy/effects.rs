@@ -106,17 +106,14 @@ impl Effects {
                 self.tenants = stored_with(state, name).into_iter().collect();
             }
             Effect::Evacuation(group) => {
-                let entries = evacuation::get(state, group)
-                    .into_iter()
-                    .flat_map(|known| &known.tenants);
+                let entries = evacuation::get(state, group).into_iter().flat_map(|known| &known.tenants);
                 self.tenants = entries.map(|entry| entry.tenant.clone()).collect();
                 self.shows_tenants = true;
             }
             Effect::Approval(id) => {
                 let (action, known) = (self.action, approval::get(state, id));
                 let resources = known.into_iter().flat_map(|known| &known.request.resources);
-                self.others
-                    .extend(resources.map(|resource| (action, resource.clone())));
+                self.others.extend(resources.map(|resource| (action, resource.clone())));
             }
             Effect::Creates(order) => self.create(order),
             Effect::TriesImport(order) => {
@@ -128,12 +125,7 @@ impl Effects {
             Effect::Copies(original, slug) => self.copy(state, original, slug),
             Effect::Relocates(action, to) => self.relocate(state, action, to),
             Effect::MovesBack(id) => {
-                for copy in state
-                    .backups
-                    .get(id)
-                    .into_iter()
-                    .flat_map(|catalog| &catalog.kept)
-                {
+                for copy in state.backups.get(id).into_iter().flat_map(|catalog| &catalog.kept) {
                     self.relocate(state, "tenant.move", Some(&copy.group));
                 }
             }
@@ -147,11 +139,7 @@ impl Effects {
                 self.export_to_sink(&spec.source);
             }
             Effect::EditsStream(spec) => {
-                self.tenants = state
-                    .cdc
-                    .named(&spec.id)
-                    .map(|stream| stream.tenant.clone())
-                    .collect();
+                self.tenants = state.cdc.named(&spec.id).map(|stream| stream.tenant.clone()).collect();
                 self.tenants.sort();
                 self.export_to_sink(&spec.source);
             }
@@ -207,18 +195,14 @@ impl Effects {
         };
         let before = Resource::of_id(state, &order.tenant);
         if *labels != before.labels {
-            let after = Resource {
-                labels: labels.clone(),
-                ..before.clone()
-            };
+            let after = Resource { labels: labels.clone(), ..before.clone() };
             self.implied.push("tenant.set_labels");
             self.changes.push((before, after));
         }
     }
 
     fn operation(&mut self, state: &State, id: &reeve_domain::OperationId) {
-        self.tenants
-            .extend(state.operations.get(id).map(|known| known.tenant.clone()));
+        self.tenants.extend(state.operations.get(id).map(|known| known.tenant.clone()));
         self.shows_tenants = true;
     }
 
@@ -226,10 +210,7 @@ impl Effects {
     fn group(&mut self, state: &State, name: &Name) {
         self.tenants = placed(state, name);
         if let Some(group) = state.groups.get(name).filter(|_| self.tenants.is_empty()) {
-            let empty = Resource {
-                region: group.region.to_string(),
-                ..Resource::default()
-            };
+            let empty = Resource { region: group.region.to_string(), ..Resource::default() };
             self.others.push((self.action, empty));
         }
     }
@@ -245,8 +226,7 @@ impl Effects {
 
     fn hand_over(&mut self, state: &State, action: &'static str, tenants: &[TenantId]) {
         self.on_fleet(self.action);
-        self.others
-            .extend(tenants.iter().map(|id| (action, Resource::of_id(state, id))));
+        self.others.extend(tenants.iter().map(|id| (action, Resource::of_id(state, id))));
     }
 
     fn export_to_sink(&mut self, source: &cdc::Source) {
@@ -269,10 +249,7 @@ impl Effects {
         for id in &self.tenants {
             let before = Resource::of_id(state, id);
             if before.region != region.as_str() {
-                let after = Resource {
-                    region: region.to_string(),
-                    ..before.clone()
-                };
+                let after = Resource { region: region.to_string(), ..before.clone() };
                 self.others.push((action, after.clone()));
                 self.changes.push((before, after));
             }
@@ -283,11 +260,7 @@ impl Effects {
     fn copy(&mut self, state: &State, original: &TenantId, slug: Option<&str>) {
         let before = Resource::of_id(state, original);
         let deleted = backup::deleted::get(state, original).map(|gone| &gone.profile.regions);
-        let regions = state
-            .tenants
-            .get(original)
-            .map(|tenant| &tenant.regions)
-            .or(deleted);
+        let regions = state.tenants.get(original).map(|tenant| &tenant.regions).or(deleted);
         for region in regions.into_iter().flatten() {
             let new = Resource {
                 slug: slug.unwrap_or(&before.slug).to_owned(),
@@ -332,8 +305,7 @@ impl Effects {
         if let Ok(tenant) = state.tenant(&order.tenant)
             && let Ok(target) = order.target(state, tenant)
         {
-            self.implied
-                .extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
+            self.implied.extend((target < tenant.schema.applied).then_some(MIGRATE_BACK));
             self.drop_data(data_loss::of_tenant(state, tenant, target));
             self.channel = Some(tenant.schema.channel.clone());
         }
@@ -363,16 +335,8 @@ impl Effects {
     fn migrate_forward(&mut self, state: &State, target: u32) {
         let mut known = BTreeMap::new();
         for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {
-            let later = state
-                .migrations
-                .tenants
-                .get(&tenant.id)
-                .map(|schema| &schema.later);
-            let position = (
-                tenant.schema.applied,
-                later,
-                versions::lacks_repeatables(state, tenant),
-            );
+            let later = state.migrations.tenants.get(&tenant.id).map(|schema| &schema.later);
+            let position = (tenant.schema.applied, later, versions::lacks_repeatables(state, tenant));
             if !known
                 .entry(position)
                 .or_insert_with(|| data_loss::of_tenant(state, tenant, target))
@@ -406,13 +370,8 @@ fn selected<'a>(
     channel: &'a Name,
     selection: &'a rollout::Selection,
 ) -> impl Iterator<Item = TenantId> {
-    let tenants = state
-        .tenants
-        .values()
-        .filter(move |tenant| tenant.schema.channel == *channel);
-    tenants
-        .filter(move |tenant| selection.holds(state, tenant))
-        .map(|tenant| tenant.id.clone())
+    let tenants = state.tenants.values().filter(move |tenant| tenant.schema.channel == *channel);
+    tenants.filter(move |tenant| selection.holds(state, tenant)).map(|tenant| tenant.id.clone())
 }
 
 /// The tenants, also deleted ones, whose backups or WAL a store may hold, as the original or as a copy.
@@ -440,10 +399,7 @@ fn stored_with(state: &State, store: &Name) -> BTreeSet<TenantId> {
 }
 
 fn on_channel(state: &State, channel: &Name) -> Vec<TenantId> {
-    let tenants = state
-        .tenants
-        .values()
-        .filter(|tenant| tenant.schema.channel == *channel);
+    let tenants = state.tenants.values().filter(|tenant| tenant.schema.channel == *channel);
     tenants.map(|tenant| tenant.id.clone()).collect()
 }
 

@@ -64,9 +64,7 @@ impl Need {
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
-        let content = self
-            .requester_since
-            .map_or(content, |since| digest::of(&(content, since)));
+        let content = self.requester_since.map_or(content, |since| digest::of(&(content, since)));
         let content = match self.lifts_rule {
             true => digest::of(&(content, &self.label_changes)),
             false => content,
@@ -151,10 +149,7 @@ impl Need {
 impl Permit {
     /// Whether policies apply to this permit's command.
     pub fn is_governed(&self, state: &State) -> bool {
-        let principal = self
-            .caller
-            .as_ref()
-            .and_then(|caller| state.principals.get(&**caller.id()));
+        let principal = self.caller.as_ref().and_then(|caller| state.principals.get(&**caller.id()));
         !matches!(self.action, Action::Join | Action::KnowSelf)
             && principal.is_some_and(|known| rules::governs(state, known))
     }
@@ -175,10 +170,7 @@ impl Permit {
             return Ok(None);
         };
         let need = evaluate(state, caller, rpc, command, self.tenant.as_ref())?;
-        self.call = Some(CheckedCall {
-            rpc: rpc.path().to_owned(),
-            fields: None,
-        });
+        self.call = Some(CheckedCall { rpc: rpc.path().to_owned(), fields: None });
         Ok(need)
     }
 
@@ -210,10 +202,7 @@ pub(super) fn check_again(
     call: Option<&CheckedCall>,
     tenant: Option<&TenantId>,
 ) -> Result<(), Refusal> {
-    if !state
-        .principals
-        .get(&**caller.id())
-        .is_some_and(|known| rules::governs(state, known))
+    if !state.principals.get(&**caller.id()).is_some_and(|known| rules::governs(state, known))
         && !approval::is_access_request(state, caller.id(), &entry.command)
     {
         return Ok(());
@@ -230,11 +219,7 @@ pub(super) fn check_again(
         return Ok(());
     };
     // The state machine checks that the approval is still unused.
-    let used = entry
-        .seed
-        .approval
-        .as_ref()
-        .and_then(|id| approval::get(state, id).ok());
+    let used = entry.seed.approval.as_ref().and_then(|id| approval::get(state, id).ok());
     match used.zip(call.fields) {
         Some((used, fields)) if used.request.content == need.content(&fields) => Ok(()),
         // A tenant has changed since the other node evaluated it, so it must do so again.
@@ -306,10 +291,7 @@ fn label_changes(effects: &Effects) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for (before, after) in &effects.changes {
         for (verb, with, without) in [("remove", before, after), ("add", after, before)] {
-            let changed = with
-                .labels
-                .iter()
-                .filter(|(key, value)| without.labels.get(*key) != Some(*value));
+            let changed = with.labels.iter().filter(|(key, value)| without.labels.get(*key) != Some(*value));
             all.extend(changed.map(|(key, value)| format!("{verb} the label {key}={value}")));
         }
     }
@@ -331,10 +313,7 @@ impl Tally<'_> {
     fn check_all(&mut self, state: &State) -> Result<(), Denied> {
         let (scope, effects, seeing) = (self.scope, self.effects, self.seeing);
         let actions = std::iter::once(&effects.action).chain(&effects.implied);
-        let actions: Vec<&str> = actions
-            .copied()
-            .filter(|action| scope.restricts(action))
-            .collect();
+        let actions: Vec<&str> = actions.copied().filter(|action| scope.restricts(action)).collect();
         let must_see = effects.shows_tenants && scope.restricts(seeing);
         for id in effects.tenants.iter().filter(|_| must_see || !actions.is_empty()) {
             if must_see && let Some(policy) = visibility::policy_of(scope.decide_tenant(seeing, state, id)) {
@@ -372,9 +351,8 @@ impl Tally<'_> {
         }
         // A rule against creating such a tenant does not protect an existing one.
         let protects = |name: &str| name != "tenant.create" && name != "tenant.import";
-        for action in rules::actions()
-            .iter()
-            .filter(|action| protects(action.name) && matters(&action.groups))
+        for action in
+            rules::actions().iter().filter(|action| protects(action.name) && matters(&action.groups))
         {
             let verdict = scope.decide(action.name, before);
             if !verdict.is_stricter_than(&scope.decide(action.name, after)) {
@@ -424,9 +402,7 @@ impl Tally<'_> {
         });
         need.has_hidden |= visibility::refusing(self.scope, self.seeing, resource).is_some();
         need.slugs.insert(resource.slug.clone());
-        need.resources
-            .entry(self.scope.key(resource))
-            .or_insert_with(|| resource.clone());
+        need.resources.entry(self.scope.key(resource)).or_insert_with(|| resource.clone());
         Ok(())
     }
 }

@@ -89,16 +89,10 @@ pub(super) fn covers(permit: &Permit, command: &Command) -> bool {
         Requirement::RootKeyOr(action) => {
             permit.has_root_key || (Some(permit.action) == action && permit.tenant.is_none())
         }
-        Requirement::AnyNode => permit
-            .caller
-            .as_ref()
-            .is_some_and(|caller| caller.node().is_some()),
+        Requirement::AnyNode => permit.caller.as_ref().is_some_and(|caller| caller.node().is_some()),
         Requirement::Agent(_) => permit.action == Action::ServeAsAgent,
         Requirement::Certificate => {
-            matches!(
-                permit.action,
-                Action::Join | Action::KnowSelf | Action::ServeAsAgent
-            )
+            matches!(permit.action, Action::Join | Action::KnowSelf | Action::ServeAsAgent)
         }
     }
 }
@@ -163,9 +157,7 @@ impl LeaderCheck {
             }
             (Actor::Principal(id), Requirement::AnyNode) => {
                 let caller = unpack(id, proposal)?.caller()?;
-                caller
-                    .node()
-                    .ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?;
+                caller.node().ok_or_else(|| Refusal::PrincipalRevoked(id.clone()))?;
                 decided(id, decide(state, &caller, Action::KnowSelf, None))
             }
             (Actor::Principal(id), Requirement::Agent(name)) => {
@@ -187,13 +179,7 @@ fn check_policies(state: &State, id: &str, proposal: &ForwardedProposal) -> Resu
         _ => None,
     };
     let seen = unpack(id, proposal)?;
-    enforce::check_again(
-        state,
-        &proposal.entry,
-        &seen.caller()?,
-        seen.call.as_ref(),
-        tenant,
-    )
+    enforce::check_again(state, &proposal.entry, &seen.caller()?, seen.call.as_ref(), tenant)
 }
 
 fn is_node(caller: &Caller, node: NodeId) -> bool {

@@ -37,17 +37,13 @@ pub fn warning(known: &[(&str, String)], kind: &str, id: &str) -> Option<String>
     if known.iter().any(|(of, name)| *of == kind && name == id) {
         return None;
     }
-    let related = known
-        .iter()
-        .filter(|(of, _)| (*of == "Tenant") == (kind == "Tenant"));
+    let related = known.iter().filter(|(of, _)| (*of == "Tenant") == (kind == "Tenant"));
     let near = related.filter_map(|(of, name)| Some((distance(id, name)?, *of, name)));
     let advice = match near.min() {
         Some((_, of, name)) => format!("did you mean {of}::{name:?}?"),
         None => format!("see `{list}`"),
     };
-    Some(format!(
-        "{kind}::{id:?} matches nothing that exists now; {advice}"
-    ))
+    Some(format!("{kind}::{id:?} matches nothing that exists now; {advice}"))
 }
 
 /// 0 for `sam` and `sso/sam-3f9a1c2e` or `token/sam`. `None` unless they are that alike, or differ by a typing error.

@@ -110,10 +110,7 @@ pub fn authorize_role<'a>(
     let may_request =
         policy::may_request(principal.role, action) && state.cluster.version >= version::RELEASE_0_3;
     if !policy::allows(principal.role, action) && !may_request {
-        return Err(Denied::WrongRole {
-            role: principal.role,
-            action,
-        });
+        return Err(Denied::WrongRole { role: principal.role, action });
     }
     Ok(RoleGrant {
         principal,
@@ -198,11 +195,7 @@ impl<'a> RoleGrant<'a> {
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
         // A role may ask for access to the tenants that it may read.
-        let action = if policy::may_request(*role, self.action) {
-            Action::ReadTenant
-        } else {
-            self.action
-        };
+        let action = if policy::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         policy::decide(*role, scope, action, tenant) == Decision::Permit
     }
 
@@ -234,10 +227,7 @@ pub fn decide(
 pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permit, Denied> {
     let permit = decide(state, caller, Action::ServeAsAgent, None)?;
     if caller.agent().as_ref() != Some(&report.agent) {
-        return Err(Denied::WrongRole {
-            role: Role::Agent,
-            action: Action::ServeAsAgent,
-        });
+        return Err(Denied::WrongRole { role: Role::Agent, action: Action::ServeAsAgent });
     }
     Ok(permit)
 }
@@ -253,10 +243,7 @@ pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<
 
 /// For this node, once it has verified that a request for an admin token was made with the root key.
 pub fn for_root_key(state: &State, node: &Caller) -> Result<Permit, Denied> {
-    Ok(Permit {
-        has_root_key: true,
-        ..decide(state, node, Action::KnowSelf, None)?
-    })
+    Ok(Permit { has_root_key: true, ..decide(state, node, Action::KnowSelf, None)? })
 }
 
 /// For a caller without a certificate that presents a join token. The state machine verifies the token.
@@ -277,9 +264,7 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
 /// For the controllers, once a quorum has confirmed that this node leads. The permit expires with the term: the log
 /// rejects proposals from an older term.
 pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable> {
-    let view = consensus
-        .read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_TIMEOUT)
-        .await?;
+    let view = consensus.read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_TIMEOUT).await?;
     if !consensus.is_leader() {
         return Err(Unavailable::NoLeader);
     }

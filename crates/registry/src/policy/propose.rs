@@ -24,12 +24,7 @@ pub struct Intent {
 impl Intent {
     /// A command without a request key, reason or trace id.
     pub fn new(command: Command) -> Intent {
-        Intent {
-            command,
-            request: None,
-            reason: String::new(),
-            trace_id: String::new(),
-        }
+        Intent { command, request: None, reason: String::new(), trace_id: String::new() }
     }
 
     /// Makes the proposal idempotent under this key.
@@ -103,33 +98,22 @@ async fn say(
 ) -> Result<Committed, Unavailable> {
     let deadline = Instant::now() + timeout;
     #[cfg(feature = "mutants")]
-    let intent = Intent {
-        command: reeve_consensus::release::rehearsed(intent.command),
-        ..intent
-    };
+    let intent = Intent { command: reeve_consensus::release::rehearsed(intent.command), ..intent };
     if !leader_check::covers(&permit, &intent.command) {
-        return Err(Unavailable::Broken(
-            "the authorization is for another command".to_owned(),
-        ));
+        return Err(Unavailable::Broken("the authorization is for another command".to_owned()));
     }
     let caller = leader_check::pack(&permit)?;
     let published = node.consensus.published();
     let source = permit.caller.as_ref().map(|caller| caller.address);
-    let personal = source.and_then(|source| {
-        node.authority
-            .personal(&published.state, permit.tenant.as_ref(), source)
-    });
+    let personal =
+        source.and_then(|source| node.authority.personal(&published.state, permit.tenant.as_ref(), source));
     let mut entry = entry(permit, intent);
     entry.seed.salt = rand::random();
     entry.seed.personal = personal;
     let begun = Instant::now();
     let (consensus, proposal) = (&node.consensus, ForwardedProposal { entry, caller });
     let answer = match removal_permit {
-        Some(removal_permit) => {
-            consensus
-                .propose_with_permit(removal_permit, proposal, deadline)
-                .await
-        }
+        Some(removal_permit) => consensus.propose_with_permit(removal_permit, proposal, deadline).await,
         None => consensus.propose(proposal, deadline).await,
     };
     node.metrics.proposed(&answer, begun.elapsed());

@@ -73,11 +73,7 @@ impl RefusalLog {
     /// Closes a window, and returns its summary if there were repeats.
     fn close(&self, kind: &Kind) -> Option<String> {
         let repeats = self.0.lock().remove(kind).filter(|repeats| *repeats > 0)?;
-        Some(format!(
-            "{repeats} more within {} s: {}",
-            WINDOW.as_secs(),
-            kind.why
-        ))
+        Some(format!("{repeats} more within {} s: {}", WINDOW.as_secs(), kind.why))
     }
 }
 
@@ -87,11 +83,7 @@ pub fn audit_refusal(node: &NodeContext, caller: &str, address: SocketAddr, acti
     let kind = Kind {
         caller: if caller.is_empty() { ANONYMOUS } else { caller }.to_owned(),
         action,
-        why: why
-            .chars()
-            .filter(|c| !c.is_control())
-            .take(WHY_CHARS_MAX)
-            .collect(),
+        why: why.chars().filter(|c| !c.is_control()).take(WHY_CHARS_MAX).collect(),
         network: Some(network(address.ip())),
     };
     let Some(kind) = node.refusals.count(kind) else {
@@ -121,10 +113,7 @@ async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String
             action: kind.action.to_owned(),
             why: why.clone(),
         }));
-        if propose(node, permit, command, TIMEOUT)
-            .await
-            .is_ok_and(|committed| committed.outcome.is_ok())
-        {
+        if propose(node, permit, command, TIMEOUT).await.is_ok_and(|committed| committed.outcome.is_ok()) {
             return;
         }
     }
@@ -137,12 +126,7 @@ mod tests {
     use super::*;
 
     fn kind(caller: &str, why: usize) -> Kind {
-        Kind {
-            caller: caller.to_owned(),
-            action: "tenant.delete",
-            why: why.to_string(),
-            network: None,
-        }
+        Kind { caller: caller.to_owned(), action: "tenant.delete", why: why.to_string(), network: None }
     }
 
     #[test]
@@ -158,16 +142,10 @@ mod tests {
     #[test]
     fn a_flood_is_bounded_and_hides_no_other_caller() {
         let log = RefusalLog::default();
-        let opened = (0..1_000)
-            .filter_map(|why| log.count(kind(ANONYMOUS, why)))
-            .count();
+        let opened = (0..1_000).filter_map(|why| log.count(kind(ANONYMOUS, why))).count();
         assert_eq!(opened, KINDS_PER_CALLER_MAX + 1);
         assert_eq!(log.count(kind("bob", 1)), Some(kind("bob", 1)));
-        assert!(
-            log.close(&Kind::overflow(ANONYMOUS))
-                .unwrap()
-                .starts_with("989 more")
-        );
+        assert!(log.close(&Kind::overflow(ANONYMOUS)).unwrap().starts_with("989 more"));
 
         let opened = (0..1_000).filter_map(|caller| log.count(kind(&caller.to_string(), 1)));
         assert_eq!(opened.collect::<Vec<_>>().pop(), Some(Kind::overflow(SEVERAL)));

@@ -22,15 +22,8 @@ const ENGINES_KEPT: usize = 8;
 
 /// Every action that policies can name, sorted.
 static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
-    let spec = |row: &Row| ActionSpec {
-        name: row.name,
-        groups: row.groups.to_vec(),
-    };
-    BY_NAME
-        .values()
-        .filter(|row| is_in_policies(row))
-        .map(spec)
-        .collect()
+    let spec = |row: &Row| ActionSpec { name: row.name, groups: row.groups.to_vec() };
+    BY_NAME.values().filter(|row| is_in_policies(row)).map(spec).collect()
 });
 
 type Engines = Vec<(Hash, Arc<Engine>)>;
@@ -45,10 +38,7 @@ pub fn actions() -> &'static [ActionSpec] {
 
 /// The permission that a role needs for an action, if policies know the action.
 pub fn permission_of(name: &str) -> Option<Action> {
-    BY_NAME
-        .get(name)
-        .filter(|row| is_in_policies(row))
-        .map(|row| row.permission)
+    BY_NAME.get(name).filter(|row| is_in_policies(row)).map(|row| row.permission)
 }
 
 fn is_in_policies(row: &Row) -> bool {
@@ -57,9 +47,7 @@ fn is_in_policies(row: &Row) -> bool {
 
 /// Policies cannot stop enrollment, renewal, signing in and out, or an agent's reports.
 pub(super) fn is_exempt(name: &str) -> bool {
-    [Action::Join, Action::KnowSelf, Action::ServeAsAgent]
-        .iter()
-        .any(|action| action.as_str() == name)
+    [Action::Join, Action::KnowSelf, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
 }
 
 /// Whether the last admin's safeguard allows this action.
@@ -71,22 +59,14 @@ pub fn is_safeguarded(state: &State, principal: &str, name: &str) -> bool {
 /// The policies of this State, parsed once.
 pub fn engine(state: &State) -> Arc<Engine> {
     let digest = state.policies.digest;
-    let find = || {
-        ENGINES
-            .load()
-            .iter()
-            .find(|(known, _)| *known == digest)
-            .map(|(_, engine)| engine.clone())
-    };
+    let find = || ENGINES.load().iter().find(|(known, _)| *known == digest).map(|(_, engine)| engine.clone());
     if let Some(engine) = find() {
         return engine;
     }
     let _parsing = PARSING.lock();
     find().unwrap_or_else(|| {
         let documents = state.policies.documents.iter();
-        let texts: Vec<_> = documents
-            .map(|(name, known)| (name.as_str(), known.text.as_str()))
-            .collect();
+        let texts: Vec<_> = documents.map(|(name, known)| (name.as_str(), known.text.as_str())).collect();
         let engine = Engine::new(actions(), &texts);
         let mut kept = vec![(digest, engine.clone())];
         kept.extend(ENGINES.load().iter().take(ENGINES_KEPT - 1).cloned());
@@ -118,7 +98,5 @@ pub fn subject(principal: &Principal, caller: &Caller) -> Subject {
 /// `ann` for an enrolled person or service. Other kinds keep their prefix, as in `token/ci`, so names cannot collide.
 pub fn name_of(principal: &str) -> &str {
     let path = principal.splitn(4, '/').nth(3).unwrap_or(principal);
-    path.strip_prefix("person/")
-        .or(path.strip_prefix("svc/"))
-        .unwrap_or(path)
+    path.strip_prefix("person/").or(path.strip_prefix("svc/")).unwrap_or(path)
 }

@@ -33,14 +33,10 @@ const LETTERS: [(Role, char); 6] = [
 
 /// What the table says.
 pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
-    let row = MATRIX
-        .lines()
-        .find(|line| line.split_whitespace().next() == Some(rpc.path()));
+    let row = MATRIX.lines().find(|line| line.split_whitespace().next() == Some(rpc.path()));
     let letters = row.and_then(|row| row.split_whitespace().nth(1));
     let letters = letters.unwrap_or_else(|| panic!("{} has no row", rpc.path()));
-    LETTERS
-        .iter()
-        .any(|(known, letter)| *known == role && letters.contains(*letter))
+    LETTERS.iter().any(|(known, letter)| *known == role && letters.contains(*letter))
 }
 
 #[test]
@@ -53,10 +49,7 @@ fn each_kind_of_change_is_an_action_of_its_own() {
         Rpc::IdentityRevokeEnrollmentToken,
         Rpc::UsageReadErrors,
     ];
-    for rpc in Rpc::ALL
-        .iter()
-        .filter(|rpc| is_change(action(**rpc)) && !shared.contains(rpc))
-    {
+    for rpc in Rpc::ALL.iter().filter(|rpc| is_change(action(**rpc)) && !shared.contains(rpc)) {
         assert!(seen.insert(policy_action(*rpc)), "{rpc:?} shares its action");
     }
     for row in actions::variants() {
@@ -107,13 +100,11 @@ fn every_role_may_call_exactly_this() {
     for rpc in rpcs {
         let may: String = LETTERS
             .into_iter()
-            .map(
-                |(role, letter)| match decide(&state, &caller(id(role)), action(rpc), None) {
-                    Ok(_) => letter,
-                    Err(Denied::WrongRole { .. }) => '-',
-                    Err(other) => panic!("{} {other:?}", rpc.path()),
-                },
-            )
+            .map(|(role, letter)| match decide(&state, &caller(id(role)), action(rpc), None) {
+                Ok(_) => letter,
+                Err(Denied::WrongRole { .. }) => '-',
+                Err(other) => panic!("{} {other:?}", rpc.path()),
+            })
             .collect();
         found.push_str(&format!("{:<46} {may}\n", rpc.path()));
     }
@@ -144,17 +135,11 @@ fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_beh
         access::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
     };
     enrol(&mut state, 100);
-    assert!(
-        knows(&state, 50),
-        "a second copy of a service lets the first one be"
-    );
+    assert!(knows(&state, 50), "a second copy of a service lets the first one be");
     access::revoke(&mut state, ehr).unwrap();
     assert!(!knows(&state, 50));
     enrol(&mut state, 200);
-    assert!(
-        !knows(&state, 50) && knows(&state, 200),
-        "whoever stole it is out"
-    );
+    assert!(!knows(&state, 50) && knows(&state, 200), "whoever stole it is out");
     enrol(&mut state, 300);
     assert!(!knows(&state, 50) && knows(&state, 200), "and stays out");
 }
@@ -163,15 +148,9 @@ fn who_comes_back_after_its_rights_were_taken_leaves_its_former_certificates_beh
 fn nobody_is_known_without_a_certificate_and_nobody_is_once_revoked() {
     let mut state = state();
     let nobody = Caller::new(None, None, "10.0.0.9:1".parse().unwrap());
-    assert!(matches!(
-        decide(&state, &nobody, Action::KnowSelf, None),
-        Err(Denied::NoIdentity)
-    ));
+    assert!(matches!(decide(&state, &nobody, Action::KnowSelf, None), Err(Denied::NoIdentity)));
     let stranger = caller("spiffe://hospital/svc/stranger");
-    assert!(matches!(
-        decide(&state, &stranger, Action::KnowSelf, None),
-        Err(Denied::Unknown(_))
-    ));
+    assert!(matches!(decide(&state, &stranger, Action::KnowSelf, None), Err(Denied::Unknown(_))));
     access::revoke(&mut state, id(Role::Service)).unwrap();
     let gone = decide(&state, &caller(id(Role::Service)), Action::KnowSelf, None);
     assert!(matches!(gone, Err(Denied::Revoked(_))));
@@ -191,10 +170,7 @@ fn proposal(permit: &Permit, command: Command) -> ForwardedProposal {
         },
         command,
     };
-    ForwardedProposal {
-        caller: leader_check::pack(permit).unwrap(),
-        entry,
-    }
+    ForwardedProposal { caller: leader_check::pack(permit).unwrap(), entry }
 }
 
 fn permit(state: &State, role: Role, action: Action) -> Permit {
@@ -212,9 +188,7 @@ fn credential_read(tenant: &TenantId) -> Command {
 }
 
 fn fence() -> Command {
-    Command::FenceGroup {
-        group: Name::parse("g1").unwrap(),
-    }
+    Command::FenceGroup { group: Name::parse("g1").unwrap() }
 }
 
 #[test]
@@ -294,10 +268,7 @@ fn only_a_node_that_was_given_the_root_key_recovers_an_admin() {
         (with_key(Role::Node), [true, true, false]),
         (with_key(Role::Service), [false; 3]),
         (permit(&state, Role::Node, Action::KnowSelf), [false; 3]),
-        (
-            permit(&state, Role::Admin, Action::ChangeAccess),
-            [true, false, true],
-        ),
+        (permit(&state, Role::Admin, Action::ChangeAccess), [true, false, true]),
     ] {
         let commands = [mint(Role::Admin), record.clone(), mint(Role::Service)];
         let admitted = commands.map(|command| LeaderCheck.admit(&state, &proposal(&permit, command)).is_ok());
@@ -310,26 +281,12 @@ fn an_agent_speaks_for_itself_alone() {
     let state = state();
     let agent = permit(&state, Role::Agent, Action::ServeAsAgent);
     let report = |name: &str| {
-        Command::ReportMember(ReportMember {
-            agent: Name::parse(name).unwrap(),
-            facts: Facts::default(),
-        })
+        Command::ReportMember(ReportMember { agent: Name::parse(name).unwrap(), facts: Facts::default() })
     };
-    assert_eq!(
-        LeaderCheck.admit(&state, &proposal(&agent, report("vn-1"))),
-        Ok(())
-    );
-    assert!(
-        LeaderCheck
-            .admit(&state, &proposal(&agent, report("vn-2")))
-            .is_err()
-    );
+    assert_eq!(LeaderCheck.admit(&state, &proposal(&agent, report("vn-1"))), Ok(()));
+    assert!(LeaderCheck.admit(&state, &proposal(&agent, report("vn-2"))).is_err());
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);
-    assert!(
-        LeaderCheck
-            .admit(&state, &proposal(&admin, report("vn-1")))
-            .is_err()
-    );
+    assert!(LeaderCheck.admit(&state, &proposal(&admin, report("vn-1"))).is_err());
 }
 
 #[test]
@@ -365,17 +322,10 @@ fn a_node_gives_up_its_own_place_and_lets_in_its_successor_alone() {
     }
     let service = permit(&state, Role::Service, Action::KnowSelf);
     assert!(!leader_check::covers(&service, &remove_node(1)));
-    assert!(
-        LeaderCheck
-            .admit(&state, &proposal(&service, remove_node(1)))
-            .is_err()
-    );
+    assert!(LeaderCheck.admit(&state, &proposal(&service, remove_node(1))).is_err());
     let admin = permit(&state, Role::Admin, Action::ChangeCluster);
     assert!(leader_check::covers(&admin, &remove_node(2)));
-    assert_eq!(
-        LeaderCheck.admit(&state, &proposal(&admin, remove_node(2))),
-        Ok(())
-    );
+    assert_eq!(LeaderCheck.admit(&state, &proposal(&admin, remove_node(2))), Ok(()));
 }
 
 #[test]
@@ -391,10 +341,7 @@ fn a_permit_is_for_one_action_and_one_tenant() {
     assert!(!leader_check::covers(&permit, &fence()));
 
     let posed = proposal(&permit, credential_read(&other));
-    assert!(matches!(
-        LeaderCheck.admit(&state, &posed),
-        Err(Refusal::TenantNotFound(_))
-    ));
+    assert!(matches!(LeaderCheck.admit(&state, &posed), Err(Refusal::TenantNotFound(_))));
     assert!(matches!(
         decide(&state, &service, Action::ReadCredential, Some(&other)),
         Err(Denied::OutOfScope)
@@ -413,11 +360,7 @@ fn secrets_are_for_services_and_agents() {
 fn the_api_page_lists_who_may_make_each_call() {
     let mut calls = std::collections::BTreeMap::<_, Vec<_>>::new();
     for rpc in Rpc::ALL {
-        let (service, call) = rpc
-            .path()
-            .trim_start_matches("/reeve.v1.")
-            .split_once('/')
-            .unwrap();
+        let (service, call) = rpc.path().trim_start_matches("/reeve.v1.").split_once('/').unwrap();
         let action = super::action(*rpc);
         let roles = Role::ALL.into_iter().filter(|role| allows(*role, action));
         let roles: Vec<_> = roles.map(Role::as_str).collect();

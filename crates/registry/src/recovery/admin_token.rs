@@ -67,9 +67,7 @@ pub async fn create(config: &Config, name: &str, out: &Path, timeout: Duration) 
     check_replaceable(out)?;
     let (root, _) = super::unlock(config)?;
     let folder = File::open(&config.data_dir)?;
-    folder
-        .try_lock()
-        .context("another `admin-token` is running on this node; wait for it")?;
+    folder.try_lock().context("another `admin-token` is running on this node; wait for it")?;
 
     let trusted = fs::read_to_string(&config.identity.ca).context("identity.ca")?;
     let token = JoinToken::mint(token::pin_of(&trusted)?)?;
@@ -102,10 +100,7 @@ fn check_replaceable(out: &Path) -> anyhow::Result<()> {
     let is_token = || fs::read_to_string(out).is_ok_and(|text| JoinToken::parse(text.trim()).is_ok());
     match fs::symlink_metadata(out) {
         Ok(found) if !(found.is_file() && is_token()) => {
-            bail!(
-                "--out: {} exists and is not a token; name another file",
-                out.display()
-            )
+            bail!("--out: {} exists and is not a token; name another file", out.display())
         }
         _ => Ok(()),
     }
@@ -113,10 +108,7 @@ fn check_replaceable(out: &Path) -> anyhow::Result<()> {
 
 fn submit(data_dir: &Path, root: &dyn KeyProvider, request: &Request) -> anyhow::Result<()> {
     let sealed = root.seal(PURPOSE, &rmp_serde::to_vec_named(request)?)?;
-    Ok(files::write(
-        &data_dir.join(REQUEST),
-        &rmp_serde::to_vec_named(&sealed)?,
-    )?)
+    Ok(files::write(&data_dir.join(REQUEST), &rmp_serde::to_vec_named(&sealed)?)?)
 }
 
 async fn wait_for_outcome(data_dir: &Path, id: &TokenId) -> Outcome {
@@ -144,10 +136,7 @@ pub async fn serve(node: NodeContext, data_dir: PathBuf, stop: CancellationToken
             if data_dir.join(REQUEST).exists()
                 && let Err(error) = answer(&node, &data_dir).await
             {
-                warn!(
-                    error = format!("{error:#}"),
-                    "a request for an admin token was rejected"
-                );
+                warn!(error = format!("{error:#}"), "a request for an admin token was rejected");
             }
         }
     };
@@ -160,14 +149,8 @@ async fn answer(node: &NodeContext, data_dir: &Path) -> anyhow::Result<()> {
     if minted.is_ok() {
         warn!(name = %request.name, "an admin token was created with the root key");
     }
-    let outcome = Outcome {
-        id: request.id,
-        error: minted.err().map(|error| format!("{error:#}")),
-    };
-    Ok(files::write(
-        &data_dir.join(RESULT),
-        &serde_json::to_vec(&outcome)?,
-    )?)
+    let outcome = Outcome { id: request.id, error: minted.err().map(|error| format!("{error:#}")) };
+    Ok(files::write(&data_dir.join(RESULT), &serde_json::to_vec(&outcome)?)?)
 }
 
 /// Removes the request, and returns it if it is recent and was encrypted with the root key.
@@ -176,9 +159,7 @@ fn take_request(data_dir: &Path, root: &dyn KeyProvider, now: Stamp) -> anyhow::
     let bytes = fs::read(&path);
     remove(&path)?;
     let sealed: Sealed = rmp_serde::from_slice(&bytes?).context("it is not encrypted")?;
-    let plain = root
-        .open(&sealed, PURPOSE)
-        .context("it was not made with the root key")?;
+    let plain = root.open(&sealed, PURPOSE).context("it was not made with the root key")?;
     let request: Request = rmp_serde::from_slice(&plain)?;
     ensure!(now <= request.expires, "it has expired");
     Ok(request)
@@ -199,15 +180,10 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         );
     }
     let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let permit = policy::for_root_key(
-        view.state(),
-        &Caller::new(Some(node.signer.spiffe()), None, local),
-    )?;
+    let permit = policy::for_root_key(view.state(), &Caller::new(Some(node.signer.spiffe()), None, local))?;
     let propose = async |command: Command| -> anyhow::Result<()> {
         let left = deadline.saturating_duration_since(Instant::now());
-        policy::propose(node, permit.clone(), command, left)
-            .await?
-            .outcome?;
+        policy::propose(node, permit.clone(), command, left).await?.outcome?;
         Ok(())
     };
     propose(Command::Witness(AuditOnly {
@@ -258,11 +234,7 @@ mod tests {
             name: Name::parse("ann").unwrap(),
             expires: Stamp(100),
         };
-        let refusal = |now| {
-            take_request(dir, &root, Stamp(now))
-                .err()
-                .map(|error| error.to_string())
-        };
+        let refusal = |now| take_request(dir, &root, Stamp(now)).err().map(|error| error.to_string());
         submit(dir, &root, &request).unwrap();
         assert_eq!(refusal(100), None);
         assert!(refusal(100).is_some(), "a request is used once");
@@ -279,11 +251,7 @@ mod tests {
     async fn without_a_running_node_the_command_fails_and_leaves_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name| folder.path().join(name);
-        let mut config = Config {
-            cluster: "hospital".into(),
-            data_dir: at("data"),
-            ..Config::default()
-        };
+        let mut config = Config { cluster: "hospital".into(), data_dir: at("data"), ..Config::default() };
         (config.keys.path, config.identity.ca) = (at("root.key"), at("root.crt"));
         files::write(&config.keys.path, "01".repeat(32).as_bytes()).unwrap();
         let root = reeve_pki::ca::root("hospital", std::time::SystemTime::now()).unwrap();

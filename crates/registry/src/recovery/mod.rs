@@ -29,11 +29,7 @@ fn unlock(config: &Config) -> anyhow::Result<(KeyRing, EnvelopeKey)> {
         uid = data_key.uid()
     );
     let root = saved::load(&config.keys.path, data_dir).context("keys.path: the root key is required")?;
-    let sealer = open_or_make(data_dir, &config.cluster, &root).with_context(|| {
-        format!(
-            "keys.path: {} is not this node's root key",
-            config.keys.path.display()
-        )
-    })?;
+    let sealer = open_or_make(data_dir, &config.cluster, &root)
+        .with_context(|| format!("keys.path: {} is not this node's root key", config.keys.path.display()))?;
     Ok((root, sealer))
 }

@@ -36,14 +36,7 @@ pub fn renew(config: &Config) -> anyhow::Result<u64> {
     let spiffe = SpiffeId::new(&node.cluster, Kind::Node(id))?;
     let usage = Usage::node_at([member.api.as_str(), member.peer.as_str()]);
     let request = KeyRequest::generate()?;
-    let chain = issue_offline(
-        &root,
-        &state,
-        &request.csr_pem,
-        &spiffe,
-        usage,
-        renew::RECOVERY_TTL,
-    )?;
+    let chain = issue_offline(&root, &state, &request.csr_pem, &spiffe, usage, renew::RECOVERY_TTL)?;
     let identity = &config.identity;
     let trusted = std::fs::read_to_string(&identity.ca).context("identity.ca")?;
     Credentials::from_pem(&chain, &request.key_pem, &trusted)

@@ -52,17 +52,12 @@ impl Account {
                 }
                 _ if !decides_role => {}
                 Ok(_) => {
-                    return Err(refused(
-                        "the provider's user info is not about the ID token's subject",
-                    ));
+                    return Err(refused("the provider's user info is not about the ID token's subject"));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(Account {
-            groups_in_user_info,
-            ..Account::of(sso, &claims)
-        })
+        Ok(Account { groups_in_user_info, ..Account::of(sso, &claims) })
     }
 
     /// For a check without an ID token. Absent groups prove nothing if the provider lists them only in ID tokens.
@@ -76,9 +71,7 @@ impl Account {
         let address_decides = !had_groups && !claims["email_verified"].is_null();
         match shows_groups || address_decides {
             true => Ok(Account::of(sso, claims)),
-            false => Err(unavailable(
-                "it sent no ID token, and its user info does not show the role",
-            )),
+            false => Err(unavailable("it sent no ID token, and its user info does not show the role")),
         }
     }
 
@@ -95,31 +88,18 @@ impl Account {
         let emails = [text("email"), &user_name].map(|email| first(&[&email.to_lowercase()]));
         let profile = Profile {
             display_name: first(&[text("name"), &full_name, text(&sso.name_claim)]),
-            email: emails
-                .into_iter()
-                .find(|email| profile::is_email(email))
-                .unwrap_or_default(),
+            email: emails.into_iter().find(|email| profile::is_email(email)).unwrap_or_default(),
         };
         // Providers leave the claim out for a person in no group.
         let groups = claim(claims, &sso.groups_claim).map_or(Ok(Vec::new()), id_token::groups);
         let verified = is_true(&claims["email_verified"]).then(|| text("email"));
         let role = match &groups {
-            Ok(groups) => sso
-                .role(groups, verified)
-                .ok_or_else(|| no_role(sso, claims, &profile)),
+            Ok(groups) => sso.role(groups, verified).ok_or_else(|| no_role(sso, claims, &profile)),
             Err(error) => Err(error.to_string()),
         };
-        let person = Person {
-            subject: sso::subject(&sso.issuer, text("sub")),
-            groups: groups.unwrap_or_default(),
-        };
-        Account {
-            person,
-            user_name,
-            profile,
-            role,
-            groups_in_user_info: false,
-        }
+        let person =
+            Person { subject: sso::subject(&sso.issuer, text("sub")), groups: groups.unwrap_or_default() };
+        Account { person, user_name, profile, role, groups_in_user_info: false }
     }
 }
 
@@ -141,13 +121,7 @@ fn is_true(value: &Value) -> bool {
 
 /// Adds what the ID token lacks. An address and its verification come from the same source.
 fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
-    for name in [
-        sso.groups_claim.as_str(),
-        &sso.name_claim,
-        "name",
-        "given_name",
-        "family_name",
-    ] {
+    for name in [sso.groups_claim.as_str(), &sso.name_claim, "name", "given_name", "family_name"] {
         if let (None, Some(value), false) = (claim(claims, name), claim(more, name), name == "email") {
             claims[name] = value.clone();
         }
@@ -165,9 +139,7 @@ pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Val
     let url = issuer.endpoint("userinfo_endpoint")?;
     let claims = send(&url, issuer.client.get(url.clone()).bearer_auth(access_token)).await?;
     match error_in(&claims) {
-        Some(error) => Err(Error::Rejected(format!(
-            "it refused to send the user info ({error})"
-        ))),
+        Some(error) => Err(Error::Rejected(format!("it refused to send the user info ({error})"))),
         None => Ok(claims),
     }
 }
@@ -184,16 +156,12 @@ async fn graph_groups(issuer: &Issuer, access_token: &str) -> Result<Value, Erro
     let mut url = issuer.endpoint("userinfo_endpoint")?;
     url.set_path("/v1.0/me/getMemberGroups");
     let request = issuer.client.post(url.clone()).bearer_auth(access_token);
-    let request = request
-        .header(CONTENT_TYPE, "application/json")
-        .body(r#"{"securityEnabledOnly":false}"#);
+    let request = request.header(CONTENT_TYPE, "application/json").body(r#"{"securityEnabledOnly":false}"#);
     let answer = send(&url, request).await;
     let answer = answer.map_err(|error| unavailable(failed(error.to_string())))?;
     match &answer["value"] {
         groups @ Value::Array(_) => Ok(groups.clone()),
-        _ => Err(failed(
-            error_in(&answer).unwrap_or_else(|| "it sent no list".to_owned()),
-        )),
+        _ => Err(failed(error_in(&answer).unwrap_or_else(|| "it sent no list".to_owned()))),
     }
 }
 
@@ -212,31 +180,16 @@ mod tests {
 
     #[test]
     fn only_the_address_that_was_verified_gives_a_role() {
-        let sso = Sso {
-            admin_emails: vec!["kim@a.example".into()],
-            ..Sso::default()
-        };
+        let sso = Sso { admin_emails: vec!["kim@a.example".into()], ..Sso::default() };
         let claims = |email: &str, verified: Value| json!({"email": email, "email_verified": verified});
         for (mut token, user_info, is_admin) in [
             (claims("Kim@A.example", json!(true)), json!({}), true),
             (json!({}), claims("kim@a.example", json!("true")), true),
             (claims("kim@a.example", json!("false")), json!({}), false),
             (claims("\u{212a}im@a.example", json!(true)), json!({}), false),
-            (
-                json!({"email": "kim@a.example"}),
-                claims("x@a.example", json!(true)),
-                false,
-            ),
-            (
-                json!({"email_verified": true}),
-                json!({"email": "kim@a.example"}),
-                false,
-            ),
-            (
-                json!({"preferred_username": "kim@a.example", "email_verified": true}),
-                json!({}),
-                false,
-            ),
+            (json!({"email": "kim@a.example"}), claims("x@a.example", json!(true)), false),
+            (json!({"email_verified": true}), json!({"email": "kim@a.example"}), false),
+            (json!({"preferred_username": "kim@a.example", "email_verified": true}), json!({}), false),
         ] {
             merge(&mut token, &user_info, &sso);
             assert_eq!(Account::of(&sso, &token).role.is_ok(), is_admin, "{token}");
@@ -246,14 +199,8 @@ mod tests {
     #[test]
     fn names_keep_their_script_and_cannot_control_a_terminal() {
         for (claims, shown) in [
-            (
-                json!({"name": "田中\n太郎\u{202e}", "email": "T@a.example"}),
-                "田中 太郎 <t@a.example>",
-            ),
-            (
-                json!({"given_name": "Le\u{302}", "preferred_username": "l@a.example"}),
-                "Lê <l@a.example>",
-            ),
+            (json!({"name": "田中\n太郎\u{202e}", "email": "T@a.example"}), "田中 太郎 <t@a.example>"),
+            (json!({"given_name": "Le\u{302}", "preferred_username": "l@a.example"}), "Lê <l@a.example>"),
             (json!({"name": "田".repeat(200)}), &"田".repeat(85)),
         ] {
             assert_eq!(Account::of(&Sso::default(), &claims).profile.to_string(), shown);

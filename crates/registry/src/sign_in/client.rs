@@ -52,9 +52,7 @@ impl<'a> Client<'a> {
                 request = request.basic_auth(encode(self.id), Some(encode(secret)));
             }
         }
-        let body = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(form)
-            .finish();
+        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         send(&url, request.body(body)).await
     }
@@ -65,10 +63,9 @@ impl<'a> Client<'a> {
         }
         match tokio::fs::read_to_string(self.secret_file).await {
             Ok(secret) => Ok(Some(Zeroizing::new(secret))),
-            Err(error) => Err(unavailable(format!(
-                "the client's secret in {}: {error}",
-                self.secret_file.display()
-            ))),
+            Err(error) => {
+                Err(unavailable(format!("the client's secret in {}: {error}", self.secret_file.display())))
+            }
         }
     }
 }

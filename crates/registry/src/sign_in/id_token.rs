@@ -49,18 +49,10 @@ pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logo
     if !claims["events"][LOGOUT_EVENT].is_object() || !claims["nonce"].is_null() {
         return Err(invalid("is another kind of token"));
     }
-    let hash = |name: &str| {
-        claims[name]
-            .as_str()
-            .map(|value| sso::subject(&sso.issuer, value))
-    };
+    let hash = |name: &str| claims[name].as_str().map(|value| sso::subject(&sso.issuer, value));
     match (hash("sub"), hash("sid"), claims["iat"].as_u64()) {
         (None, None, _) | (.., None) => Err(invalid("lacks the claim iat, or both sub and sid")),
-        (subject, sid, Some(issued_s)) => Ok(Logout {
-            subject,
-            sid,
-            issued_s,
-        }),
+        (subject, sid, Some(issued_s)) => Ok(Logout { subject, sid, issued_s }),
     }
 }
 
@@ -123,32 +115,24 @@ pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey>
 
 /// A claim by its name, or else by its dotted path. A key on the path may have dots too, as a client id does.
 pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
-    let nested = || {
-        name.match_indices('.')
-            .find_map(|(dot, _)| claim(claims.get(&name[..dot])?, &name[dot + 1..]))
-    };
+    let nested =
+        || name.match_indices('.').find_map(|(dot, _)| claim(claims.get(&name[..dot])?, &name[dot + 1..]));
     claims.get(name).filter(|value| !value.is_null()).or_else(nested)
 }
 
 /// The groups in a claim, sorted. None is skipped, because a policy may forbid something to that group.
 pub(super) fn groups(claim: &Value) -> Result<Vec<String>, Error> {
-    let listed = claim
-        .as_array()
-        .map_or(std::slice::from_ref(claim), Vec::as_slice);
+    let listed = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
     let name = |group: &Value| {
-        let name = group
-            .as_str()
-            .filter(|name| convert::line("group", name, GROUP_BYTES_MAX).is_ok());
+        let name = group.as_str().filter(|name| convert::line("group", name, GROUP_BYTES_MAX).is_ok());
         name.map(str::to_owned)
     };
     let groups: Option<Vec<String>> = listed.iter().map(name).collect();
-    let mut groups = groups
-        .filter(|groups| groups.len() <= GROUPS_MAX)
-        .ok_or_else(|| {
-            Error::Refused(format!(
-                "the groups claim must list at most {GROUPS_MAX} names of at most {GROUP_BYTES_MAX} bytes"
-            ))
-        })?;
+    let mut groups = groups.filter(|groups| groups.len() <= GROUPS_MAX).ok_or_else(|| {
+        Error::Refused(format!(
+            "the groups claim must list at most {GROUPS_MAX} names of at most {GROUP_BYTES_MAX} bytes"
+        ))
+    })?;
     groups.sort();
     groups.dedup();
     Ok(groups)
@@ -177,10 +161,7 @@ mod tests {
         let read = |name: &str| claim(&claims, name).map(|found| groups(found).ok().map(|all| all.join(" ")));
         assert_eq!(read("https://id.example/groups"), Some(Some("dba".to_owned())));
         assert_eq!(read("realm.roles"), Some(Some("a b".to_owned())));
-        assert_eq!(
-            read("resource_access.reeve.example.roles"),
-            Some(Some("c".to_owned()))
-        );
+        assert_eq!(read("resource_access.reeve.example.roles"), Some(Some("c".to_owned())));
         assert_eq!(read("realm.groups"), None);
         for refused in ["mixed", "odd", "many", "realm"] {
             assert_eq!(read(refused), Some(None), "{refused}");

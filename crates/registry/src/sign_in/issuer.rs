@@ -43,22 +43,14 @@ impl Issuer {
         let client = builder.timeout(TIMEOUT).build().map_err(unavailable)?;
         let discovery = send(&url, client.get(url.clone())).await?;
         match discovery["issuer"].as_str() == Some(name) {
-            true => Ok(Issuer {
-                client,
-                discovery,
-                url,
-            }),
-            false => Err(unavailable(format!(
-                "its discovery document does not name the issuer {name}"
-            ))),
+            true => Ok(Issuer { client, discovery, url }),
+            false => Err(unavailable(format!("its discovery document does not name the issuer {name}"))),
         }
     }
 
     /// Whether a list in the discovery document has this value.
     pub fn supports(&self, list: &str, value: &str) -> bool {
-        self.discovery[list]
-            .as_array()
-            .is_some_and(|all| all.iter().any(|one| one == value))
+        self.discovery[list].as_array().is_some_and(|all| all.iter().any(|one| one == value))
     }
 
     /// Its JWKS document.
@@ -96,12 +88,7 @@ pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Er
     let answer = serde_json::from_slice::<Value>(&body).ok();
     let is_usable =
         |answer: &Value| status.is_success() || (status.is_client_error() && error_in(answer).is_some());
-    let unusable = || {
-        unavailable(format!(
-            "it responded to {} with {status} and no usable JSON",
-            url.path()
-        ))
-    };
+    let unusable = || unavailable(format!("it responded to {} with {status} and no usable JSON", url.path()));
     answer.filter(is_usable).ok_or_else(unusable)
 }
 
@@ -122,10 +109,7 @@ pub fn describe(code: &str, description: &str) -> String {
 /// The start of a provider's text, without what would control a terminal.
 pub(super) fn printable(text: &str, bytes_max: usize) -> String {
     let words = text.split(|c: char| c.is_whitespace() || reeve_convert::is_odd(c));
-    let mut line = words
-        .filter(|word| !word.is_empty())
-        .collect::<Vec<_>>()
-        .join(" ");
+    let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
     line.truncate(line.floor_char_boundary(bytes_max));
     line
 }

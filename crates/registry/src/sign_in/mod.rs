@@ -54,10 +54,7 @@ impl SignIns {
     pub fn new(sso: Sso, access: &Access, web_url: Option<String>) -> SignIns {
         SignIns {
             sso,
-            limits: Limits {
-                idle_ms: access.session_idle_ms,
-                lifetime_ms: access.session_lifetime_ms,
-            },
+            limits: Limits { idle_ms: access.session_idle_ms, lifetime_ms: access.session_lifetime_ms },
             web_url: web_url.map(|url| url.trim_end_matches('/').to_owned()),
             workloads: Default::default(),
             last_used: Mutex::default(),

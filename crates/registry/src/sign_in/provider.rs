@@ -100,27 +100,18 @@ impl<'a> Provider<'a> {
         let challenge = verifier.map(challenge);
         let mut form = vec![("scope", self.sso.scopes.as_str())];
         if let Some(challenge) = &challenge {
-            form.extend([
-                ("code_challenge", challenge.as_str()),
-                ("code_challenge_method", "S256"),
-            ]);
+            form.extend([("code_challenge", challenge.as_str()), ("code_challenge_method", "S256")]);
         }
         let client = Client::of(self.sso, Kind::Certificate);
-        let answer = client
-            .post(&self.issuer, "device_authorization_endpoint", &form)
-            .await?;
+        let answer = client.post(&self.issuer, "device_authorization_endpoint", &form).await?;
         if let Some(error) = error_in(&answer) {
             return Err(Error::Rejected(format!("it refused the device flow ({error})")));
         }
         let prefix = verifier.map(|verifier| format!("{WITH_VERIFIER}{verifier}."));
         // The last is Google's name for it.
-        let url = [
-            "verification_uri_complete",
-            "verification_uri",
-            "verification_url",
-        ]
-        .into_iter()
-        .find_map(|key| text(&answer, key));
+        let url = ["verification_uri_complete", "verification_uri", "verification_url"]
+            .into_iter()
+            .find_map(|key| text(&answer, key));
         let required = |key: &str| text(&answer, key).ok_or_else(|| unavailable(format!("it sent no {key}")));
         let seconds = |key: &str, default: u64| {
             Duration::from_secs(answer[key].as_u64().unwrap_or(default).clamp(1, 3_600))
@@ -136,10 +127,7 @@ impl<'a> Provider<'a> {
 
     pub async fn poll_device(&self, secret: &str) -> Result<DevicePoll, Error> {
         let mut form = vec![("grant_type", DEVICE_GRANT)];
-        match secret
-            .strip_prefix(WITH_VERIFIER)
-            .and_then(|rest| rest.split_once('.'))
-        {
+        match secret.strip_prefix(WITH_VERIFIER).and_then(|rest| rest.split_once('.')) {
             Some((verifier, code)) => form.extend([("device_code", code), ("code_verifier", verifier)]),
             None => form.push(("device_code", secret)),
         }
@@ -164,9 +152,7 @@ impl<'a> Provider<'a> {
             .append_pair("nonce", &flow.derive("nonce"))
             .append_pair("code_challenge", &challenge(&flow.derive("verifier")))
             .append_pair("code_challenge_method", "S256")
-            .extend_pairs(form_urlencoded::parse(
-                self.sso.authorization_parameters.as_bytes(),
-            ));
+            .extend_pairs(form_urlencoded::parse(self.sso.authorization_parameters.as_bytes()));
         Ok(url.into())
     }
 
@@ -209,10 +195,7 @@ impl<'a> Provider<'a> {
         } else {
             Err(unavailable("it sent no ID token, and has no userinfo endpoint"))
         };
-        Ok(Refreshed {
-            refresh_token: refresh_token(&answer).filter(|new| new.as_str() != token),
-            account,
-        })
+        Ok(Refreshed { refresh_token: refresh_token(&answer).filter(|new| new.as_str() != token), account })
     }
 
     pub async fn verify_logout(&self, token: &str) -> Result<Logout, Error> {
@@ -233,9 +216,7 @@ impl<'a> Provider<'a> {
         let claims = id_token::verify(token, &keys, &self.sso.issuer, client.id, nonce)?;
         Ok(Confirmed {
             client: client.hash(),
-            sid: claims["sid"]
-                .as_str()
-                .map(|sid| sso::subject(&self.sso.issuer, sid)),
+            sid: claims["sid"].as_str().map(|sid| sso::subject(&self.sso.issuer, sid)),
             issued_s: claims["iat"].as_u64().unwrap_or_default(),
             refresh_token: refresh_token(answer),
             account: Account::read(self.sso, &self.issuer, claims, access_token(answer)).await?,
@@ -277,7 +258,5 @@ fn refresh_token(answer: &Value) -> Option<Zeroizing<String>> {
 /// A string of an answer, if it is safe to print on a terminal.
 fn text(answer: &Value, key: &str) -> Option<String> {
     let found = answer[key].as_str()?;
-    convert::line(key, found, TEXT_BYTES_MAX)
-        .ok()
-        .map(|()| found.to_owned())
+    convert::line(key, found, TEXT_BYTES_MAX).ok().map(|()| found.to_owned())
 }

@@ -38,9 +38,9 @@ impl Verifier {
         let subject = claims["sub"].as_str().unwrap_or_default();
         match rule.subjects.contains(subject) {
             true => Ok(subject.to_owned()),
-            false => Err(refused(&format!(
-                "is for {subject:.256}, which this enrollment token does not allow"
-            ))),
+            false => {
+                Err(refused(&format!("is for {subject:.256}, which this enrollment token does not allow")))
+            }
         }
     }
 
@@ -49,9 +49,7 @@ impl Verifier {
         fetches.retain(|_, fetch| fetch.peek().is_none_or(|(_, at)| at.elapsed() < KEYS_KEPT));
         let start = || {
             let rule = rule.clone();
-            let fetch = async move { (keys(&rule).await, Instant::now()) }
-                .boxed()
-                .shared();
+            let fetch = async move { (keys(&rule).await, Instant::now()) }.boxed().shared();
             // A slow issuer's answer still serves a caller that has timed out and retries.
             tokio::spawn(fetch.clone());
             fetch
@@ -69,16 +67,11 @@ pub async fn keys(rule: &OidcRule) -> Result<Value, Error> {
         serde_json::from_str(&rule.jwks).map_err(|_| unavailable("the JWKS document is not JSON"))?
     };
     let is_secret = |key: &Value| key.get("d").or(key.get("k")).is_some();
-    if keys["keys"]
-        .as_array()
-        .is_some_and(|all| all.iter().any(is_secret))
-    {
+    if keys["keys"].as_array().is_some_and(|all| all.iter().any(is_secret)) {
         return Err(unavailable("the JWKS document holds a private or symmetric key"));
     }
     match id_token::signing_key(&keys, None) {
         Some(_) => Ok(keys),
-        None => Err(unavailable(
-            "the JWKS document holds no RSA, P-256, P-384 or Ed25519 signing key",
-        )),
+        None => Err(unavailable("the JWKS document holds no RSA, P-256, P-384 or Ed25519 signing key")),
     }
 }

@@ -45,14 +45,7 @@ pub(super) async fn run(node: NodeContext) {
             let state = &node.consensus.published().state;
             (state.revision, state.heads.clone())
         };
-        pause = match check(
-            &node.archive,
-            until,
-            &heads,
-            &node.metrics.audit_verified_revision,
-        )
-        .await
-        {
+        pause = match check(&node.archive, until, &heads, &node.metrics.audit_verified_revision).await {
             Ok(()) => {
                 info!("all audit chains on this node are intact");
                 node.metrics.audit_chain_ok.set(1);
@@ -111,9 +104,7 @@ impl ChainVerifier {
         let wanted = changes.iter().take_while(|change| change.revision <= until);
         for record in wanted.filter_map(|change| change.record.as_deref()) {
             let shard = self.shards.entry(record.shard.clone());
-            shard
-                .or_insert_with_key(|shard| Verifier::new(shard))
-                .check(record)?;
+            shard.or_insert_with_key(|shard| Verifier::new(shard)).check(record)?;
         }
         // Where nothing more is, the heads will tell what is lacking.
         self.read = changes.last().map_or(until, |change| change.revision);
@@ -210,9 +201,7 @@ mod tests {
         let ((records, heads), furthest) = (chains(300), Gauge::default());
         let mut changed = records.clone();
         changed[2 * CHUNK + 1].canonical[40] ^= 1;
-        verdict_telling(changed.clone(), &heads, &furthest)
-            .await
-            .unwrap_err();
+        verdict_telling(changed.clone(), &heads, &furthest).await.unwrap_err();
         assert_eq!(furthest.get(), 2 * CHUNK as i64);
         verdict_telling(records, &heads, &furthest).await.unwrap();
         verdict_telling(changed, &heads, &furthest).await.unwrap_err();
@@ -223,26 +212,15 @@ mod tests {
     async fn a_whole_chain_is_whole_and_one_changed_byte_breaks_it() {
         let (records, heads) = chains(300);
         verdict(records.clone(), &heads).await.unwrap();
-        verdict(chains(310).0, &heads)
-            .await
-            .expect("what came later is left alone");
+        verdict(chains(310).0, &heads).await.expect("what came later is left alone");
 
         let mut changed = records.clone();
         changed[299].canonical[40] ^= 1;
         let found = verdict(changed, &heads).await.unwrap_err();
-        assert!(
-            matches!(
-                &found,
-                ChainError::Broken(ChainBreak::Changed { sequence: 100, .. })
-            ),
-            "{found}"
-        );
+        assert!(matches!(&found, ChainError::Broken(ChainBreak::Changed { sequence: 100, .. })), "{found}");
 
         let short = verdict(records[..299].to_vec(), &heads).await.unwrap_err();
-        assert!(
-            matches!(short, ChainError::Broken(ChainBreak::Tail { .. })),
-            "{short}"
-        );
+        assert!(matches!(short, ChainError::Broken(ChainBreak::Tail { .. })), "{short}");
     }
 
     #[tokio::test]

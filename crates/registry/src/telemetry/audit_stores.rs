@@ -31,9 +31,7 @@ impl AuditStoreMetrics {
 
     pub(super) fn update(&self, state: &State, now: Stamp) {
         let problems = state.audit_verification.open_problems();
-        self.problems
-            .set(problems.map_or(0, |problems| problems.count.into()));
-        self.unverified
-            .set(verification::unverified(state, now).is_some().into());
+        self.problems.set(problems.map_or(0, |problems| problems.count.into()));
+        self.unverified.set(verification::unverified(state, now).is_some().into());
     }
 }

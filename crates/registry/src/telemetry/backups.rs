@@ -58,11 +58,7 @@ impl BackupMetrics {
                 "backup_copy_lag_seconds",
                 "How far a store that is a copy is behind its original; up to 10 min is normal",
             ),
-            drills: add(
-                to,
-                "restore_drills",
-                "Tenants, by the result of their last restore drill",
-            ),
+            drills: add(to, "restore_drills", "Tenants, by the result of their last restore drill"),
             longest_drill: add(
                 to,
                 "restore_drill_longest_seconds",
@@ -82,26 +78,17 @@ impl BackupMetrics {
         let groups = totals(state, now);
         let by_group = |value: fn(&Totals) -> Option<i64>| {
             let rows = groups.iter();
-            rows.filter_map(|(group, totals)| Some((label("group", group), value(totals)?)))
-                .collect()
+            rows.filter_map(|(group, totals)| Some((label("group", group), value(totals)?))).collect()
         };
         self.missing.show(by_group(|totals| Some(totals.missing)));
         self.overdue.show(by_group(|totals| Some(totals.overdue)));
         self.failing.show(by_group(|totals| Some(totals.failing)));
-        self.failed_restores
-            .show(by_group(|totals| Some(totals.failed_restores)));
-        self.oldest
-            .show(by_group(|totals| Some((totals.oldest?.0 / 1_000) as i64)));
-        self.longest_drill.show(by_group(|totals| {
-            Some(totals.longest_drill_ms?.div_ceil(1_000) as i64)
-        }));
+        self.failed_restores.show(by_group(|totals| Some(totals.failed_restores)));
+        self.oldest.show(by_group(|totals| Some((totals.oldest?.0 / 1_000) as i64)));
+        self.longest_drill.show(by_group(|totals| Some(totals.longest_drill_ms?.div_ceil(1_000) as i64)));
         let drills = groups.iter().flat_map(|(group, totals)| {
-            [("passed", totals.drills_passed), ("failed", totals.drills_failed)].map(|(result, count)| {
-                (
-                    [("group", group.to_string()), ("result", result.to_owned())],
-                    count,
-                )
-            })
+            [("passed", totals.drills_passed), ("failed", totals.drills_failed)]
+                .map(|(result, count)| ([("group", group.to_string()), ("result", result.to_owned())], count))
         });
         self.drills.show(drills.collect());
         self.stored_bytes.show(stored_bytes(state));
@@ -111,11 +98,7 @@ impl BackupMetrics {
 }
 
 fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
-    let mut groups: BTreeMap<_, _> = state
-        .groups
-        .keys()
-        .map(|name| (name, Totals::default()))
-        .collect();
+    let mut groups: BTreeMap<_, _> = state.groups.keys().map(|name| (name, Totals::default())).collect();
     let empty = Catalog::default();
     for tenant in state.tenants.values().filter(|tenant| tenant.has_database()) {
         let totals = groups.entry(&tenant.placement.group).or_default();
@@ -147,8 +130,7 @@ fn stored_bytes(state: &State) -> BTreeMap<Labels<1>, i64> {
         *stores.entry(&backup.at.store).or_default() += backup.size_bytes;
     }
     let rows = stores.into_iter();
-    rows.map(|(store, bytes)| (label("store", store), bytes as i64))
-        .collect()
+    rows.map(|(store, bytes)| (label("store", store), bytes as i64)).collect()
 }
 
 fn copy_lag(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {

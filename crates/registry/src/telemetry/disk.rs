@@ -31,12 +31,8 @@ pub(super) async fn run(metrics: Arc<Metrics>, data_dir: PathBuf) {
 
 pub(super) fn measure(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(data_dir)?;
-    metrics
-        .data_disk_free_bytes
-        .set((disk.f_bavail * disk.f_frsize) as i64);
-    metrics
-        .data_disk_total_bytes
-        .set((disk.f_blocks * disk.f_frsize) as i64);
+    metrics.data_disk_free_bytes.set((disk.f_bavail * disk.f_frsize) as i64);
+    metrics.data_disk_total_bytes.set((disk.f_blocks * disk.f_frsize) as i64);
 
     let mut rows = Vec::new();
     for (part, folder) in PARTS {
@@ -76,11 +72,7 @@ impl DirUsage {
                     continue;
                 }
                 found.bytes += about.len();
-                if entry
-                    .path()
-                    .extension()
-                    .is_none_or(|extension| extension != "tmp")
-                {
+                if entry.path().extension().is_none_or(|extension| extension != "tmp") {
                     found.newest = found.newest.max(about.modified().ok());
                 }
             }

@@ -14,10 +14,7 @@ pub struct RecentFlushes {
 
 impl Default for RecentFlushes {
     fn default() -> RecentFlushes {
-        RecentFlushes {
-            next: AtomicUsize::new(0),
-            micros: (0..KEPT).map(|_| AtomicU32::new(0)).collect(),
-        }
+        RecentFlushes { next: AtomicUsize::new(0), micros: (0..KEPT).map(|_| AtomicU32::new(0)).collect() }
     }
 }
 

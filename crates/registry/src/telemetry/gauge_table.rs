@@ -42,9 +42,7 @@ impl<const N: usize> GaugeTable<N> {
     /// One row's.
     pub fn value(&self, labels: &Labels<N>) -> Option<i64> {
         let shown = self.shown.lock();
-        shown
-            .contains(labels)
-            .then(|| self.family.get_or_create(labels).get())
+        shown.contains(labels).then(|| self.family.get_or_create(labels).get())
     }
 }
 
@@ -76,16 +74,10 @@ mod tests {
         table.show([row("a", 1), row("b", 2)].into());
         table.show([row("b", 3)].into());
         assert_eq!(table.rows(), [row("b", 3)].into());
-        assert_eq!(
-            (table.value(&row("b", 0).0), table.value(&row("a", 0).0)),
-            (Some(3), None)
-        );
+        assert_eq!((table.value(&row("b", 0).0), table.value(&row("a", 0).0)), (Some(3), None));
 
         let mut page = String::new();
         text::encode(&mut page, &registry).unwrap();
-        assert!(
-            page.contains("agents{agent=\"b\"} 3\n") && !page.contains("\"a\""),
-            "{page}"
-        );
+        assert!(page.contains("agents{agent=\"b\"} 3\n") && !page.contains("\"a\""), "{page}");
     }
 }

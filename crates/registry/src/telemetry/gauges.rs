@@ -102,9 +102,7 @@ impl LastSample {
         // A node keeps the name of a leader that is gone until it hears of another: only a quorum's word counts.
         let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
-        metrics
-            .raft_has_leader
-            .set(i64::from(status.leader.is_some() && has_recent_contact));
+        metrics.raft_has_leader.set(i64::from(status.leader.is_some() && has_recent_contact));
         metrics.raft_is_leader.set(i64::from(leads));
         metrics.raft_term.set(status.term as i64);
         metrics.raft_commit_index.set(status.commit_index as i64);
@@ -120,22 +118,16 @@ impl LastSample {
             _ => leads.then_some(now),
         };
 
-        let voters = status
-            .nodes
-            .iter()
-            .filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Follower));
+        let voters =
+            status.nodes.iter().filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Follower));
         let votes = voters.clone().any(|node| node.id == me);
         metrics.raft_is_voter.set(i64::from(votes));
         metrics.raft_voters.set(voters.count() as i64);
         metrics.raft_peer_lag_entries.show(lags(status, me));
         let leads_for = self.leads_since.map(|since| now.millis_since(since));
         let silences = leads_for.map(|ms| silences(status, me, Duration::from_millis(ms)));
-        metrics
-            .raft_peer_silent_seconds
-            .show(silences.unwrap_or_default());
-        metrics
-            .raft_clock_offset_seconds
-            .show(offsets(ctx.consensus.clock_offsets()));
+        metrics.raft_peer_silent_seconds.show(silences.unwrap_or_default());
+        metrics.raft_clock_offset_seconds.show(offsets(ctx.consensus.clock_offsets()));
     }
 
     /// Measures the operations that have ended since the last look; the leader alone, so that each is counted once.
@@ -168,10 +160,7 @@ fn lags(status: &RaftStatus, me: u64) -> Rows<1> {
     if status.leader != Some(me) {
         return Rows::new();
     }
-    let peers = status
-        .nodes
-        .iter()
-        .filter(|node| node.id != me && node.role != NodeRole::Joining);
+    let peers = status.nodes.iter().filter(|node| node.id != me && node.role != NodeRole::Joining);
     let lag = peers.map(|node| {
         // Who has not answered this leader yet may lack everything.
         let lacks = status.last_index.saturating_sub(node.matched_index.unwrap_or(0));
@@ -182,10 +171,7 @@ fn lags(status: &RaftStatus, me: u64) -> Rows<1> {
 
 /// For how long each other voter has not answered this leader. Whoever never did is silent since this one leads.
 fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
-    let voters = status
-        .nodes
-        .iter()
-        .filter(|node| node.id != me && node.role == NodeRole::Follower);
+    let voters = status.nodes.iter().filter(|node| node.id != me && node.role == NodeRole::Follower);
     let silence = voters.map(|node| {
         let silent = node.last_seen.unwrap_or(leads_for);
         ([("peer", node.id.to_string())], silent.as_secs() as i64)
@@ -226,18 +212,14 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.encryption_missing.show(unencrypted.collect());
     metrics.alerts.show(alerts(state));
     metrics.audit_stores.update(state, now);
-    metrics
-        .webhooks
-        .update(state, &node.webhooks, leads_since.is_some(), now);
+    metrics.webhooks.update(state, &node.webhooks, leads_since.is_some(), now);
     let undelivered_count = state.alerts_told.map_or(0, |_| alert::undelivered(state).len());
     metrics.alerts_untold.set(undelivered_count as i64);
     let (operations, oldest) = operations(state, now);
     metrics.operations.show(operations);
     metrics.operation_oldest_running_seconds.show(oldest);
     let heartbeat_rows = leads_since.map(|since| heartbeats(state, &node.liveness.own(), since));
-    metrics
-        .agent_last_heartbeat
-        .show(heartbeat_rows.unwrap_or_default());
+    metrics.agent_last_heartbeat.show(heartbeat_rows.unwrap_or_default());
     let audited = leads_since.map(|since| audits(state, &node.liveness.own(), since));
     metrics.agent_last_audit.show(audited.unwrap_or_default());
 }
@@ -246,10 +228,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
 fn alerts(state: &State) -> Rows<2> {
     let row = |severity: Severity, acknowledged: bool| {
         let acknowledged = if acknowledged { "yes" } else { "no" };
-        [
-            ("severity", severity.as_str().to_owned()),
-            ("acknowledged", acknowledged.to_owned()),
-        ]
+        [("severity", severity.as_str().to_owned()), ("acknowledged", acknowledged.to_owned())]
     };
     let mut rows = Rows::new();
     for severity in [Severity::Critical, Severity::Warning] {
@@ -258,9 +237,7 @@ fn alerts(state: &State) -> Rows<2> {
         }
     }
     for alert in state.alerts.values().filter(|alert| alert.is_open()) {
-        *rows
-            .entry(row(alert.kind.severity(), alert.acknowledged.is_some()))
-            .or_default() += 1;
+        *rows.entry(row(alert.kind.severity(), alert.acknowledged.is_some())).or_default() += 1;
     }
     rows
 }
@@ -275,13 +252,8 @@ fn agents(state: &State) -> Rows<2> {
                 MemberStatus::Ready => "ready",
                 MemberStatus::Down => "down",
             };
-            let region = state
-                .replication
-                .get(&group.name)
-                .and_then(|r| r.regions.get(&member.name));
-            *rows
-                .entry(in_region(label, region.unwrap_or(&group.region).to_string()))
-                .or_default() += 1;
+            let region = state.replication.get(&group.name).and_then(|r| r.regions.get(&member.name));
+            *rows.entry(in_region(label, region.unwrap_or(&group.region).to_string())).or_default() += 1;
         }
     }
     rows
@@ -291,16 +263,9 @@ fn agents(state: &State) -> Rows<2> {
 fn findings(state: &State) -> Rows<3> {
     let labels = |rule: Rule, region: &Name| {
         let severity = rule.severity().as_str();
-        [
-            ("rule", rule.code().to_owned()),
-            ("severity", severity.to_owned()),
-            ("region", region.to_string()),
-        ]
+        [("rule", rule.code().to_owned()), ("severity", severity.to_owned()), ("region", region.to_string())]
     };
-    let none = state
-        .regions
-        .keys()
-        .flat_map(|region| Rule::ALL.map(|rule| (labels(rule, region), 0)));
+    let none = state.regions.keys().flat_map(|region| Rule::ALL.map(|rule| (labels(rule, region), 0)));
     let mut rows: Rows<3> = none.collect();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
         if let Some(group) = state.groups.get(&finding.group) {
@@ -313,11 +278,8 @@ fn findings(state: &State) -> Rows<3> {
 /// Each region with each state at zero: a count that falls to nothing is still a count.
 fn by_region(state: &State, labels: &[&'static str]) -> Rows<2> {
     let regions = state.regions.keys();
-    let rows = regions.flat_map(|region| {
-        labels
-            .iter()
-            .map(|label| (in_region(label, region.to_string()), 0))
-    });
+    let rows =
+        regions.flat_map(|region| labels.iter().map(|label| (in_region(label, region.to_string()), 0)));
     rows.collect()
 }
 
@@ -329,13 +291,8 @@ fn in_region(label: &str, region: String) -> Labels<2> {
 fn operations(state: &State, now: Stamp) -> (Rows<2>, Rows<1>) {
     let labels = |kind: &str, label: &str| [("kind", kind.to_owned()), ("state", label.to_owned())];
     let mut rows = Rows::new();
-    let mut oldest: Rows<1> = OPERATION_KINDS
-        .map(|kind| ([("kind", kind.to_owned())], 0))
-        .into();
-    for (kind, label) in OPERATION_KINDS
-        .iter()
-        .flat_map(|kind| OPERATION_STATES.map(|label| (kind, label)))
-    {
+    let mut oldest: Rows<1> = OPERATION_KINDS.map(|kind| ([("kind", kind.to_owned())], 0)).into();
+    for (kind, label) in OPERATION_KINDS.iter().flat_map(|kind| OPERATION_STATES.map(|label| (kind, label))) {
         rows.insert(labels(kind, label), 0);
     }
     for operation in state.operations.values() {
@@ -417,9 +374,7 @@ fn certificates(node: &NodeContext, state: &State, credentials: &Credentials) {
         ("issuer", end_of(&state.cluster.issuing_chain_pem)),
         ("root", end_of(&state.cluster.root_ca_pem)),
     ];
-    let known = ends
-        .into_iter()
-        .filter_map(|(role, end)| Some(([("role", role.to_owned())], seconds(end?))));
+    let known = ends.into_iter().filter_map(|(role, end)| Some(([("role", role.to_owned())], seconds(end?))));
     node.metrics.certificate_not_after.show(known.collect());
 }
 
@@ -487,10 +442,7 @@ mod tests {
         let name = |text: &str| reeve_domain::values::Name::parse(text).unwrap();
         state.regions.insert(
             name("vn"),
-            reeve_domain::group::Region {
-                name: name("vn"),
-                display_name: String::new(),
-            },
+            reeve_domain::group::Region { name: name("vn"), display_name: String::new() },
         );
         for agent in ["old", "silent", "heard"] {
             reeve_domain::group::enrol(&mut state, &name(agent), &name("vn"), &name(agent), false).unwrap();
@@ -503,11 +455,7 @@ mod tests {
             progress: Vec::new(),
         };
         let liveness = AgentLiveness {
-            agents: [
-                (name("old"), heartbeat(3_000)),
-                (name("heard"), heartbeat(60_000)),
-            ]
-            .into(),
+            agents: [(name("old"), heartbeat(3_000)), (name("heard"), heartbeat(60_000))].into(),
         };
         let row = |agent: &str, at| ([("agent", agent.to_owned())], at);
         assert_eq!(

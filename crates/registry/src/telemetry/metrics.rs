@@ -22,12 +22,9 @@ use crate::telemetry::webhooks::WebhookMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
 /// From 0.1 ms to 10 s; an alert's limit is an edge, so that a quantile beyond it is told from one before it.
-const CALL_SECONDS: [f64; 13] = [
-    0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0,
-];
-const DISK_SECONDS: [f64; 12] = [
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
-];
+const CALL_SECONDS: [f64; 13] =
+    [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
+const DISK_SECONDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 /// To a day: an operation may wait for a person.
 const OPERATION_SECONDS: [f64; 10] = [1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3_600.0, 86_400.0];
 const SNAPSHOT_SECONDS: [f64; 8] = [0.01, 0.05, 0.25, 1.0, 5.0, 15.0, 60.0, 300.0];
@@ -148,20 +145,12 @@ impl Metrics {
         ]);
         to.register("build", "Version and identity of this node", build);
         Metrics {
-            raft_has_leader: add(
-                to,
-                "raft_has_leader",
-                "1 while this node knows a leader that has a quorum",
-            ),
+            raft_has_leader: add(to, "raft_has_leader", "1 while this node knows a leader that has a quorum"),
             raft_is_leader: add(to, "raft_is_leader", "1 while this node is the leader"),
             raft_is_voter: add(to, "raft_is_voter", "1 while this node is a voter"),
             raft_voters: add(to, "raft_voters", "Number of voters that this node knows of"),
             raft_term: add(to, "raft_term", "Current Raft term"),
-            raft_leader_changes: add(
-                to,
-                "raft_leader_changes",
-                "Leader changes that this node has seen",
-            ),
+            raft_leader_changes: add(to, "raft_leader_changes", "Leader changes that this node has seen"),
             raft_commit_index: add(
                 to,
                 "raft_commit_index",
@@ -247,11 +236,7 @@ impl Metrics {
             ),
             data_disk_total_bytes: add(to, "data_disk_total_bytes", "Size of the data folder's disk"),
             store_bytes: add(to, "store_bytes", "Size of the data folder, by part"),
-            state_revision: add(
-                to,
-                "state_revision",
-                "Revision at which the state checksum was computed",
-            ),
+            state_revision: add(to, "state_revision", "Revision at which the state checksum was computed"),
             state_checksum: add(
                 to,
                 "state_checksum",
@@ -263,11 +248,7 @@ impl Metrics {
                 "When this node last learned that the nodes' states differ; 0 if never since it started",
             ),
             tenants: add(to, "tenants", "Tenants, by state and home region"),
-            agents: add(
-                to,
-                "agents",
-                "Agents, by the state of their PostgreSQL server and by region",
-            ),
+            agents: add(to, "agents", "Agents, by the state of their PostgreSQL server and by region"),
             isolation_findings: add(
                 to,
                 "isolation_findings",
@@ -297,11 +278,7 @@ impl Metrics {
             replication: ReplicationMetrics::new(to),
             streams: StreamMetrics::new(to),
             tenant_backups: BackupMetrics::new(to),
-            operations: add(
-                to,
-                "operations",
-                "Operations that are not archived yet, by kind and state",
-            ),
+            operations: add(to, "operations", "Operations that are not archived yet, by kind and state"),
             operation_seconds: with(
                 to,
                 "operation_duration_seconds",
@@ -319,11 +296,7 @@ impl Metrics {
                 "watch_resyncs",
                 "Watches that had to restart with a full listing, by reason",
             ),
-            audit_records: add(
-                to,
-                "audit_records",
-                "Audit records archived since this node started",
-            ),
+            audit_records: add(to, "audit_records", "Audit records archived since this node started"),
             audit_chain_ok: with(
                 to,
                 "audit_chain_ok",
@@ -350,11 +323,7 @@ impl Metrics {
                 "certificate_not_after_timestamp_seconds",
                 "When a certificate expires: this node's, the issuing CA's or the root CA's",
             ),
-            alerts: add(
-                to,
-                "alerts",
-                "Open alerts, by severity and whether they are acknowledged",
-            ),
+            alerts: add(to, "alerts", "Open alerts, by severity and whether they are acknowledged"),
             alerts_untold: add(
                 to,
                 "alerts_untold",
@@ -406,10 +375,7 @@ impl Metrics {
                 to,
                 "ratelimit_rejections",
                 "Calls rejected by a rate or concurrency limit, by class",
-                (
-                    "class",
-                    &["read", "write", "secret", "join", "probe", "connection"],
-                ),
+                ("class", &["read", "write", "secret", "join", "probe", "connection"]),
             ),
             registry,
         }
@@ -417,9 +383,7 @@ impl Metrics {
 
     /// Says why no backup can be kept here, or that it can.
     pub fn backup(&self, trouble: Option<BackupFailure>) {
-        let rows = trouble
-            .iter()
-            .map(|trouble| ([("reason", trouble.reason.to_owned())], 1));
+        let rows = trouble.iter().map(|trouble| ([("reason", trouble.reason.to_owned())], 1));
         self.backup_failing.show(rows.collect());
         *self.backup_trouble.lock() = trouble;
     }
@@ -431,10 +395,7 @@ impl Metrics {
 
     /// Counts one answered call.
     pub fn call(&self, rpc_method: &'static str, rpc_response_status_code: &'static str, took: Duration) {
-        let call = RpcCall {
-            rpc_method,
-            rpc_response_status_code,
-        };
+        let call = RpcCall { rpc_method, rpc_response_status_code };
         self.calls.get_or_create(&call).observe(took.as_secs_f64());
     }
 
@@ -475,9 +436,7 @@ impl Metrics {
     /// Measures an operation that has ended.
     pub fn operation_ended(&self, kind: &'static str, result: &'static str, took: Duration) {
         let labels = [("kind", kind), ("result", result)];
-        self.operation_seconds
-            .get_or_create(&labels)
-            .observe(took.as_secs_f64());
+        self.operation_seconds.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
     /// Counts a watcher that was told to begin again.

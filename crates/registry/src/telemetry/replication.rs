@@ -30,13 +30,7 @@ pub struct ReplicationMetrics {
 
 impl ReplicationMetrics {
     pub(super) fn new(to: &mut Registry) -> ReplicationMetrics {
-        let causes = [
-            "primary_stopped",
-            "primary_lost",
-            "switchover",
-            "manual",
-            "forced",
-        ];
+        let causes = ["primary_stopped", "primary_lost", "switchover", "manual", "forced"];
         ReplicationMetrics {
             has_primary: add(
                 to,
@@ -111,10 +105,7 @@ impl ReplicationMetrics {
             };
             let of_group = || ("group", group.name.to_string());
             has_primary.insert([of_group()], i64::from(replication.has_primary() && !is_lost));
-            collations_differ.insert(
-                [of_group()],
-                i64::from(software::collation_mismatch(group).is_some()),
-            );
+            collations_differ.insert([of_group()], i64::from(software::collation_mismatch(group).is_some()));
             if replication.has_primary() && failover::is_expected(group, &replication, now) {
                 can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
             }
@@ -127,11 +118,8 @@ impl ReplicationMetrics {
                     continue;
                 }
                 slot_lost.insert(labels(), i64::from(member.slot_lost));
-                lag_bytes.extend(
-                    member
-                        .lag_bytes
-                        .map(|lag| (labels(), i64::try_from(lag).unwrap_or(i64::MAX))),
-                );
+                lag_bytes
+                    .extend(member.lag_bytes.map(|lag| (labels(), i64::try_from(lag).unwrap_or(i64::MAX))));
             }
         }
         self.has_primary.show(has_primary);

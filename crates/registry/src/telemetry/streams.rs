@@ -44,16 +44,10 @@ impl StreamMetrics {
             let observations = node.streams.lock().clone();
             for view in status::views(state, None) {
                 let status = view.status(&observations, controllers::wall());
-                let labels = [
-                    ("group", view.group.name.to_string()),
-                    ("stream", view.stream.id.to_string()),
-                ];
+                let labels = [("group", view.group.name.to_string()), ("stream", view.stream.id.to_string())];
                 if let Some(seen) = status.with_lag() {
                     lag_bytes.insert(labels.clone(), i64::try_from(seen.lag_bytes).unwrap_or(i64::MAX));
-                    lag_seconds.insert(
-                        labels.clone(),
-                        i64::try_from(seen.lag_seconds).unwrap_or(i64::MAX),
-                    );
+                    lag_seconds.insert(labels.clone(), i64::try_from(seen.lag_seconds).unwrap_or(i64::MAX));
                 }
                 let is_down = view.is_down(&status) || status.is_partial();
                 down.insert(labels, i64::from(is_down));

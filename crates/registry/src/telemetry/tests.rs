@@ -16,29 +16,16 @@ use reeve_consensus::{Committed, TimedEvent, Unavailable};
 fn every_metric_is_listed_as_it_is() {
     let page = page();
     let rows: BTreeSet<String> = families(&page).iter().map(|(name, f)| f.row(name)).collect();
-    docs::check("reference/metrics.md", |text| {
-        docs::with_rows(text, "A registry node", rows)
-    })
-    .unwrap();
+    docs::check("reference/metrics.md", |text| docs::with_rows(text, "A registry node", rows)).unwrap();
 }
 
 #[test]
 fn every_alert_asks_for_metrics_that_exist() {
-    let all = [
-        (OF_NODES, exported(), 20),
-        (OF_AGENTS, agents(), 6),
-        (OF_CLIENTS, clients(), 0),
-    ];
+    let all = [(OF_NODES, exported(), 20), (OF_AGENTS, agents(), 6), (OF_CLIENTS, clients(), 0)];
     for (path, exported, fewer) in all {
         let referenced = names_with_prefix(&read(path), "reeve_");
-        let unknown: Vec<_> = referenced
-            .iter()
-            .filter(|name| !exported.contains(*name))
-            .collect();
-        assert!(
-            unknown.is_empty(),
-            "{path} asks for {unknown:?}, which nobody shows"
-        );
+        let unknown: Vec<_> = referenced.iter().filter(|name| !exported.contains(*name)).collect();
+        assert!(unknown.is_empty(), "{path} asks for {unknown:?}, which nobody shows");
         assert!(referenced.len() > fewer, "only {referenced:?} are seen");
     }
 }
@@ -70,9 +57,7 @@ fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     let wanted = ruled.iter().map(|alert| format!("docs/runbooks/{alert}.md"));
     assert_eq!(urls, wanted.collect());
 
-    let pages: BTreeSet<String> = names("docs/runbooks", ".md")
-        .filter(|name| name != "README")
-        .collect();
+    let pages: BTreeSet<String> = names("docs/runbooks", ".md").filter(|name| name != "README").collect();
     assert_eq!(pages, expected, "pages, and alerts with their symptoms");
 }
 
@@ -95,10 +80,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
     for name in names("docs/runbooks", ".md") {
         let page = read(&format!("docs/runbooks/{name}.md"));
         for metric in names_with_prefix(&page, "reeve_") {
-            assert!(
-                exported.contains(&metric),
-                "docs/runbooks/{name}.md names {metric}"
-            );
+            assert!(exported.contains(&metric), "docs/runbooks/{name}.md names {metric}");
         }
         for command in page.lines().filter_map(|line| line.strip_prefix("reeve ")) {
             let mut words = command.split_whitespace();
@@ -142,9 +124,7 @@ fn rules() -> String {
 /// What agents show: the list says so, and a test of theirs holds it to that.
 fn agents() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
-    let (_, listed) = listed
-        .split_once("\n## An agent\n")
-        .expect("both programs are on the page");
+    let (_, listed) = listed.split_once("\n## An agent\n").expect("both programs are on the page");
     let (listed, _) = listed.split_once("\n## A service\n").unwrap_or((listed, ""));
     names_with_prefix(listed, "reeve_")
 }
@@ -152,9 +132,7 @@ fn agents() -> BTreeSet<String> {
 /// What services show of their client, likewise.
 fn clients() -> BTreeSet<String> {
     let listed = read("docs/reference/metrics.md");
-    let (_, listed) = listed
-        .split_once("\n## A service\n")
-        .expect("services are on the page");
+    let (_, listed) = listed.split_once("\n## A service\n").expect("services are on the page");
     names_with_prefix(listed, "reeve_")
 }
 
@@ -164,17 +142,10 @@ fn page() -> String {
     let one = |name, value: &str| [([(name, value.to_owned())], 1)].into();
     let two = |a, b| [([(a, "x".to_owned()), (b, "y".to_owned())], 1)].into();
     metrics.call("reeve.v1.TenantService/GetTenant", "OK", Duration::from_millis(2));
-    let decided = Committed {
-        revision: Revision(1),
-        outcome: Ok(reeve_domain::Answer::Done),
-    };
+    let decided = Committed { revision: Revision(1), outcome: Ok(reeve_domain::Answer::Done) };
     metrics.proposed(&Ok(decided), Duration::from_millis(9));
     metrics.proposed(&Err(Unavailable::NoLeader), Duration::from_secs(10));
-    let disk = [
-        TimedEvent::LogFlush,
-        TimedEvent::SnapshotWrite,
-        TimedEvent::SnapshotInstall,
-    ];
+    let disk = [TimedEvent::LogFlush, TimedEvent::SnapshotWrite, TimedEvent::SnapshotInstall];
     let peer = [TimedEvent::PeerAnswer(2), TimedEvent::PeerSilence(2)];
     for work in disk.into_iter().chain(peer) {
         metrics.worked(work, Duration::from_millis(3));
@@ -200,11 +171,7 @@ fn page() -> String {
     ] {
         gauge.show(one("group", "vn-1"));
     }
-    for gauge in [
-        &replication.streaming,
-        &replication.lag_bytes,
-        &replication.slot_lost,
-    ] {
+    for gauge in [&replication.streaming, &replication.lag_bytes, &replication.slot_lost] {
         gauge.show(two("group", "agent"));
     }
     let streams = &metrics.streams;
@@ -234,9 +201,7 @@ fn page() -> String {
     for gauge in [&webhooks.pending, &webhooks.missed, &webhooks.failing_seconds] {
         gauge.show(one("webhook", "billing"));
     }
-    metrics
-        .operation_oldest_running_seconds
-        .show(one("kind", "onboard"));
+    metrics.operation_oldest_running_seconds.show(one("kind", "onboard"));
     metrics.certificate_not_after.show(one("role", "node"));
     metrics.encryption_missing.show(one("group", "vn-1"));
     metrics.backup(Some(BackupFailure {
@@ -271,10 +236,7 @@ fn the_page_names_what_was_counted() {
     ] {
         assert!(page.contains(line), "{line} is missing in\n{page}");
     }
-    assert!(
-        !page.contains("reeve_raft_last_snapshot_timestamp_seconds 0\n"),
-        "{page}"
-    );
+    assert!(!page.contains("reeve_raft_last_snapshot_timestamp_seconds 0\n"), "{page}");
     assert!(!page.contains("reeve_data_disk_total_bytes 0\n"), "{page}");
 }
 
@@ -295,13 +257,7 @@ impl Family {
             "info" => format!("{name}_info"),
             _ => name.to_owned(),
         };
-        format!(
-            "| `{name}` | {} | {} | {} | {} |",
-            self.kind,
-            labels.join(" "),
-            unit(&name),
-            self.help
-        )
+        format!("| `{name}` | {} | {} | {} | {} |", self.kind, labels.join(" "), unit(&name), self.help)
     }
 }
 
@@ -338,12 +294,7 @@ fn families(page: &str) -> BTreeMap<String, Family> {
 /// The names that a query can ask for.
 fn exported() -> BTreeSet<String> {
     let named = |(name, family): (String, Family)| match family.kind.as_str() {
-        "histogram" => vec![
-            format!("{name}_bucket"),
-            format!("{name}_sum"),
-            format!("{name}_count"),
-            name,
-        ],
+        "histogram" => vec![format!("{name}_bucket"), format!("{name}_sum"), format!("{name}_count"), name],
         "counter" => vec![format!("{name}_total")],
         "info" => vec![format!("{name}_info")],
         _ => vec![name],
@@ -354,9 +305,7 @@ fn exported() -> BTreeSet<String> {
 /// Every word that begins like this.
 fn names_with_prefix(text: &str, begin: &str) -> BTreeSet<String> {
     let all = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
-    all.filter(|name| name.starts_with(begin))
-        .map(str::to_owned)
-        .collect()
+    all.filter(|name| name.starts_with(begin)).map(str::to_owned).collect()
 }
 
 /// What stands behind this, to the end of its line.

@@ -57,10 +57,7 @@ impl WebhookMetrics {
             let labels = || [("webhook", hook.spec.name.to_string())];
             let progress = tracker.progress(hook);
             let count = progress.pending(&state.webhooks.log, |event| hook.subscribes_to(event.event_type));
-            let failing_ms = progress
-                .failing
-                .as_ref()
-                .map_or(0, |failing| now.millis_since(failing.since));
+            let failing_ms = progress.failing.as_ref().map_or(0, |failing| now.millis_since(failing.since));
             pending.insert(labels(), count as i64);
             missed.insert(labels(), progress.missed as i64);
             failing.insert(labels(), (failing_ms / 1_000) as i64);

@@ -95,22 +95,13 @@ impl TenantIndex {
         let sorted = index.sorted.clone();
         let is_common = words.is_empty() || {
             let sample = sorted.after(order, after).take(SAMPLE);
-            sample
-                .filter(|entry| entry.contains(words))
-                .nth(SAMPLE / 10)
-                .is_some()
+            sample.filter(|entry| entry.contains(words)).nth(SAMPLE / 10).is_some()
         };
         let candidates = index.trigrams.candidates(words).filter(|_| !is_common);
         let matches: Option<Vec<IndexedTenant>> =
             candidates.map(|all| all.filter(|entry| entry.contains(words)).cloned().collect());
         drop(index);
-        Found {
-            words,
-            order,
-            after,
-            sorted,
-            matches: matches.map(|matches| order.sort(matches, after)),
-        }
+        Found { words, order, after, sorted, matches: matches.map(|matches| order.sort(matches, after)) }
     }
 
     pub(crate) fn rankings(&self) -> &Rankings {
@@ -176,10 +167,7 @@ impl Index {
     }
 
     fn add(&mut self, tenant: &Arc<Tenant>) {
-        let entry = IndexedTenant {
-            tenant: tenant.clone(),
-            text: searchable_text(tenant).into(),
-        };
+        let entry = IndexedTenant { tenant: tenant.clone(), text: searchable_text(tenant).into() };
         for (map, order) in self.sorted.0.iter_mut().zip(KEPT_ORDERS) {
             map.insert(order.key(tenant), entry.clone());
         }
@@ -229,22 +217,10 @@ impl AsRef<str> for IndexedTenant {
 }
 
 fn searchable_text(tenant: &Tenant) -> String {
-    let mut parts = vec![
-        tenant.id.to_string(),
-        tenant.slug.to_string(),
-        tenant.display_name.clone(),
-    ];
-    let domains = tenant
-        .claims
-        .iter()
-        .filter(|claim| matches!(claim, Claim::Domain(_)));
+    let mut parts = vec![tenant.id.to_string(), tenant.slug.to_string(), tenant.display_name.clone()];
+    let domains = tenant.claims.iter().filter(|claim| matches!(claim, Claim::Domain(_)));
     parts.extend(domains.map(Claim::key));
-    parts.extend(
-        tenant
-            .labels
-            .iter()
-            .map(|(name, value)| format!("{name}={value}")),
-    );
+    parts.extend(tenant.labels.iter().map(|(name, value)| format!("{name}={value}")));
     fold(&parts.join("\n"))
 }
 

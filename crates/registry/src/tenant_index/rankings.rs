@@ -34,12 +34,7 @@ impl Rankings {
         if let Some(recent) = self.find(now, is_recent) {
             return recent;
         }
-        let ranking = Arc::new(Ranking {
-            id: rand::random(),
-            tenants: rank(),
-            by,
-            made: now,
-        });
+        let ranking = Arc::new(Ranking { id: rand::random(), tenants: rank(), by, made: now });
         let mut kept = self.0.lock();
         let mut ids: usize = kept.iter().map(|(_, kept)| kept.tenants.len()).sum();
         while !kept.is_empty() && ids + ranking.tenants.len() > IDS_MAX {
@@ -81,10 +76,7 @@ mod tests {
         let second = rankings.current(By::Size, start + SHARED_FOR, || ids(2)).id;
         assert_ne!(second, first);
 
-        assert_eq!(
-            rankings.get(first, start + KEPT_FOR / 2).unwrap().tenants.len(),
-            1
-        );
+        assert_eq!(rankings.get(first, start + KEPT_FOR / 2).unwrap().tenants.len(), 1);
         let later = start + KEPT_FOR + SHARED_FOR;
         assert!(rankings.get(first, later).is_some() && rankings.get(second, later).is_none());
     }

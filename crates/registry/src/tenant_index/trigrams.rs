@@ -15,11 +15,7 @@ pub(super) struct Trigrams<K, T> {
 
 impl<K, T> Default for Trigrams<K, T> {
     fn default() -> Self {
-        Trigrams {
-            slots: Vec::new(),
-            slot_of: HashMap::new(),
-            slots_with: HashMap::new(),
-        }
+        Trigrams { slots: Vec::new(), slot_of: HashMap::new(), slots_with: HashMap::new() }
     }
 }
 
@@ -32,11 +28,7 @@ impl<K: Eq + Hash, T: AsRef<str>> Trigrams<K, T> {
         let all = words.iter().flat_map(|word| trigrams(word));
         let lists = all.map(|trigram| self.slots_with.get(&trigram).map_or(&[][..], Vec::as_slice));
         let rarest = lists.min_by_key(|slots| slots.len())?;
-        Some(
-            rarest
-                .iter()
-                .filter_map(|slot| self.slots[*slot as usize].as_ref()),
-        )
+        Some(rarest.iter().filter_map(|slot| self.slots[*slot as usize].as_ref()))
     }
 
     /// Adds a text, or replaces the one of this key.
@@ -121,11 +113,8 @@ mod tests {
                 let mut found = candidates(&index, word).unwrap();
                 found.retain(|text| text.contains(word));
                 found.sort();
-                let mut scanned: Vec<String> = texts
-                    .values()
-                    .filter(|text| text.contains(word))
-                    .cloned()
-                    .collect();
+                let mut scanned: Vec<String> =
+                    texts.values().filter(|text| text.contains(word)).cloned().collect();
                 scanned.sort();
                 assert_eq!(found, scanned, "{word} at step {step}");
             }

@@ -48,11 +48,7 @@ impl WatchHub {
     /// Everything after a revision, as it comes. A revision ahead of this node is waited for.
     pub fn watch(&self, after: Revision) -> Result<Subscription, Compacted> {
         self.window.read().check(after)?;
-        Ok(Subscription::new(
-            self.window.clone(),
-            self.head.subscribe(),
-            after,
-        ))
+        Ok(Subscription::new(self.window.clone(), self.head.subscribe(), after))
     }
 
     /// Publishes the events of one change.

@@ -42,14 +42,7 @@ impl Subscription {
         head: watch::Receiver<Revision>,
         after: Revision,
     ) -> Subscription {
-        Subscription {
-            window,
-            head,
-            cursor: after,
-            taken: VecDeque::new(),
-            is_live: false,
-            is_over: false,
-        }
+        Subscription { window, head, cursor: after, taken: VecDeque::new(), is_live: false, is_over: false }
     }
 
     /// The next change, waited for; `None` once the stream has lagged or the node stops.
@@ -65,9 +58,7 @@ impl Subscription {
             self.head.borrow_and_update();
             if self.take().is_err() {
                 self.is_over = true;
-                return Some(WatchItem::Lagged {
-                    resume_after: self.cursor,
-                });
+                return Some(WatchItem::Lagged { resume_after: self.cursor });
             }
             if self.taken.is_empty() && self.head.changed().await.is_err() {
                 return None;

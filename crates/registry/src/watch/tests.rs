@@ -45,9 +45,7 @@ async fn a_slow_consumer_hears_that_it_lagged_and_where_to_resume() {
     fill(&hub, 1..=1);
     assert_eq!(revision(&mut stream).await, 1);
     fill(&hub, 2..=(QUEUE_MAX as u64 + 2));
-    let Some(WatchItem::Lagged { resume_after }) = stream.next().await else {
-        panic!("did not lag")
-    };
+    let Some(WatchItem::Lagged { resume_after }) = stream.next().await else { panic!("did not lag") };
     assert_eq!(resume_after, Revision(1));
     assert!(stream.next().await.is_none());
     assert_eq!(revision(&mut hub.watch(resume_after).unwrap()).await, 2);
@@ -68,9 +66,7 @@ async fn a_snapshot_in_between_is_told_to_open_streams() {
     fill(&hub, 1..=1);
     assert_eq!(revision(&mut stream).await, 1);
     fill(&hub, 50..=50);
-    let Some(WatchItem::Lagged { resume_after }) = stream.next().await else {
-        panic!("did not lag")
-    };
+    let Some(WatchItem::Lagged { resume_after }) = stream.next().await else { panic!("did not lag") };
     assert_eq!(resume_after, Revision(1));
     assert!(hub.watch(Revision(1)).is_err());
     hub.restart_after(Revision(60));
@@ -95,9 +91,7 @@ async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
-    let Some(WatchItem::Batch(batch)) = stream.next().await else {
-        panic!("no batch")
-    };
+    let Some(WatchItem::Batch(batch)) = stream.next().await else { panic!("no batch") };
     let once = || Some(bytes::Bytes::from_static(b"once"));
     let first = batch.wire("default", once).unwrap();
     let second = batch.wire("default", || unreachable!("encoded again")).unwrap();
@@ -136,13 +130,8 @@ mod as_etcd_did {
         fill(&hub, 3..=(WINDOW_MAX as u64 + 1));
         assert_eq!(hub.watch(Revision(0)).err().unwrap().oldest, Revision(2));
         let mut stream = hub.watch(Revision(1)).unwrap();
-        let Some(WatchItem::Batch(batch)) = stream.next().await else {
-            panic!("the deletion is missing")
-        };
-        assert_eq!(
-            (batch.revision, &batch.events[..]),
-            (Revision(2), [gone()].as_slice())
-        );
+        let Some(WatchItem::Batch(batch)) = stream.next().await else { panic!("the deletion is missing") };
+        assert_eq!((batch.revision, &batch.events[..]), (Revision(2), [gone()].as_slice()));
         fill(&hub, (WINDOW_MAX as u64 + 2)..=(WINDOW_MAX as u64 + 2));
         assert_eq!(hub.watch(Revision(1)).err().unwrap().oldest, Revision(3));
         assert_eq!(revision(&mut hub.watch(Revision(2)).unwrap()).await, 3);

@@ -33,11 +33,7 @@ struct EncodedBatch {
 impl Batch {
     /// The events of one revision; there may be none.
     pub fn new(revision: Revision, events: Arc<[Event]>) -> Batch {
-        Batch {
-            revision,
-            events,
-            wire: Mutex::default(),
-        }
+        Batch { revision, events, wire: Mutex::default() }
     }
 
     /// What everybody is sent who sees all of it from a network: the first encodes, the others share.
@@ -55,10 +51,7 @@ impl Batch {
 
     /// From here on nothing encoded is kept.
     fn grow_old(&self) {
-        *self.wire.lock() = EncodedBatch {
-            is_old: true,
-            encoded: Vec::new(),
-        };
+        *self.wire.lock() = EncodedBatch { is_old: true, encoded: Vec::new() };
     }
 }
 
@@ -80,17 +73,12 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn beginning_after(base: Revision) -> Window {
-        Window {
-            batches: VecDeque::new(),
-            base,
-        }
+        Window { batches: VecDeque::new(), base }
     }
 
     pub(super) fn check(&self, after: Revision) -> Result<(), Compacted> {
         if after < self.base {
-            return Err(Compacted {
-                oldest: self.base.next(),
-            });
+            return Err(Compacted { oldest: self.base.next() });
         }
         Ok(())
     }

@@ -54,11 +54,7 @@ impl<'a> Audience<'a> {
 
     pub fn wants(&self, event: &Event) -> bool {
         self.hook.subscribes_to(event.event_type)
-            && event
-                .data
-                .approval_id
-                .as_ref()
-                .is_none_or(|id| self.sees_approval(id))
+            && event.data.approval_id.as_ref().is_none_or(|id| self.sees_approval(id))
             && match &event.data.tenant_id {
                 Some(tenant) => self.sees(tenant),
                 None => self.may(Action::ReadGroup, &Resource::default()),
@@ -70,16 +66,9 @@ impl<'a> Audience<'a> {
         let allows = |action| policy::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {
             return allows(Action::ReadAccess)
-                && self
-                    .policies
-                    .as_ref()
-                    .is_none_or(|scope| !scope.restricts(Action::ReadTenant.as_str()));
+                && self.policies.as_ref().is_none_or(|scope| !scope.restricts(Action::ReadTenant.as_str()));
         };
-        let mut tenants = known
-            .request
-            .resources
-            .iter()
-            .filter(|resource| !resource.is_fleet());
+        let mut tenants = known.request.resources.iter().filter(|resource| !resource.is_fleet());
         let is_readable = allows(known.request.permission)
             || allows(Action::ReadAccess)
             || known.requester == self.creator.id;

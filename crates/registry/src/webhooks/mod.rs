@@ -58,10 +58,7 @@ pub async fn run(node: NodeContext, stop: CancellationToken) {
         let published = node.consensus.published();
         let leads = node.consensus.is_leader();
         let hooks = &published.state.webhooks.hooks;
-        node.webhooks
-            .0
-            .lock()
-            .retain(|name, _| leads && hooks.contains_key(name));
+        node.webhooks.0.lock().retain(|name, _| leads && hooks.contains_key(name));
         for hook in hooks.values().filter(|_| leads) {
             let start = || tokio::spawn(deliver(node.clone(), hook.spec.name.clone(), hook.revision));
             tasks.entry(hook.revision).or_insert_with(start);
@@ -84,12 +81,7 @@ async fn deliver(node: NodeContext, name: Name, revision: Revision) {
     while node.consensus.is_leader() && node.consensus.term() == term {
         let published = node.consensus.published();
         let state = &published.state;
-        let Some(hook) = state
-            .webhooks
-            .hooks
-            .get(&name)
-            .filter(|hook| hook.revision == revision)
-        else {
+        let Some(hook) = state.webhooks.hooks.get(&name).filter(|hook| hook.revision == revision) else {
             return;
         };
         let worker = worker.get_or_insert_with(|| Worker::new(hook));
@@ -146,9 +138,8 @@ impl Worker {
             self.delivery = Delivery::new(std::mem::take(&mut self.delivery.progress));
         }
         let log = &state.webhooks.log;
-        let next = send::check_host(state, hook)
-            .and_then(|()| Audience::of(state, hook))
-            .and_then(|audience| {
+        let next =
+            send::check_host(state, hook).and_then(|()| Audience::of(state, hook)).and_then(|audience| {
                 if self.sender.is_none() {
                     self.sender = Some(Sender::open(node, state, hook, REQUEST_TIMEOUT)?);
                 }

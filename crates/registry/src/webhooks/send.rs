@@ -117,11 +117,7 @@ impl Sender {
         let former = self.former.as_ref().filter(|(_, end)| wall() < *end);
         let mut keys = vec![self.key.as_slice()];
         keys.extend(former.map(|(key, _)| key.as_slice()));
-        let Err(failed) = self
-            .endpoint
-            .post(&keys, &message.id, CONTENT_TYPE, body.into())
-            .await
-        else {
+        let Err(failed) = self.endpoint.post(&keys, &message.id, CONTENT_TYPE, body.into()).await else {
             return Outcome::Delivered;
         };
         let error = failed.to_string();
@@ -145,17 +141,9 @@ pub async fn send_test(
     revision: Revision,
 ) -> (String, Option<String>) {
     let data = Data::default();
-    let message = CloudEvent::new(
-        state,
-        "webhook.test",
-        (revision, 0),
-        wall(),
-        hook.spec.name.as_str(),
-        &data,
-    );
-    let opened = hook
-        .principal(state, wall())
-        .and_then(|_| Sender::open(node, state, hook, TEST_TIMEOUT));
+    let message =
+        CloudEvent::new(state, "webhook.test", (revision, 0), wall(), hook.spec.name.as_str(), &data);
+    let opened = hook.principal(state, wall()).and_then(|_| Sender::open(node, state, hook, TEST_TIMEOUT));
     let outcome = match opened {
         Ok(sender) => sender.post(&message).await,
         Err(error) => Outcome::Rejected(error),

@@ -32,14 +32,9 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     problems.finish()?;
     match entries.iter().find(|entry| entry.path == SUM) {
         Some(sum) => check_sum(&sum.read()?, files.iter().map(|(_, file)| file))?,
-        None => plan.warnings.push(format!(
-            "there is no {SUM}, so the files were not checked against it"
-        )),
+        None => plan.warnings.push(format!("there is no {SUM}, so the files were not checked against it")),
     }
-    let start = files
-        .iter()
-        .rposition(|(_, file)| atlas::is_checkpoint(file))
-        .unwrap_or(0);
+    let start = files.iter().rposition(|(_, file)| atlas::is_checkpoint(file)).unwrap_or(0);
     for (at, (planned, file)) in files.into_iter().enumerate() {
         if at >= start {
             plan.files.push(planned);
@@ -52,10 +47,7 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
 
 /// Each line has a hash of the names and contents of its file and all before it.
 fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<(), Error> {
-    let mut listed = sum
-        .text()?
-        .lines()
-        .filter_map(|line| line.trim_end().rsplit_once(" h1:"));
+    let mut listed = sum.text()?.lines().filter_map(|line| line.trim_end().rsplit_once(" h1:"));
     // A checkout may have changed the line endings.
     let (mut exact, mut plain) = (Sha256::new(), Sha256::new());
     for file in files {
@@ -70,23 +62,20 @@ fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<()
             Some((name, _)) if name < file.path.as_str() => {
                 (name, "atlas.sum lists this file, and the folder lacks it")
             }
-            Some((name, hash)) if name == file.path => match [&exact, &plain]
-                .iter()
-                .any(|one| atlas::encode((*one).clone()) == hash)
-            {
-                true => continue,
-                false => (name, "the file does not match its hash in atlas.sum"),
-            },
+            Some((name, hash)) if name == file.path => {
+                match [&exact, &plain].iter().any(|one| atlas::encode((*one).clone()) == hash) {
+                    true => continue,
+                    false => (name, "the file does not match its hash in atlas.sum"),
+                }
+            }
             _ => (file.path.as_str(), "atlas.sum does not list this file"),
         };
         return Err(Error::new(path, what, REHASH));
     }
     match listed.next() {
-        Some((name, _)) => Err(Error::new(
-            name,
-            "atlas.sum lists this file, and the folder lacks it",
-            REHASH,
-        )),
+        Some((name, _)) => {
+            Err(Error::new(name, "atlas.sum lists this file, and the folder lacks it", REHASH))
+        }
         None => Ok(()),
     }
 }

@@ -15,21 +15,12 @@ const PARENTS_MAX: usize = 5;
 
 pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
     let has = |path| entries.iter().any(|entry| entry.path == path);
-    let is_prisma = |entry: &Entry| {
-        entry
-            .path
-            .split_once('/')
-            .is_some_and(|(_, rest)| rest == "migration.sql")
-    };
-    let top: Vec<&Entry> = entries
-        .iter()
-        .filter(|entry| !entry.is_nested() && entry.stem().is_some())
-        .collect();
-    let numbered: Vec<&Entry> = top
-        .iter()
-        .copied()
-        .filter(|entry| !leading_digits(entry.name()).is_empty())
-        .collect();
+    let is_prisma =
+        |entry: &Entry| entry.path.split_once('/').is_some_and(|(_, rest)| rest == "migration.sql");
+    let top: Vec<&Entry> =
+        entries.iter().filter(|entry| !entry.is_nested() && entry.stem().is_some()).collect();
+    let numbered: Vec<&Entry> =
+        top.iter().copied().filter(|entry| !leading_digits(entry.name()).is_empty()).collect();
     let is_flyway = |stem: &str| !flyway::Name::lacks_prefix(stem) && flyway::Name::parse(stem).is_some();
     let mut flyway_files = entries.iter().filter(|entry| entry.stem().is_some_and(is_flyway));
     let diesel_files = entries.iter().filter(|entry| diesel::is_up(entry)).count();
@@ -74,10 +65,7 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
 /// Refuses a guess by which most of the folder's scripts would not run.
 pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
     // These list their files, or refuse one that they cannot place.
-    if matches!(
-        plan.layout,
-        Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas
-    ) {
+    if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas) {
         return Ok(());
     }
     let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
@@ -85,9 +73,7 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
     let is_script =
         |entry: &&Entry| entry.stem().is_some() || (plan.layout == Layout::Dump && tools::is_code(entry));
     let scripts = entries.iter().filter(is_script);
-    let left_out: Vec<&Entry> = scripts
-        .filter(|entry| !used.contains(entry.path.as_str()))
-        .collect();
+    let left_out: Vec<&Entry> = scripts.filter(|entry| !used.contains(entry.path.as_str())).collect();
     if left_out.len() <= used.len() {
         return Ok(());
     }
@@ -109,41 +95,28 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
 fn unsupported_tool(root: &Path, entries: &[Entry]) -> Option<&'static str> {
     let is_scripts = root.canonicalize().is_ok_and(|real| real.ends_with("deploy"))
         && root.join("../sqitch.plan").is_file();
-    if is_scripts
-        || entries
-            .iter()
-            .any(|entry| ["sqitch.plan", "sqitch.conf"].contains(&entry.name()))
-    {
+    if is_scripts || entries.iter().any(|entry| ["sqitch.plan", "sqitch.conf"].contains(&entry.name())) {
         return Some("sqitch");
     }
     let has = |entry: &Entry, sign: &str| {
-        entry
-            .read()
-            .is_ok_and(|file| memchr::memmem::find(&file.bytes, sign.as_bytes()).is_some())
+        entry.read().is_ok_and(|file| memchr::memmem::find(&file.bytes, sign.as_bytes()).is_some())
     };
     let first_script = entries.iter().find(|entry| entry.stem().is_some());
-    let mut lists = entries.iter().filter(|entry| {
-        [".xml", ".yaml", ".yml"]
-            .iter()
-            .any(|ending| entry.path.ends_with(ending))
-    });
+    let mut lists = entries
+        .iter()
+        .filter(|entry| [".xml", ".yaml", ".yml"].iter().any(|ending| entry.path.ends_with(ending)));
     (first_script.is_some_and(|entry| has(entry, "liquibase formatted sql"))
         || lists.any(|entry| has(entry, "databaseChangeLog")))
     .then_some("Liquibase")
 }
 
 fn is_supabase(root: &Path) -> bool {
-    root.canonicalize()
-        .is_ok_and(|real| real.ends_with("supabase/migrations"))
+    root.canonicalize().is_ok_and(|real| real.ends_with("supabase/migrations"))
 }
 
 fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
     let stems: Vec<&str> = entries.iter().filter_map(|entry| entry.stem()).collect();
-    let is_half = |stem: &&str| {
-        without_suffix(stem, ".up")
-            .or(without_suffix(stem, ".down"))
-            .is_some()
-    };
+    let is_half = |stem: &&str| without_suffix(stem, ".up").or(without_suffix(stem, ".down")).is_some();
     let are_pairs = stems.iter().all(is_half);
     let mut is_of_atlas = root.join(atlas::SUM).is_file();
     let (mut has_sqlx_comment, mut has_other_markers) = (false, false);
@@ -157,24 +130,15 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             Some(Markers::Other) => has_other_markers = true,
             None => {}
         }
-        is_of_atlas |= ["checkpoint", "txmode"]
-            .iter()
-            .any(|name| atlas::directive(&file, name).is_some());
+        is_of_atlas |= ["checkpoint", "txmode"].iter().any(|name| atlas::directive(&file, name).is_some());
         // The last two are what `sqlx migrate add` writes into a new file.
-        let comments = [
-            "-- no-transaction",
-            "-- Add migration script here",
-            "-- Add up migration script here",
-        ];
+        let comments =
+            ["-- no-transaction", "-- Add migration script here", "-- Add up migration script here"];
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
     }
     // Atlas also writes folders in the formats of other tools, which then run them.
     if is_of_atlas && !has_other_markers {
-        return Ok(if stems.iter().any(is_half) {
-            Layout::GolangMigrate
-        } else {
-            Layout::Atlas
-        });
+        return Ok(if stems.iter().any(is_half) { Layout::GolangMigrate } else { Layout::Atlas });
     }
     if stems.iter().all(|stem| flyway::Name::lacks_prefix(stem)) {
         warnings.push("if these are Flyway's files without a prefix, use --layout flyway".to_owned());
@@ -188,10 +152,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
     let (layout, evidence) = if has_sqlx_comment {
         (Layout::Sqlx, "a file starts with a sqlx comment")
     } else if are_pairs && have_digits(6) {
-        (
-            Layout::GolangMigrate,
-            "the files are up and down scripts with six-digit numbers",
-        )
+        (Layout::GolangMigrate, "the files are up and down scripts with six-digit numbers")
     } else {
         match project_tool(root) {
             Some(Layout::GolangMigrate) if are_pairs => {

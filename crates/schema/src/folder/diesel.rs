@@ -20,28 +20,18 @@ struct Metadata {
 }
 
 pub(super) fn is_up(entry: &Entry) -> bool {
-    entry
-        .path
-        .split_once('/')
-        .is_some_and(|(_, rest)| rest == "up.sql")
+    entry.path.split_once('/').is_some_and(|(_, rest)| rest == "up.sql")
 }
 
 pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let by_path: HashMap<&str, &Entry> = entries.iter().map(|entry| (entry.path.as_str(), entry)).collect();
     let beside = |folder: &str, name: &str| by_path.get(format!("{folder}/{name}").as_str()).copied();
     let (mut problems, mut scripts) = (Problems::default(), Scripts::default());
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.stem().is_some() || is_code(entry))
-    {
+    for entry in entries.iter().filter(|entry| entry.stem().is_some() || is_code(entry)) {
         match entry.path.split_once('/') {
             Some((folder, "up.sql")) if diesel_version(folder).chars().count() > VERSION_CHARS_MAX => {
                 let what = format!("Diesel's versions have at most {VERSION_CHARS_MAX} characters");
-                problems.add(Error::new(
-                    &entry.path,
-                    what,
-                    "name the folder like 2024-06-11-120000_name",
-                ));
+                problems.add(Error::new(&entry.path, what, "name the folder like 2024-06-11-120000_name"));
             }
             Some((folder, "up.sql")) => scripts.add_up(diesel_version(folder), folder, entry, &mut problems),
             Some((folder, _)) if beside(folder, "up.sql").is_none() => {
@@ -65,10 +55,6 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
 fn read(entry: &Entry) -> Result<Metadata, Error> {
     let file = entry.read()?;
     toml::from_str(file.text()?).map_err(|error| {
-        Error::new(
-            &entry.path,
-            error.message(),
-            "write run_in_transaction = false, or true",
-        )
+        Error::new(&entry.path, error.message(), "write run_in_transaction = false, or true")
     })
 }

@@ -25,35 +25,18 @@ struct Listed {
 
 pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let by_path: HashMap<&str, &Entry> = entries.iter().map(|entry| (entry.path.as_str(), entry)).collect();
-    let missing = || {
-        Error::new(
-            JOURNAL,
-            "it is missing",
-            "name the folder that drizzle-kit writes to",
-        )
-    };
+    let missing = || Error::new(JOURNAL, "it is missing", "name the folder that drizzle-kit writes to");
     let file = by_path.get(JOURNAL).ok_or_else(missing)?.read()?;
     let journal: Journal = serde_json::from_str(file.text()?).map_err(|error| {
         let advice = "correct it; a merge may have left conflict markers";
         Error::at(JOURNAL, (error.line() as u32).max(1), error.to_string(), advice)
     })?;
-    if let Some(dialect) = journal
-        .dialect
-        .filter(|name| !matches!(name.as_str(), "pg" | "postgresql"))
-    {
+    if let Some(dialect) = journal.dialect.filter(|name| !matches!(name.as_str(), "pg" | "postgresql")) {
         let what = format!("these migrations were made for {dialect}");
-        return Err(Error::new(
-            JOURNAL,
-            what,
-            "generate them again with dialect: \"postgresql\"",
-        ));
+        return Err(Error::new(JOURNAL, what, "generate them again with dialect: \"postgresql\""));
     }
     if journal.entries.is_empty() {
-        return Err(Error::new(
-            JOURNAL,
-            "it lists no migration",
-            "run drizzle-kit generate",
-        ));
+        return Err(Error::new(JOURNAL, "it lists no migration", "run drizzle-kit generate"));
     }
     let (mut problems, mut listed, mut latest) = (Problems::default(), HashSet::new(), i64::MIN);
     for Listed { tag, when } in journal.entries {
@@ -61,10 +44,8 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         let refuse =
             |what: &str, advice: &str| Error::new(JOURNAL, format!("{} {what}", clip(&path, 100)), advice);
         let Some(entry) = by_path.get(path.as_str()) else {
-            problems.add(refuse(
-                "is listed, and is not in the folder",
-                "restore the file, or remove its entry",
-            ));
+            problems
+                .add(refuse("is listed, and is not in the folder", "restore the file, or remove its entry"));
             continue;
         };
         if !listed.insert(entry.path.as_str()) {

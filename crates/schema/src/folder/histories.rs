@@ -16,11 +16,7 @@ impl Folder {
                 "name the tool with --layout",
             );
         }
-        if self
-            .versions
-            .iter()
-            .any(|one| one.history.as_deref() == Some(schema))
-        {
+        if self.versions.iter().any(|one| one.history.as_deref() == Some(schema)) {
             return refuse(
                 format!("schema {schema} has a history already"),
                 "give each history a schema of its own",
@@ -46,14 +42,8 @@ impl Folder {
             migration
         };
         self.versions.splice(..0, other.versions.into_iter().map(rename));
-        self.repeatables
-            .splice(..0, other.repeatables.into_iter().map(rename));
-        self.warnings.extend(
-            other
-                .warnings
-                .iter()
-                .map(|warning| format!("{schema}: {warning}")),
-        );
+        self.repeatables.splice(..0, other.repeatables.into_iter().map(rename));
+        self.warnings.extend(other.warnings.iter().map(|warning| format!("{schema}: {warning}")));
         Ok(())
     }
 
@@ -65,11 +55,7 @@ impl Folder {
         }
         let (mut placed, mut next) = (Vec::new(), (None, usize::MAX));
         for version in self.versions.drain(..).rev() {
-            let limit = if next.0 == version.history {
-                next.1
-            } else {
-                usize::MAX
-            };
+            let limit = if next.0 == version.history { next.1 } else { usize::MAX };
             let own = pushed.iter().position(|name| *name == version.name);
             next = (version.history.clone(), own.unwrap_or(limit));
             placed.push((next.1, version));

@@ -26,17 +26,9 @@ impl Entry {
     pub(super) fn open(path: String, location: PathBuf) -> Result<Entry, Error> {
         let metadata = fs::metadata(&location).map_err(|error| unreadable(&path, &error))?;
         if !metadata.is_file() {
-            return Err(Error::new(
-                &path,
-                "this is not a regular file",
-                "save the SQL in a file",
-            ));
+            return Err(Error::new(&path, "this is not a regular file", "save the SQL in a file"));
         }
-        Ok(Entry {
-            path,
-            location,
-            size: metadata.len(),
-        })
+        Ok(Entry { path, location, size: metadata.len() })
     }
 
     /// A file that was named by itself.
@@ -64,10 +56,7 @@ impl Entry {
         fs::File::open(&self.location)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
             .map_err(|error| unreadable(&self.path, &error))?;
-        Ok(File {
-            path: self.path.clone(),
-            bytes,
-        })
+        Ok(File { path: self.path.clone(), bytes })
     }
 }
 
@@ -146,9 +135,5 @@ fn too_many(root: &Path, found: &str) -> Error {
 }
 
 pub(super) fn unreadable(path: &str, error: &io::Error) -> Error {
-    Error::new(
-        path,
-        format!("cannot be read: {error}"),
-        "check the path and its permissions",
-    )
+    Error::new(path, format!("cannot be read: {error}"), "check the path and its permissions")
 }

@@ -40,11 +40,7 @@ pub(super) fn plan(root: &Path, entries: &[Entry], plan: &mut Plan) -> Result<()
         Error::at(MANIFEST, 1 + before.map_or(0, newlines), error.message(), advice)
     })?;
     if manifest.version.is_empty() {
-        return Err(Error::new(
-            MANIFEST,
-            "it lists no version",
-            "add a [[version]] for each file",
-        ));
+        return Err(Error::new(MANIFEST, "it lists no version", "add a [[version]] for each file"));
     }
     plan.manifest_channel = Some(manifest.channel);
     plan.files = planned(root, manifest.version, Kind::Version)?;
@@ -54,10 +50,7 @@ pub(super) fn plan(root: &Path, entries: &[Entry], plan: &mut Plan) -> Result<()
     let real = |entry: &Entry| entry.location.canonicalize().ok();
     let listed: HashSet<_> = plan.files.iter().map(|file| real(&file.up)).collect();
     let mut problems = Problems::default();
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.stem().is_some() && !listed.contains(&real(entry)))
-    {
+    for entry in entries.iter().filter(|entry| entry.stem().is_some() && !listed.contains(&real(entry))) {
         problems.add(Error::new(
             &entry.path,
             "versions.toml does not list this file",
@@ -70,13 +63,7 @@ pub(super) fn plan(root: &Path, entries: &[Entry], plan: &mut Plan) -> Result<()
 /// Treats a Prisma folder with a `versions.toml` as Prisma's, so that its history table is filled.
 pub(super) fn recognise_prisma(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let folder = |file: &Planned| {
-        Some(
-            file.up
-                .path
-                .strip_suffix("/migration.sql")
-                .filter(|name| !name.contains('/'))?
-                .to_owned(),
-        )
+        Some(file.up.path.strip_suffix("/migration.sql").filter(|name| !name.contains('/'))?.to_owned())
     };
     let versions = plan.files.iter().filter(|file| file.kind == Kind::Version);
     let names: Option<Vec<String>> = versions.map(folder).collect();
@@ -102,17 +89,8 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
     }
     let mut names = HashSet::new();
     let mut files = Vec::new();
-    for Listed {
-        number,
-        mut name,
-        file,
-        sha256,
-    } in listed
-    {
-        if !Path::new(&file)
-            .components()
-            .all(|part| matches!(part, Component::Normal(_)))
-        {
+    for Listed { number, mut name, file, sha256 } in listed {
+        if !Path::new(&file).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Error::new(
                 MANIFEST,
                 format!("{kind_name} {number}: {file} is outside the folder"),
@@ -123,27 +101,16 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
         while name.is_empty() || !names.insert(name.clone()) {
             name = format!("{name}_{number}");
         }
-        let path = file
-            .split('/')
-            .filter(|part| !matches!(*part, "" | "."))
-            .collect::<Vec<_>>()
-            .join("/");
+        let path = file.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");
         let entry = Entry::open(path, root.join(file))?;
-        files.push(Planned {
-            sha256: Some(sha256),
-            ..Planned::new(kind, name, entry)
-        });
+        files.push(Planned { sha256: Some(sha256), ..Planned::new(kind, name, entry) });
     }
     Ok(files)
 }
 
 pub(super) fn changed(path: &str, kind: Kind) -> Error {
     let advice = format!("put it back, and list the change as a new {}", kind_name(kind));
-    Error::new(
-        MANIFEST,
-        format!("{path} was changed after it was listed"),
-        advice,
-    )
+    Error::new(MANIFEST, format!("{path} was changed after it was listed"), advice)
 }
 
 fn kind_name(kind: Kind) -> &'static str {
@@ -152,11 +119,8 @@ fn kind_name(kind: Kind) -> &'static str {
 
 /// What is wrong with numbers that do not count up from one.
 fn misnumbered(numbers: &[u32]) -> Option<String> {
-    let (at, (found, expected)) = numbers
-        .iter()
-        .zip(1..)
-        .enumerate()
-        .find(|(_, (found, expected))| *found != expected)?;
+    let (at, (found, expected)) =
+        numbers.iter().zip(1..).enumerate().find(|(_, (found, expected))| *found != expected)?;
     Some(if numbers[..at].contains(found) {
         format!("{found} is listed twice")
     } else if numbers.contains(&expected) {

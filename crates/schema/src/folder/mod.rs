@@ -66,8 +66,7 @@ impl Folder {
     /// Reads and checks a folder, or one dump file.
     pub fn read(path: &Path, options: &Options) -> Result<Folder, Error> {
         let real = |path: &Path| {
-            path.canonicalize()
-                .map_err(|error| unreadable(&path.display().to_string(), &error))
+            path.canonicalize().map_err(|error| unreadable(&path.display().to_string(), &error))
         };
         let real_path = real(path)?;
         let real_seed = options.seed.as_deref().map(real).transpose()?;
@@ -84,17 +83,10 @@ impl Folder {
         } else {
             Plan::of_file(path, options.layout)?
         };
-        if let Some(location) = options
-            .locations
-            .first()
-            .filter(|_| plan.layout != Layout::Flyway)
-        {
+        if let Some(location) = options.locations.first().filter(|_| plan.layout != Layout::Flyway) {
             return Err(Error::new(
                 &location.display().to_string(),
-                format!(
-                    "only Flyway has several locations, and the layout is {}",
-                    plan.layout
-                ),
+                format!("only Flyway has several locations, and the layout is {}", plan.layout),
                 "leave out --location, or pass --layout flyway",
             ));
         }
@@ -108,14 +100,8 @@ impl Folder {
         }
         if let Some(path) = &options.bootstrap {
             let (name, file) = (BOOTSTRAP.to_owned(), Entry::single(path)?.read()?);
-            folder.bootstrap = Some(Migration::parse_with(
-                &options.roles,
-                folder.layout,
-                Kind::Seed,
-                name,
-                file,
-                None,
-            )?);
+            folder.bootstrap =
+                Some(Migration::parse_with(&options.roles, folder.layout, Kind::Seed, name, file, None)?);
         }
         Ok(folder)
     }
@@ -145,21 +131,12 @@ struct Planned {
 
 impl Planned {
     fn new(kind: Kind, name: String, up: Entry) -> Planned {
-        Planned {
-            kind,
-            name,
-            up,
-            down: None,
-            sha256: None,
-            note: None,
-        }
+        Planned { kind, name, up, down: None, sha256: None, note: None }
     }
 
     /// Named after its path.
     fn whole_file(kind: Kind, entry: Entry) -> Planned {
-        let name = without_suffix(&entry.path, ".sql")
-            .filter(|name| !name.is_empty())
-            .unwrap_or(&entry.path);
+        let name = without_suffix(&entry.path, ".sql").filter(|name| !name.is_empty()).unwrap_or(&entry.path);
         Planned::new(kind, name.to_owned(), entry)
     }
 }
@@ -200,28 +177,12 @@ impl Plan {
             // One location may lie inside another.
             let real = |entry: &Entry| entry.location.canonicalize().ok();
             let known: HashSet<_> = entries.iter().map(real).collect();
-            entries.extend(
-                list(location, seed)?
-                    .into_iter()
-                    .filter(|entry| !known.contains(&real(entry))),
-            );
+            entries.extend(list(location, seed)?.into_iter().filter(|entry| !known.contains(&real(entry))));
         }
-        let others = options
-            .histories
-            .iter()
-            .map(|(_, path)| path)
-            .chain(&options.bootstrap);
+        let others = options.histories.iter().map(|(_, path)| path).chain(&options.bootstrap);
         let is_inside = |other: &PathBuf| root.canonicalize().is_ok_and(|root| other.starts_with(root));
-        for other in others
-            .filter_map(|path| path.canonicalize().ok())
-            .filter(is_inside)
-        {
-            entries.retain(|entry| {
-                !entry
-                    .location
-                    .canonicalize()
-                    .is_ok_and(|real| real.starts_with(&other))
-            });
+        for other in others.filter_map(|path| path.canonicalize().ok()).filter(is_inside) {
+            entries.retain(|entry| !entry.location.canonicalize().is_ok_and(|real| real.starts_with(&other)));
         }
         let mut warnings = Vec::new();
         let layout = chosen.map_or_else(|| detect::detect(root, &entries, &mut warnings), Ok)?;
@@ -251,10 +212,7 @@ impl Plan {
             plan.ignore(manifest, "another layout was chosen");
         }
         if plan.files.iter().all(|file| file.kind != Kind::Version) {
-            let advice = match entries
-                .iter()
-                .find(|entry| entry.is_nested() && entry.stem().is_some())
-            {
+            let advice = match entries.iter().find(|entry| entry.is_nested() && entry.stem().is_some()) {
                 _ if !plan.files.is_empty() => "add one, such as V1__init.sql".to_owned(),
                 Some(nested) => format!(
                     "name the folder that holds the migrations; {} is not read from here",
@@ -332,17 +290,11 @@ impl Plan {
     }
 
     fn ignore(&mut self, entry: &Entry, why: &str) {
-        self.warnings.push(format!(
-            "{} is ignored: {why}",
-            entry.path.replace(char::is_control, " ")
-        ));
+        self.warnings.push(format!("{} is ignored: {why}", entry.path.replace(char::is_control, " ")));
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.files
-            .iter()
-            .chain(&self.squashed)
-            .flat_map(|file| [&file.up].into_iter().chain(&file.down))
+        self.files.iter().chain(&self.squashed).flat_map(|file| [&file.up].into_iter().chain(&file.down))
     }
 
     fn read(mut self, options: &Options) -> Result<Folder, Error> {
@@ -357,10 +309,8 @@ impl Plan {
             list.extend(problems.keep(self.migration(planned, options)));
         }
         problems.finish()?;
-        let squashed = self
-            .squashed
-            .iter()
-            .map(|planned| (planned.name.clone(), self.migration(planned, options)));
+        let squashed =
+            self.squashed.iter().map(|planned| (planned.name.clone(), self.migration(planned, options)));
         let squashed = squashed.collect();
         if self.warnings.len() > WARNINGS_MAX {
             let more = self.warnings.drain(WARNINGS_MAX..).count();
@@ -369,24 +319,14 @@ impl Plan {
         if let (Layout::Dump, [dump]) = (self.layout, versions.as_slice()) {
             let path = &dump.file.path;
             if dump.up.statements.is_empty() {
-                return Err(Error::new(
-                    path,
-                    "the dump has no statements",
-                    "check that pg_dump succeeded",
-                ));
+                return Err(Error::new(path, "the dump has no statements", "check that pg_dump succeeded"));
             }
             if is_cut_short(&dump.file) {
-                self.warnings.push(format!(
-                    "{path} lacks pg_dump's closing comment; check that the file is complete"
-                ));
+                self.warnings
+                    .push(format!("{path} lacks pg_dump's closing comment; check that the file is complete"));
             }
         }
-        let Plan {
-            layout,
-            manifest_channel,
-            warnings,
-            ..
-        } = self;
+        let Plan { layout, manifest_channel, warnings, .. } = self;
         Ok(Folder {
             layout,
             versions,
@@ -402,11 +342,7 @@ impl Plan {
     fn migration(&self, planned: &Planned, options: &Options) -> Result<Migration, Error> {
         let read = |entry: &Entry| self.file(entry, planned, options);
         let file = read(&planned.up)?;
-        if planned
-            .sha256
-            .as_ref()
-            .is_some_and(|listed| !file.matches(listed))
-        {
+        if planned.sha256.as_ref().is_some_and(|listed| !file.matches(listed)) {
             return Err(manifest::changed(&file.path, planned.kind));
         }
         let down = planned.down.as_ref().map(read).transpose()?;
@@ -448,9 +384,7 @@ impl Plan {
 
 fn is_code_or_data(entry: &Entry) -> bool {
     tools::is_code(entry)
-        || [".csv", ".tsv", ".json"]
-            .iter()
-            .any(|ending| without_suffix(&entry.path, ending).is_some())
+        || [".csv", ".tsv", ".json"].iter().any(|ending| without_suffix(&entry.path, ending).is_some())
 }
 
 fn is_cut_short(dump: &File) -> bool {
@@ -468,9 +402,6 @@ fn is_unwritten(down: &crate::File) -> bool {
     ];
     down.text().is_ok_and(|text| {
         generated.iter().any(|comment| text.contains(comment))
-            && text
-                .lines()
-                .map(str::trim)
-                .all(|line| line.is_empty() || line.starts_with("--"))
+            && text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with("--"))
     })
 }

@@ -69,10 +69,7 @@ pub(super) fn prisma(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
             _ => {}
         }
     }
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.stem().is_some() || is_code(entry))
-    {
+    for entry in entries.iter().filter(|entry| entry.stem().is_some() || is_code(entry)) {
         if let Some((folder, rest)) = entry.path.split_once('/')
             && rest != "down.sql"
             && !scripts.ups.contains_key(folder)
@@ -155,13 +152,10 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
                 entry.path
             ));
         }
-        let squashed = versions
-            .ups
-            .range(..=&version)
-            .map(|(version, (name, up))| Planned {
-                down: versions.downs.get(version).map(|down| (*down).clone()),
-                ..Planned::new(Kind::Version, (*name).to_owned(), (*up).clone())
-            });
+        let squashed = versions.ups.range(..=&version).map(|(version, (name, up))| Planned {
+            down: versions.downs.get(version).map(|down| (*down).clone()),
+            ..Planned::new(Kind::Version, (*name).to_owned(), (*up).clone())
+        });
         plan.squashed = squashed.collect();
         versions.ups.retain(|other, _| *other > version);
         versions.downs.retain(|other, _| *other > version);
@@ -172,14 +166,11 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let (last, first): (Vec<_>, Vec<_>) =
         hooks.partition(|hook| callbacks::phase(&hook.name) == Some(Phase::End));
     plan.files.extend(first);
-    plan.files
-        .extend(repeatables.pair(Kind::Repeatable, &mut problems));
+    plan.files.extend(repeatables.pair(Kind::Repeatable, &mut problems));
     plan.files.extend(last);
     for entry in entries {
-        if let Some(script) = entry
-            .path
-            .strip_suffix(".conf")
-            .filter(|script| without_suffix(script, ".sql").is_some())
+        if let Some(script) =
+            entry.path.strip_suffix(".conf").filter(|script| without_suffix(script, ".sql").is_some())
         {
             let key = (script.to_owned(), entry.location.parent().map(Path::to_owned));
             plan.flyway_settings.insert(key, entry.clone());
@@ -209,10 +200,7 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
             continue;
         }
         if layout == Layout::Supabase && Version::of(layout, stem).is_none() {
-            plan.ignore(
-                entry,
-                "Supabase runs only files named like 20240611120000_name.sql",
-            );
+            plan.ignore(entry, "Supabase runs only files named like 20240611120000_name.sql");
             continue;
         }
         if layout == Layout::Supabase && is_old_supabase_init(entry, entries) {
@@ -223,18 +211,12 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
             continue;
         }
         let half = |direction: &str| {
-            let separators: &[char] = if layout == Layout::Numbered {
-                &['.', '_', '-']
-            } else {
-                &['.']
-            };
-            without_suffix(stem, direction)?
-                .strip_suffix(separators)
-                .filter(|name| {
-                    // Without its other half, 003_scale_down.sql is an ordinary name.
-                    let is_sibling = |other: &Entry| other.path != entry.path && other.path.starts_with(name);
-                    has_down_files && (stem[name.len()..].starts_with('.') || entries.iter().any(is_sibling))
-                })
+            let separators: &[char] = if layout == Layout::Numbered { &['.', '_', '-'] } else { &['.'] };
+            without_suffix(stem, direction)?.strip_suffix(separators).filter(|name| {
+                // Without its other half, 003_scale_down.sql is an ordinary name.
+                let is_sibling = |other: &Entry| other.path != entry.path && other.path.starts_with(name);
+                has_down_files && (stem[name.len()..].starts_with('.') || entries.iter().any(is_sibling))
+            })
         };
         let (up, down) = (half("up"), half("down"));
         let name = up.or(down).unwrap_or(stem);
@@ -267,14 +249,11 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let mut dumps: Vec<&Entry> = top().filter(|entry| entry.stem().is_some()).collect();
     if dumps.is_empty() {
         // An archive is chosen so that reading it explains how to convert it.
-        let endings = [
-            ".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat",
-        ];
-        dumps.extend(top().filter(|entry| {
-            endings
-                .iter()
-                .any(|ending| without_suffix(&entry.path, ending).is_some())
-        }));
+        let endings =
+            [".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat"];
+        dumps.extend(
+            top().filter(|entry| endings.iter().any(|ending| without_suffix(&entry.path, ending).is_some())),
+        );
     }
     if let Some(step) = top().find(|entry| is_code(entry) && !leading_digits(entry.name()).is_empty()) {
         return Err(code_step(step));
@@ -284,44 +263,30 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         [dump] => plan.files.push(Planned::whole_file(Kind::Version, dump.clone())),
         _ => return dump_and_versions(entries, &dumps, plan),
     }
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.is_nested() && entry.stem().is_some())
-    {
-        plan.ignore(
-            entry,
-            "only the file at the top is read; to use a subfolder's files, name that folder",
-        );
+    for entry in entries.iter().filter(|entry| entry.is_nested() && entry.stem().is_some()) {
+        plan.ignore(entry, "only the file at the top is read; to use a subfolder's files, name that folder");
     }
     Ok(())
 }
 
 /// The dump is the file without a number, or else the first. The others follow it as in the numbered layout.
 fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Result<(), Error> {
-    let mut unnumbered = files
-        .iter()
-        .filter(|entry| leading_digits(entry.name()).is_empty());
+    let mut unnumbered = files.iter().filter(|entry| leading_digits(entry.name()).is_empty());
     let dump = unnumbered.next();
     if let Some((first, second)) = dump.zip(unnumbered.next()) {
         return Err(Error::new(
             &second.path,
-            format!(
-                "the pg_dump layout has one file without a number, and there is also {}",
-                first.path
-            ),
+            format!("the pg_dump layout has one file without a number, and there is also {}", first.path),
             "name the dump itself, number the files after it like 002_name.sql, or name their tool with --layout",
         ));
     }
-    let others = entries
-        .iter()
-        .filter(|entry| dump.is_none_or(|dump| dump.path != entry.path));
+    let others = entries.iter().filter(|entry| dump.is_none_or(|dump| dump.path != entry.path));
     let others: Vec<Entry> = others.cloned().collect();
     plan.layout = Layout::Numbered;
     let planned = numbered(&others, plan);
     plan.layout = Layout::Dump;
     if let Some(dump) = dump {
-        plan.files
-            .insert(0, Planned::whole_file(Kind::Version, (*dump).clone()));
+        plan.files.insert(0, Planned::whole_file(Kind::Version, (*dump).clone()));
     }
     planned
 }
@@ -348,10 +313,7 @@ pub(super) struct Scripts<'a, K> {
 
 impl<K> Default for Scripts<'_, K> {
     fn default() -> Self {
-        Scripts {
-            ups: BTreeMap::new(),
-            downs: BTreeMap::new(),
-        }
+        Scripts { ups: BTreeMap::new(), downs: BTreeMap::new() }
     }
 }
 

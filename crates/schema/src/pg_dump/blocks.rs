@@ -28,12 +28,7 @@ pub struct Blocks {
 
 impl Blocks {
     pub fn new(compression: Compression) -> Blocks {
-        Blocks {
-            compression,
-            partial: Vec::new(),
-            left: 0,
-            decompressor: None,
-        }
+        Blocks { compression, partial: Vec::new(), left: 0, decompressor: None }
     }
 
     /// Starts a block. Returns its kind, which is [`ROWS_BLOCK`] or [`LARGE_OBJECTS_BLOCK`], and its entry's id.
@@ -128,11 +123,7 @@ enum Method {
 
 impl Decompressor {
     fn new(method: Method) -> Decompressor {
-        Decompressor {
-            method,
-            buffer: vec![0; BUFFER_BYTES],
-            has_ended: false,
-        }
+        Decompressor { method, buffer: vec![0; BUFFER_BYTES], has_ended: false }
     }
 
     /// Decompresses all of `piece`. `None`: it is damaged.
@@ -141,9 +132,7 @@ impl Decompressor {
             let (read, written, has_ended) = match &mut self.method {
                 Method::Zlib(zlib) => {
                     let before = (zlib.total_in(), zlib.total_out());
-                    let status = zlib
-                        .decompress(piece, &mut self.buffer, FlushDecompress::None)
-                        .ok()?;
+                    let status = zlib.decompress(piece, &mut self.buffer, FlushDecompress::None).ok()?;
                     let (read, written) = (zlib.total_in() - before.0, zlib.total_out() - before.1);
                     (read as usize, written as usize, status == Status::StreamEnd)
                 }
@@ -191,10 +180,7 @@ mod tests {
         ] {
             for input_bytes in [1, 3, 10_000] {
                 assert!(decode(compression, &stored, input_bytes).unwrap() == rows);
-                for damaged in [
-                    stored[..stored.len() - 1].to_vec(),
-                    [&stored[..], &[7; 8][..]].concat(),
-                ] {
+                for damaged in [stored[..stored.len() - 1].to_vec(), [&stored[..], &[7; 8][..]].concat()] {
                     let result = decode(compression, &damaged, input_bytes);
                     assert!(matches!(result, Err(Error::BadCompression)), "{compression:?}");
                 }

@@ -36,9 +36,7 @@ impl Script {
             } else if let Some(rest) = words.after(&["delete", "from"]) {
                 let rows = if rest.has(&["where"]) { "rows" } else { "all rows" };
                 all.push(format!("{rows} of {}", qualified_name(rest.skip(&["only"]))));
-            } else if words
-                .after_any(&["do", "call", "select", "with", "merge"])
-                .is_some()
+            } else if words.after_any(&["do", "call", "select", "with", "merge"]).is_some()
                 && !statement.is_setting()
             {
                 let verb = tokens[0].text.to_ascii_uppercase();
@@ -55,13 +53,9 @@ fn dropped(words: KeywordMatcher<'_>) -> Vec<String> {
         return Vec::new();
     };
     let kind: Vec<String> = kind.iter().map(|word| word.text.to_ascii_lowercase()).collect();
-    let rest = KeywordMatcher(rest)
-        .skip(&["concurrently"])
-        .skip(&["if", "exists"]);
+    let rest = KeywordMatcher(rest).skip(&["concurrently"]).skip(&["if", "exists"]);
     let describe = |item: KeywordMatcher<'_>| {
-        let table = item
-            .find(&["on"])
-            .map(|table| format!(" on {}", qualified_name(table)));
+        let table = item.find(&["on"]).map(|table| format!(" on {}", qualified_name(table)));
         let (kind, name) = (kind.join(" "), qualified_name(item));
         format!("{kind} {name}{}{}", table.unwrap_or_default(), cascade(rest))
     };

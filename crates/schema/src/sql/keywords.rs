@@ -9,10 +9,7 @@ impl<'a> KeywordMatcher<'a> {
     /// What follows the given keywords, if the words start with them.
     pub(super) fn after(self, keywords: &[&str]) -> Option<KeywordMatcher<'a>> {
         let (head, rest) = self.0.split_at_checked(keywords.len())?;
-        head.iter()
-            .zip(keywords)
-            .all(|(token, keyword)| token.is(keyword))
-            .then_some(KeywordMatcher(rest))
+        head.iter().zip(keywords).all(|(token, keyword)| token.is(keyword)).then_some(KeywordMatcher(rest))
     }
 
     pub(super) fn starts(self, keywords: &[&str]) -> bool {
@@ -52,19 +49,13 @@ impl<'a> KeywordMatcher<'a> {
 
     /// The value in `SET [SESSION | LOCAL] name [TO | =] value`.
     pub(super) fn setting(self, name: &str) -> Option<KeywordMatcher<'a>> {
-        let rest = self
-            .after(&["set"])?
-            .skip_any(&["session", "local"])
-            .after(&[name])?;
+        let rest = self.after(&["set"])?.skip_any(&["session", "local"]).after(&[name])?;
         Some(rest.skip_any(&["to", "="]))
     }
 
     pub(super) fn creates_routine(self) -> bool {
         self.after(&["create"])
-            .and_then(|rest| {
-                rest.skip(&["or", "replace"])
-                    .after_any(&["function", "procedure"])
-            })
+            .and_then(|rest| rest.skip(&["or", "replace"]).after_any(&["function", "procedure"]))
             .is_some()
     }
 }

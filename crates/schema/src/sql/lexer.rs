@@ -65,12 +65,7 @@ pub struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     pub fn new(text: &'a str) -> Lexer<'a> {
-        Lexer {
-            text,
-            position: 0,
-            standard_strings: true,
-            whole_values: false,
-        }
+        Lexer { text, position: 0, standard_strings: true, whole_values: false }
     }
 }
 
@@ -108,10 +103,9 @@ impl<'a> Iterator for Lexer<'a> {
             [b'"', ..] => (Class::QuotedName, quoted(rest, 0)),
             [b':', b':', ..] => (Class::Symbol, Some(2)),
             [b'$', ..] => match dollar_tag(rest) {
-                Some(tag) => (
-                    Class::DollarString,
-                    memmem::find(&rest[tag.len()..], tag).map(|at| at + 2 * tag.len()),
-                ),
+                Some(tag) => {
+                    (Class::DollarString, memmem::find(&rest[tag.len()..], tag).map(|at| at + 2 * tag.len()))
+                }
                 None => (Class::Symbol, Some(1)),
             },
             [b'0'..=b'9', ..] => (Class::Number, Some(number(rest))),
@@ -231,9 +225,7 @@ fn continuation(rest: &[u8]) -> Option<usize> {
 
 /// `$$` or `$name$`.
 fn dollar_tag(rest: &[u8]) -> Option<&[u8]> {
-    let name = rest[1..]
-        .iter()
-        .take_while(|c| c.is_ascii_alphanumeric() || matches!(c, b'_' | 0x80..))
-        .count();
+    let name =
+        rest[1..].iter().take_while(|c| c.is_ascii_alphanumeric() || matches!(c, b'_' | 0x80..)).count();
     (rest.get(name + 1) == Some(&b'$') && !rest[1].is_ascii_digit()).then(|| &rest[..name + 2])
 }

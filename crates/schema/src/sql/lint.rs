@@ -161,24 +161,15 @@ pub fn lint(file: &File, script: &Script) -> Vec<Warning> {
 
     let mut warnings = Vec::new();
     for (index, (statement, own)) in checked.into_iter().enumerate() {
-        let found = SQUAWK_RULES
-            .iter()
-            .filter(|(rule, ..)| findings.violations.contains(&(index, rule.to_string())));
+        let found =
+            SQUAWK_RULES.iter().filter(|(rule, ..)| findings.violations.contains(&(index, rule.to_string())));
         let found = found.map(|(rule, harm, message)| (rule.to_string(), *harm, *message));
         let unchecked = findings.unchecked.contains(&index).then_some(NOT_CHECKED);
-        let own = own
-            .or(unchecked)
-            .map(|(rule, harm, message)| (rule.to_owned(), harm, message));
+        let own = own.or(unchecked).map(|(rule, harm, message)| (rule.to_owned(), harm, message));
         let mut harms = BTreeSet::new();
         for (rule, harm, message) in own.into_iter().chain(found) {
             if harms.insert(harm) && !is_ignored(&lines, statement, &rule) {
-                warnings.push(Warning {
-                    path: file.path.clone(),
-                    line: statement.line,
-                    harm,
-                    rule,
-                    message,
-                });
+                warnings.push(Warning { path: file.path.clone(), line: statement.line, harm, rule, message });
             }
         }
     }
@@ -226,31 +217,19 @@ fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static s
 /// A column may be called `serial` too, and is then preceded by ADD or COLUMN.
 fn has_serial_type(words: KeywordMatcher<'_>) -> bool {
     words.0.windows(2).any(|pair| {
-        ["serial", "bigserial", "smallserial"]
-            .iter()
-            .any(|name| pair[1].is(name))
-            && !["add", "column", "exists", "table", "."]
-                .iter()
-                .any(|word| pair[0].is(word))
+        ["serial", "bigserial", "smallserial"].iter().any(|name| pair[1].is(name))
+            && !["add", "column", "exists", "table", "."].iter().any(|word| pair[0].is(word))
     })
 }
 
 fn created_table(words: KeywordMatcher<'_>) -> Option<String> {
-    let rest = words
-        .after(&["create"])?
-        .skip_any(&["unlogged", "temp", "temporary"]);
+    let rest = words.after(&["create"])?.skip_any(&["unlogged", "temp", "temporary"]);
     let rest = rest.after(&["table"]).or(rest.after(&["materialized", "view"]))?;
     Some(table_key(rest.skip(&["if", "not", "exists"])))
 }
 
 fn changed_table(words: KeywordMatcher<'_>) -> Option<String> {
-    let indexed = || {
-        words
-            .after(&["create"])?
-            .skip(&["unique"])
-            .after(&["index"])?
-            .find(&["on"])
-    };
+    let indexed = || words.after(&["create"])?.skip(&["unique"]).after(&["index"])?.find(&["on"]);
     let verbs: [&[&str]; 5] = [
         &["alter", "table"],
         &["drop", "table"],

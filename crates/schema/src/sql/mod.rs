@@ -76,12 +76,7 @@ pub struct Extension {
 
 impl Statement {
     pub(crate) fn execute(line: u32, sql: &str) -> Statement {
-        Statement {
-            line,
-            sql: sql.to_owned(),
-            action: Action::Execute,
-            callback: None,
-        }
+        Statement { line, sql: sql.to_owned(), action: Action::Execute, callback: None }
     }
 }
 
@@ -106,22 +101,13 @@ pub(crate) fn parse(path: &str, sections: &[Section<'_>], roles: &RoleMap) -> Re
     let (mut statements, mut role_notes) = (Vec::new(), Vec::new());
     for section in sections {
         let script = parse_section(path, section, roles)?;
-        let line = script
-            .statements
-            .first()
-            .filter(|_| script.in_transaction)
-            .map(|first| first.line);
+        let line = script.statements.first().filter(|_| script.in_transaction).map(|first| first.line);
         statements.extend(line.map(|line| Statement::execute(line, "BEGIN")));
         statements.extend(script.statements);
         role_notes.extend(script.role_notes);
         statements.extend(line.map(|line| Statement::execute(line, "COMMIT")));
     }
-    Ok(Script {
-        statements,
-        in_transaction: false,
-        must_be_atomic: false,
-        role_notes,
-    })
+    Ok(Script { statements, in_transaction: false, must_be_atomic: false, role_notes })
 }
 
 fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<Script, Error> {
@@ -153,14 +139,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
             let mapped = (!raw.words().starts(&["insert"])).then(|| map_roles(raw.sql, &roles));
             if let Some(mapped) = &mapped {
                 let unmapped = mapped.unknown.iter().cloned().map(RoleNote::Unmapped);
-                role_notes.extend(
-                    mapped
-                        .notes
-                        .iter()
-                        .cloned()
-                        .chain(unmapped)
-                        .map(|note| (raw.line, note)),
-                );
+                role_notes.extend(mapped.notes.iter().cloned().chain(unmapped).map(|note| (raw.line, note)));
                 if mapped.sql.is_empty() {
                     continue;
                 }
@@ -172,10 +151,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
                 let Some((rows, first_line)) = problems.keep(splitter.copy_rows(raw.line)) else {
                     break;
                 };
-                Action::CopyIn {
-                    data: rows.into(),
-                    first_line,
-                }
+                Action::CopyIn { data: rows.into(), first_line }
             } else if let Some(extension) = extension(words) {
                 Action::CreateExtension(extension)
             } else if is_optional(words) {
@@ -198,16 +174,8 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
 
 /// `None` also for a malformed statement, which PostgreSQL then reports.
 fn extension(words: KeywordMatcher<'_>) -> Option<Extension> {
-    let (name, rest) = words
-        .after(&["create", "extension"])?
-        .skip(&["if", "not", "exists"])
-        .value()?;
-    let mut extension = Extension {
-        name,
-        schema: None,
-        version: None,
-        cascade: false,
-    };
+    let (name, rest) = words.after(&["create", "extension"])?.skip(&["if", "not", "exists"]).value()?;
+    let mut extension = Extension { name, schema: None, version: None, cascade: false };
     let mut rest = rest.skip(&["with"]);
     while !rest.0.is_empty() {
         if let Some(after) = rest.after(&["cascade"]) {
@@ -234,17 +202,11 @@ fn is_optional(words: KeywordMatcher<'_>) -> bool {
 
 fn sets_standard_strings(words: KeywordMatcher<'_>) -> Option<bool> {
     const NAME: &str = "standard_conforming_strings";
-    if words
-        .after_any(&["reset", "discard"])
-        .is_some_and(|rest| rest.after_any(&["all", NAME]).is_some())
-    {
+    if words.after_any(&["reset", "discard"]).is_some_and(|rest| rest.after_any(&["all", NAME]).is_some()) {
         return Some(true);
     }
     let value = words.setting(NAME)?.value()?.0.to_ascii_lowercase();
-    Some(!matches!(
-        value.as_str(),
-        "off" | "false" | "f" | "no" | "n" | "0"
-    ))
+    Some(!matches!(value.as_str(), "off" | "false" | "f" | "no" | "n" | "0"))
 }
 
 /// Cuts a file at Drizzle's breakpoint comments, which end a statement even without a semicolon.
@@ -261,10 +223,7 @@ pub(crate) fn between_breakpoints(text: &str) -> Vec<Piece<'_>> {
             lexer.position = from;
         }
     }
-    pieces.push(Piece {
-        text: &text[from..],
-        line,
-    });
+    pieces.push(Piece { text: &text[from..], line });
     pieces
 }
 

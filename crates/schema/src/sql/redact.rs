@@ -77,38 +77,16 @@ mod tests {
     #[test]
     fn no_literal_comment_or_unknown_name_is_left() {
         let mut known = Allowlist::default();
-        known.add_names([
-            "a1",
-            "b 2",
-            "t",
-            "x",
-            "n",
-            "h",
-            "a$b",
-            "tên",
-            "a\u{1b}[2J\u{202e}",
-        ]);
+        known.add_names(["a1", "b 2", "t", "x", "n", "h", "a$b", "tên", "a\u{1b}[2J\u{202e}"]);
         let redacted = |statement: &str| redact(statement, |token| known.allows_token(token));
         for (statement, expected) in [
-            (
-                "SELECT a1, \"b 2\" FROM t WHERE x = $12",
-                "SELECT a1, \"b 2\" FROM t WHERE x = $12",
-            ),
-            (
-                "UPDATE t\n\tSET name = 'Hà', n = -1.5e3, h = 0xFF",
-                "UPDATE t SET name = ?, n = -?, h = ?",
-            ),
+            ("SELECT a1, \"b 2\" FROM t WHERE x = $12", "SELECT a1, \"b 2\" FROM t WHERE x = $12"),
+            ("UPDATE t\n\tSET name = 'Hà', n = -1.5e3, h = 0xFF", "UPDATE t SET name = ?, n = -?, h = ?"),
             ("SELECT 'O''Neil', E'a\\\\', x'1f'", "SELECT ??, E?, x?"),
             ("SELECT $$it's$$, $a$ $$ secret $a$, a$b", "SELECT ?, ?, a$b"),
-            (
-                "SELECT /* a /* b */ secret */ tên / 2 -- it's secret\nFROM t",
-                "SELECT tên / ? FROM t",
-            ),
+            ("SELECT /* a /* b */ secret */ tên / 2 -- it's secret\nFROM t", "SELECT tên / ? FROM t"),
             ("SELECT E'it\\'s secret', 'more'", "SELECT E…"),
-            (
-                "INSERT INTO t VALUES ('cut off in the mid",
-                "INSERT INTO t VALUES (…",
-            ),
+            ("INSERT INTO t VALUES ('cut off in the mid", "INSERT INTO t VALUES (…"),
             ("DO $body$ cut off", "DO …"),
             ("DO $bod", "DO …"),
             ("SELECT $1x $ x $ t $ x $", "SELECT $1x …"),

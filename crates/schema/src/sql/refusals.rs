@@ -25,14 +25,8 @@ const OBJECTS: &[(&[&str], &str)] = &[
     (&["tablespace"], SUPERUSER),
     (&["system"], SUPERUSER),
     (&["event", "trigger"], SUPERUSER),
-    (
-        &["publication"],
-        "remove it, or dump again with pg_dump --no-publications",
-    ),
-    (
-        &["subscription"],
-        "remove it, or dump again with pg_dump --no-subscriptions",
-    ),
+    (&["publication"], "remove it, or dump again with pg_dump --no-publications"),
+    (&["subscription"], "remove it, or dump again with pg_dump --no-subscriptions"),
     (&["server"], SUPERUSER),
     (&["foreign", "data", "wrapper"], SUPERUSER),
 ];
@@ -40,16 +34,8 @@ const OBJECTS: &[(&[&str], &str)] = &[
 pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> Result<(), Error> {
     let words = statement.words();
     let refuse = |what: &str, advice: &str| {
-        let start = clip(statement.sql, 400)
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ");
-        Err(Error::at(
-            path,
-            statement.line,
-            format!("\"{}\" {what}", clip(&start, 70)),
-            advice,
-        ))
+        let start = clip(statement.sql, 400).split_whitespace().collect::<Vec<_>>().join(" ");
+        Err(Error::at(path, statement.line, format!("\"{}\" {what}", clip(&start, 70)), advice))
     };
     // These two do not quote the statement, which may hold a password or a connection string.
     let refuse_command = |command: &str, advice: &str| {
@@ -88,12 +74,8 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
             );
         }
     }
-    if words
-        .after(&["prepare", "transaction"])
-        .is_some_and(|rest| rest.0.len() == 1)
-        || words
-            .after_any(&["commit", "rollback"])
-            .is_some_and(|rest| rest.starts(&["prepared"]))
+    if words.after(&["prepare", "transaction"]).is_some_and(|rest| rest.0.len() == 1)
+        || words.after_any(&["commit", "rollback"]).is_some_and(|rest| rest.starts(&["prepared"]))
     {
         return refuse("uses two-phase commit, which a migration cannot", "use COMMIT");
     }
@@ -101,10 +83,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
         return refuse("changes the members of a role", ROLES);
     }
     if let Some((clause, role)) = foreign_role(words, map) {
-        let what = format!(
-            "{clause} names the role {}, which a tenant does not have",
-            clip(&role, 63)
-        );
+        let what = format!("{clause} names the role {}, which a tenant does not have", clip(&role, 63));
         return Err(Error::at(path, statement.line, what, FOREIGN_ROLE));
     }
     if lets_everyone_create(words) {
@@ -128,19 +107,14 @@ pub(super) fn is_for_supabase_role(words: KeywordMatcher<'_>) -> bool {
 
 /// PostgreSQL reads `FROM stdout` as `FROM stdin`.
 pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
-    words
-        .after(&["copy"])
-        .and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"]))
-        .is_some()
+    words.after(&["copy"]).and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"])).is_some()
 }
 
 /// Dropping, if it exists, an object of this database that no migration can have made.
 fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])
-            && rest
-                .after_any(&["event", "publication", "subscription", "server", "foreign"])
-                .is_some()
+            && rest.after_any(&["event", "publication", "subscription", "server", "foreign"]).is_some()
     })
 }
 
@@ -177,23 +151,12 @@ fn foreign_role(words: KeywordMatcher<'_>, map: &RoleMap) -> Option<(&'static st
         if rest.starts(&["policy"]) {
             return grantee("the policy", rest.find(&["to"]));
         }
-        return own(
-            "OWNER TO",
-            rest.find(&["owner", "to"]).filter(|_| words.starts(&["alter"])),
-        );
+        return own("OWNER TO", rest.find(&["owner", "to"]).filter(|_| words.starts(&["alter"])));
     }
     own("SET ROLE", words.setting("role"))
+        .or_else(|| own("SET SESSION AUTHORIZATION", words.setting("session_authorization")))
         .or_else(|| {
-            own(
-                "SET SESSION AUTHORIZATION",
-                words.setting("session_authorization"),
-            )
-        })
-        .or_else(|| {
-            own(
-                "SET SESSION AUTHORIZATION",
-                words.after(&["set"])?.find(&["session", "authorization"]),
-            )
+            own("SET SESSION AUTHORIZATION", words.after(&["set"])?.find(&["session", "authorization"]))
         })
         .filter(|(_, role)| role != "none" && role != "default")
 }
@@ -206,10 +169,7 @@ fn roles(list: KeywordMatcher<'_>) -> impl Iterator<Item = String> {
             let item = rest?.skip(&["group"]);
             let (name, after) = item.value()?;
             rest = after.after(&[","]);
-            if item
-                .after_any(&["current_user", "current_role", "session_user"])
-                .is_none()
-            {
+            if item.after_any(&["current_user", "current_role", "session_user"]).is_none() {
                 return Some(name);
             }
         }
@@ -223,14 +183,11 @@ fn lets_everyone_create(words: KeywordMatcher<'_>) -> bool {
     };
     grant.is_some_and(|grant| {
         // In `ON schema TO`, schema is the name of a table.
-        let on_schema = grant
-            .find(&["on", "schema"])
-            .is_some_and(|names| names.after_any(&["to", ".", ","]).is_none());
+        let on_schema =
+            grant.find(&["on", "schema"]).is_some_and(|names| names.after_any(&["to", ".", ","]).is_none());
         let on_new_schemas = words.starts(&["alter"]) && grant.has(&["on", "schemas"]);
         (on_schema || on_new_schemas)
             && (grant.starts(&["all"]) || grant.has(&["create"]))
-            && grant
-                .find(&["to"])
-                .is_some_and(|list| roles(list).any(|role| role == "public"))
+            && grant.find(&["to"]).is_some_and(|list| roles(list).any(|role| role == "public"))
     })
 }

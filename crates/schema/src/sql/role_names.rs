@@ -14,16 +14,8 @@ const VERBS: [&str; 7] = ["grant", "revoke", "create", "alter", "drop", "set", "
 /// The application can own these. A restore keeps that, and gives all else to the owner.
 const OWNABLE: [&str; 6] = ["table", "sequence", "view", "function", "procedure", "aggregate"];
 /// A `DO` block with one of these may have role names in its strings.
-const LOOKS_UP_ROLES: [&str; 8] = [
-    "pg_roles",
-    "pg_user",
-    "pg_authid",
-    "regrole",
-    "_privilege(",
-    "'grant ",
-    "'revoke ",
-    "'create policy ",
-];
+const LOOKS_UP_ROLES: [&str; 8] =
+    ["pg_roles", "pg_user", "pg_authid", "regrole", "_privilege(", "'grant ", "'revoke ", "'create policy "];
 
 /// A statement after the mapping.
 #[derive(Debug, Default)]
@@ -59,46 +51,27 @@ pub enum RoleNote {
 }
 
 pub fn map_roles(sql: &str, roles: &RoleMap) -> Mapped {
-    let mut mapper = Mapper {
-        roles,
-        found: Mapped::default(),
-        gives_ownership: false,
-    };
+    let mut mapper = Mapper { roles, found: Mapped::default(), gives_ownership: false };
     let mut sql = mapper.text(sql, 0);
     mapper.found.notes.extend(name_in_text(&sql, roles));
     if mapper.gives_ownership {
         // PostgreSQL requires that a new owner may create objects in the schema.
-        sql = format!(
-            "{}; {sql}\n; {}",
-            on_schemas("GRANT", "TO"),
-            on_schemas("REVOKE", "FROM")
-        );
+        sql = format!("{}; {sql}\n; {}", on_schemas("GRANT", "TO"), on_schemas("REVOKE", "FROM"));
     }
     Mapped { sql, ..mapper.found }
 }
 
 fn name_in_text(sql: &str, roles: &RoleMap) -> Option<RoleNote> {
-    let names = [Role::Application, Role::Reader]
-        .into_iter()
-        .flat_map(|role| roles.names_of(role));
+    let names = [Role::Application, Role::Reader].into_iter().flat_map(|role| roles.names_of(role));
     let mut quoted = names.filter(|name| {
-        [
-            format!("'{name}'"),
-            format!("{{{name},"),
-            format!(",{name}}}"),
-            format!("{{{name}}}"),
-        ]
-        .iter()
-        .any(|text| sql.contains(text))
+        [format!("'{name}'"), format!("{{{name},"), format!(",{name}}}"), format!("{{{name}}}")]
+            .iter()
+            .any(|text| sql.contains(text))
     });
     let (name, lower) = (quoted.next()?, sql.to_ascii_lowercase());
     let mut signs =
-        LOOKS_UP_ROLES
-            .iter()
-            .chain(&["current_user", "current_role", "session_user", "pg_has_role"]);
-    signs
-        .any(|sign| lower.contains(sign))
-        .then(|| RoleNote::NameInText(name.to_owned()))
+        LOOKS_UP_ROLES.iter().chain(&["current_user", "current_role", "session_user", "pg_has_role"]);
+    signs.any(|sign| lower.contains(sign)).then(|| RoleNote::NameInText(name.to_owned()))
 }
 
 fn on_schemas(verb: &str, direction: &str) -> String {
@@ -119,9 +92,7 @@ struct Mapper<'a> {
 impl Mapper<'_> {
     /// At depth 0 the text is SQL, at 1 the body of a `DO` block, and below that a string which the block executes.
     fn text(&mut self, text: &str, depth: usize) -> String {
-        let tokens: Vec<Token<'_>> = Lexer::new(text)
-            .filter(|token| token.class != Class::Comment)
-            .collect();
+        let tokens: Vec<Token<'_>> = Lexer::new(text).filter(|token| token.class != Class::Comment).collect();
         let looks_up_roles = depth == 1 && {
             let lower = text.to_ascii_lowercase();
             LOOKS_UP_ROLES.iter().any(|sign| lower.contains(sign))
@@ -143,10 +114,7 @@ impl Mapper<'_> {
                 && !self.statement(KeywordMatcher(&outside_parentheses(statement)), &mut edits)
             {
                 self.found.notes.push(RoleNote::Skipped);
-                edits.push((
-                    first.start..last.end(),
-                    if depth == 1 { "NULL" } else { "" }.to_owned(),
-                ));
+                edits.push((first.start..last.end(), if depth == 1 { "NULL" } else { "" }.to_owned()));
             }
         }
         edits.sort_by_key(|(range, _)| range.start);
@@ -168,18 +136,12 @@ impl Mapper<'_> {
             token.text.starts_with(['\'', '$']) && matches!(token.class, Class::String | Class::DollarString)
         }) {
             let value = token.value();
-            let compared = at
-                .checked_sub(2)
-                .filter(|at| is_any(&tokens[at + 1], &["=", ">"]))
-                .map(|at| &tokens[at]);
+            let compared =
+                at.checked_sub(2).filter(|at| is_any(&tokens[at + 1], &["=", ">"])).map(|at| &tokens[at]);
             let is_other_column = compared.is_some_and(|column| {
                 !is_any(column, &["rolname", "usename", "grantee", ":", "text", "name"])
             });
-            let new = match self
-                .roles
-                .get(&value)
-                .filter(|_| looks_up_roles && !is_other_column)
-            {
+            let new = match self.roles.get(&value).filter(|_| looks_up_roles && !is_other_column) {
                 Some(role) => role.sql(),
                 None if is_block || executes => self.text(&value, depth + 1),
                 None => continue,
@@ -200,9 +162,7 @@ impl Mapper<'_> {
 
     /// Returns false if the statement is to be skipped.
     fn statement(&mut self, words: KeywordMatcher<'_>, edits: &mut Edits) -> bool {
-        let object = words
-            .after_any(&["create", "alter", "drop"])
-            .or(words.after(&["comment", "on"]));
+        let object = words.after_any(&["create", "alter", "drop"]).or(words.after(&["comment", "on"]));
         if let Some(names) = object.and_then(|rest| rest.after_any(&["role", "user", "group"])) {
             return !self.are_mapped(names.skip(&["if", "exists"]));
         }
@@ -217,10 +177,7 @@ impl Mapper<'_> {
                 && keyword.is("authorization")
                 && self.roles.get(&owner.value()).is_some()
             {
-                edits.push((
-                    keyword.start..keyword.end(),
-                    format!("{} AUTHORIZATION", owner.text),
-                ));
+                edits.push((keyword.start..keyword.end(), format!("{} AUTHORIZATION", owner.text)));
             }
             self.replace(rest.find(&["authorization"]), |_| Role::Owner, edits);
         } else if let Some(rest) = object.filter(|rest| !rest.has(&["rename"])) {
@@ -258,34 +215,19 @@ impl Mapper<'_> {
         let Some(target) = words.find(&["on"]) else {
             return !self.are_mapped(KeywordMatcher(&words.0[1..]));
         };
-        if target
-            .after(&["database"])
-            .is_some_and(|name| name.after_any(&["to", "from", "."]).is_none())
-        {
+        if target.after(&["database"]).is_some_and(|name| name.after_any(&["to", "from", "."]).is_none()) {
             return !self.are_mapped(grantees);
         }
-        let creators = words
-            .find(&["for"])
-            .and_then(|rest| rest.after_any(&["role", "user"]));
+        let creators = words.find(&["for"]).and_then(|rest| rest.after_any(&["role", "user"]));
         self.replace(creators, |_| Role::Owner, edits);
         self.replace(grantees.find(&["granted", "by"]), |_| Role::Owner, edits);
         let roles = self.replace(Some(grantees), |role| role, edits);
 
-        let has = |word: &str| {
-            words.0[..words.0.len() - target.0.len()]
-                .iter()
-                .any(|token| token.is(word))
-        };
+        let has = |word: &str| words.0[..words.0.len() - target.0.len()].iter().any(|token| token.is(word));
         let is_application = roles.contains(&Role::Application);
         let on_schema = target.after_any(&["schema", "schemas"]).is_some();
-        let on_sequence = target
-            .skip(&["all"])
-            .after_any(&["sequence", "sequences"])
-            .is_some();
-        let usual = ["select", "insert", "update", "delete"]
-            .into_iter()
-            .filter(|word| has(word))
-            .count();
+        let on_sequence = target.skip(&["all"]).after_any(&["sequence", "sequences"]).is_some();
+        let usual = ["select", "insert", "update", "delete"].into_iter().filter(|word| has(word)).count();
         self.found.notes.extend(match is_grant {
             true if on_schema
                 && (has("all") || has("create"))
@@ -302,9 +244,7 @@ impl Mapper<'_> {
             false if is_application && has("(") => Some(RoleNote::RevokesColumn),
             _ => None,
         });
-        self.found
-            .grantees
-            .extend(roles.into_iter().filter(|_| is_grant && !on_schema));
+        self.found.grantees.extend(roles.into_iter().filter(|_| is_grant && !on_schema));
         true
     }
 
@@ -324,10 +264,7 @@ impl Mapper<'_> {
         for token in list.map(names).unwrap_or_default() {
             let name = token.value();
             match self.roles.get(&name) {
-                _ if is_any(
-                    &token,
-                    &["current_user", "current_role", "session_user", "default"],
-                ) => {}
+                _ if is_any(&token, &["current_user", "current_role", "session_user", "default"]) => {}
                 Some(role) => {
                     edits.push((token.start..token.end(), choose(role).sql()));
                     roles.push(role);

@@ -37,13 +37,7 @@ pub(super) struct Splitter<'a> {
 
 impl<'a> Splitter<'a> {
     pub(super) fn new(path: &'a str, piece: Piece<'a>) -> Splitter<'a> {
-        Splitter {
-            path,
-            text: piece.text,
-            lexer: Lexer::new(piece.text),
-            line: piece.line,
-            counted: 0,
-        }
+        Splitter { path, text: piece.text, lexer: Lexer::new(piece.text), line: piece.line, counted: 0 }
     }
 
     pub(super) fn next_statement(&mut self) -> Result<Option<RawStatement<'a>>, Error> {
@@ -113,11 +107,7 @@ impl<'a> Splitter<'a> {
                 "add the END",
             ));
         }
-        Ok(Some(RawStatement {
-            line,
-            sql: &self.text[first.start..last.end()],
-            outer,
-        }))
+        Ok(Some(RawStatement { line, sql: &self.text[first.start..last.end()], outer }))
     }
 
     /// Takes the rows after a `COPY ... FROM stdin` on `line`, and returns them with their first line.
@@ -184,27 +174,20 @@ impl<'a> Splitter<'a> {
             return Ok(());
         }
         match Lexer::new(&self.text[colon.end()..]).next() {
-            Some(Token {
-                class: Class::Word | Class::String | Class::QuotedName,
-                start: 0,
-                text,
-            }) => Err(Error::at(
-                self.path,
-                self.line_at(colon.start),
-                format!("the psql variable :{} has no value here", clip(text, 40)),
-                "replace it with its value",
-            )),
+            Some(Token { class: Class::Word | Class::String | Class::QuotedName, start: 0, text }) => {
+                Err(Error::at(
+                    self.path,
+                    self.line_at(colon.start),
+                    format!("the psql variable :{} has no value here", clip(text, 40)),
+                    "replace it with its value",
+                ))
+            }
             _ => Ok(()),
         }
     }
 
     fn unterminated(&mut self, token: Token<'a>) -> Error {
-        let what = match token
-            .text
-            .trim_start_matches(['e', 'E', 'u', 'U', '&'])
-            .as_bytes()
-            .first()
-        {
+        let what = match token.text.trim_start_matches(['e', 'E', 'u', 'U', '&']).as_bytes().first() {
             Some(b'/') => "comment",
             Some(b'$') => "dollar-quoted string",
             Some(b'"') => "quoted name",

@@ -15,9 +15,8 @@ const NESTING_MAX: usize = 100;
 /// 32 KiB for each token. Only the part that is used takes memory.
 const STACK_BYTES: usize = TOKENS_MAX * (32 << 10);
 /// The rules are about definitions and transaction control.
-const VERBS: [&str; 9] = [
-    "alter", "create", "drop", "reindex", "begin", "start", "commit", "end", "rollback",
-];
+const VERBS: [&str; 9] =
+    ["alter", "create", "drop", "reindex", "begin", "start", "commit", "end", "rollback"];
 
 /// Statements are named by their index.
 #[derive(Default)]
@@ -35,11 +34,7 @@ pub(super) fn has_rules_for(statement: &Statement) -> bool {
 pub(super) fn check(statements: &[&Statement], rules: &[Rule], in_transaction: bool) -> Findings {
     let mut findings = Findings::default();
     let (mut batches, mut remaining) = (Vec::<Vec<(usize, &str)>>::new(), 0);
-    for (index, statement) in statements
-        .iter()
-        .enumerate()
-        .filter(|(_, one)| has_rules_for(one))
-    {
+    for (index, statement) in statements.iter().enumerate().filter(|(_, one)| has_rules_for(one)) {
         let Some(tokens) = size(&statement.sql) else {
             findings.unchecked.insert(index);
             continue;
@@ -71,10 +66,7 @@ pub fn syntax_errors(path: &str, statements: &[Statement]) -> Vec<String> {
         size(&statement.sql)?;
         let errors = SourceFile::parse(&format!("{}\n;", statement.sql)).errors();
         let error = errors.first()?;
-        let before = statement
-            .sql
-            .get(..usize::from(error.range().start()))
-            .unwrap_or(&statement.sql);
+        let before = statement.sql.get(..usize::from(error.range().start())).unwrap_or(&statement.sql);
         let line = statement.line + crate::file::newlines(before.as_bytes());
         Some(format!("{path}:{line}: syntax error: {}", error.message()))
     };
@@ -84,12 +76,7 @@ pub fn syntax_errors(path: &str, statements: &[Statement]) -> Vec<String> {
 /// `None` if the parser panics.
 fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
     thread::scope(|scope| {
-        thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn_scoped(scope, work)
-            .ok()?
-            .join()
-            .ok()
+        thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).ok()?.join().ok()
     })
 }
 

@@ -67,9 +67,8 @@ impl Transactions {
                 ));
             }
         } else if let Some(rest) = words.after(&["alter", "type"]) {
-            let label = rest
-                .find(&["add", "value"])
-                .and_then(|rest| rest.skip(&["if", "not", "exists"]).value());
+            let label =
+                rest.find(&["add", "value"]).and_then(|rest| rest.skip(&["if", "not", "exists"]).value());
             self.new_labels.extend(label.map(|(label, _)| label));
         } else if words.creates_routine() {
             self.has_committing_procedure |= body_commits(words);
@@ -77,10 +76,7 @@ impl Transactions {
             self.needs_autocommit |= (words.starts(&["do"]) && body_commits(words))
                 || (self.has_committing_procedure && words.starts(&["call"]));
             self.uses_new_label |= !self.new_labels.is_empty()
-                && statement
-                    .sql
-                    .split('\'')
-                    .any(|text| self.new_labels.contains(text));
+                && statement.sql.split('\'').any(|text| self.new_labels.contains(text));
             self.expects_transaction |= words.after_any(&["lock", "savepoint"]).is_some()
                 || words.starts(&["set", "local"])
                 || words.starts(&["set", "constraints"])
@@ -126,12 +122,7 @@ impl Transactions {
         } else {
             statements[0].sql = format!("SET TRANSACTION {modes}");
         }
-        Ok(Script {
-            role_notes: Vec::new(),
-            statements,
-            in_transaction: true,
-            must_be_atomic: true,
-        })
+        Ok(Script { role_notes: Vec::new(), statements, in_transaction: true, must_be_atomic: true })
     }
 }
 
@@ -142,41 +133,26 @@ fn is_never_in_transaction(statement: &RawStatement<'_>) -> bool {
     }
     if let Some(rest) = words.after(&["reindex"]) {
         // CONCURRENTLY may be among the options in parentheses.
-        return rest
-            .skip(&["("])
-            .after_any(&["schema", "database", "system"])
-            .is_some()
+        return rest.skip(&["("]).after_any(&["schema", "database", "system"]).is_some()
             || Lexer::new(statement.sql).any(|token| token.is("concurrently"));
     }
     if let Some(rest) = words.after(&["alter", "table"]) {
-        return rest
-            .find(&["detach", "partition"])
-            .is_some_and(|rest| rest.has(&["concurrently"]));
+        return rest.find(&["detach", "partition"]).is_some_and(|rest| rest.has(&["concurrently"]));
     }
     words.starts(&["vacuum"])
         || words.starts(&["discard", "all"])
-        || words
-            .after(&["cluster"])
-            .is_some_and(|rest| rest.skip_any(&["verbose", "("]).0.is_empty())
+        || words.after(&["cluster"]).is_some_and(|rest| rest.skip_any(&["verbose", "("]).0.is_empty())
 }
 
 /// Whether the body of a DO block or procedure has a COMMIT or ROLLBACK statement.
 fn body_commits(words: KeywordMatcher<'_>) -> bool {
-    words
-        .0
-        .iter()
-        .filter(|token| matches!(token.class, Class::DollarString | Class::String))
-        .any(|body| {
-            let body = body.value();
-            let mut starts_statement = false;
-            Lexer::new(&body)
-                .filter(|token| token.class != Class::Comment)
-                .any(|token| {
-                    let found = starts_statement && (token.is("commit") || token.is("rollback"));
-                    starts_statement = [";", "begin", "then", "else", "loop"]
-                        .iter()
-                        .any(|text| token.is(text));
-                    found
-                })
+    words.0.iter().filter(|token| matches!(token.class, Class::DollarString | Class::String)).any(|body| {
+        let body = body.value();
+        let mut starts_statement = false;
+        Lexer::new(&body).filter(|token| token.class != Class::Comment).any(|token| {
+            let found = starts_statement && (token.is("commit") || token.is("rollback"));
+            starts_statement = [";", "begin", "then", "else", "loop"].iter().any(|text| token.is(text));
+            found
         })
+    })
 }

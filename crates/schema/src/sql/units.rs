@@ -85,11 +85,8 @@ impl Statement {
     pub fn created_schema(&self) -> Option<String> {
         let tokens = self.leading_words();
         let (name, rest) = KeywordMatcher(&tokens).after(&["create", "schema"])?.value()?;
-        (rest.0.is_empty()
-            || rest
-                .after(&["authorization"])
-                .is_some_and(|role| role.0.len() == 1))
-        .then_some(name)
+        (rest.0.is_empty() || rest.after(&["authorization"]).is_some_and(|role| role.0.len() == 1))
+            .then_some(name)
     }
 
     /// Whether its first word is one of these.
@@ -102,16 +99,9 @@ impl Statement {
         let tokens = self.leading_words();
         let object = KeywordMatcher(&tokens).after(&["create"]);
         let rest = object.and_then(|rest| {
-            rest.skip_any(&["temp", "temporary", "unlogged"])
-                .after(&["table"])?
-                .find(&["as"])
+            rest.skip_any(&["temp", "temporary", "unlogged"]).after(&["table"])?.find(&["as"])
         });
-        rest.is_some_and(|query| {
-            query
-                .skip(&["("])
-                .after_any(&["select", "table", "with"])
-                .is_some()
-        })
+        rest.is_some_and(|query| query.skip(&["("]).after_any(&["select", "table", "with"]).is_some())
     }
 
     /// Whether it defines a routine or fills a materialized view. Their queries run as their owner later on too.
@@ -143,10 +133,7 @@ impl Statement {
             Interruption::DropIndex
         } else if words.starts(&["reindex"]) && words.has(&["concurrently"]) {
             Interruption::Reindex
-        } else if words
-            .after_any(&["vacuum", "cluster", "reindex", "discard"])
-            .is_some()
-        {
+        } else if words.after_any(&["vacuum", "cluster", "reindex", "discard"]).is_some() {
             Interruption::Harmless
         } else {
             Interruption::Unknown

@@ -20,13 +20,7 @@ fn rows(words: &str) -> Vec<Row> {
     let row = |word: &str| {
         let mut parts = word.split(':');
         let mut next = |default: &str| parts.next().unwrap_or(default).to_owned();
-        Row {
-            key: next(""),
-            state: next("applied"),
-            checksum: next(""),
-            title: next(""),
-            script: next(""),
-        }
+        Row { key: next(""), state: next("applied"), checksum: next(""), title: next(""), script: next("") }
     };
     words.split_whitespace().map(row).collect()
 }
@@ -56,12 +50,7 @@ fn a_history_is_read_by_its_tools_rules() {
         (Prisma, "a b c / all 2", "a", "[1]"),
         (Prisma, "a b c / a 2", "a c", "[1, 2, 3]"),
         (Prisma, "a b c d / a 3", "a b", "[1, 2]"),
-        (
-            Prisma,
-            "a b c / a 2",
-            "a",
-            "may be the first file or the baseline",
-        ),
+        (Prisma, "a b c / a 2", "a", "may be the first file or the baseline"),
         (Sqlx, "1_a 2_b 3_c / 2_all 2", "2", "[1, 2]"),
         (Goose, numbered, "1 2 2:undone 3", "[1, 3]"),
         (Goose, numbered, "1 2 2:undone 2", "[1, 2]"),
@@ -70,12 +59,7 @@ fn a_history_is_read_by_its_tools_rules() {
         (GolangMigrate, numbered, "2:failed", "failed"),
         (GolangMigrate, numbered, "4:baseline", "it has 4, which"),
         (GolangMigrate, "1_a 2_b 3_c / 2_all 2", "2:baseline", "[1, 2]"),
-        (
-            GolangMigrate,
-            "1_a 2_b 3_c / 1_all 2",
-            "1:baseline",
-            "may be an early file",
-        ),
+        (GolangMigrate, "1_a 2_b 3_c / 1_all 2", "1:baseline", "may be an early file"),
         (Flyway, flyway, "1.0 3 view:repeatable", "[1, 3]"),
         (Flyway, flyway, "1 2 3 3:undone", "[1, 2]"),
         (Flyway, flyway, "1 2 2:deleted 9 9:deleted", "[1]"),
@@ -88,51 +72,21 @@ fn a_history_is_read_by_its_tools_rules() {
         (Flyway, from_b2, "1 2 1:deleted 2:deleted 3", "[1, 2]"),
         (Flyway, from_b2, "2:baseline 3", "[1, 2]"),
         (Flyway, from_b2, "1", "older than B2__all"),
-        (
-            Flyway,
-            "V1__a V2__b V3__c / B2__all 2",
-            "1 2 1:deleted 2:deleted",
-            "[1, 2]",
-        ),
+        (Flyway, "V1__a V2__b V3__c / B2__all 2", "1 2 1:deleted 2:deleted", "[1, 2]"),
         (Flyway, "V1__a V2__b / B2.5__all 2", "2.5:baseline", "[1, 2]"),
         // V2 was merged after the baseline's file was written.
-        (
-            Flyway,
-            "V1__a V3__c V2__b / B3__all 2",
-            "3:baseline::all:B3__all.sql",
-            "[1, 2]",
-        ),
+        (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline::all:B3__all.sql", "[1, 2]"),
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline", "[1, 2, 3]"),
         // Another migration has the number. 78787420 is the checksum of the channel's files.
-        (
-            Flyway,
-            flyway,
-            "1 2:applied:1:fix",
-            "is fix, and the channel's is V2__b",
-        ),
-        (
-            Flyway,
-            flyway,
-            "1 2:applied:1:b:V2__fix.sql",
-            "is V2__fix.sql, and",
-        ),
+        (Flyway, flyway, "1 2:applied:1:fix", "is fix, and the channel's is V2__b"),
+        (Flyway, flyway, "1 2:applied:1:b:V2__fix.sql", "is V2__fix.sql, and"),
         (Flyway, flyway, "1 2:applied:1:b:old/V02__b.sql", "[1, 2]"),
         (Flyway, flyway, "1 2:applied:78787420:fix:V2__fix.sql", "[1, 2]"),
         (Flyway, from_b2, "2:applied:1:b:V2__b.sql", "[1]"),
-        (
-            Sqlx,
-            numbered,
-            "1 2:applied::fix",
-            "is fix, and the channel's is 2_b",
-        ),
+        (Sqlx, numbered, "1 2:applied::fix", "is fix, and the channel's is 2_b"),
         (Sqlx, "1_a 2_b 3_c / 2_all 2", "2:applied::all", "[1, 2]"),
         (Sqlx, "2_all 3_c", "1:applied::a 2:applied::b", "[1]"),
-        (
-            Supabase,
-            numbered,
-            "1:applied::fix",
-            "is fix, and the channel's is 1_a",
-        ),
+        (Supabase, numbered, "1:applied::fix", "is fix, and the channel's is 1_a"),
     ];
     for (layout, channel, history, expected) in cases {
         let (versions, baseline) = channel.split_once(" / ").unwrap_or((channel, ""));
@@ -188,31 +142,19 @@ fn a_repeatable_file_has_run_if_its_last_row_has_its_checksum() {
         (format!("{same} view:repeatable:1"), false),
         ("other:repeatable:78787420".to_owned(), false),
     ] {
-        assert_eq!(
-            applied::has_repeatable(&rows(&history), &view),
-            expected,
-            "{history}"
-        );
+        assert_eq!(applied::has_repeatable(&rows(&history), &view), expected, "{history}");
     }
 }
 
 /// What a push of `now` sends to a channel that has `pushed`, as `baseline = what it stands for + the versions`.
 fn squashed(pushed: &str, now: &Folder, is_asked: bool) -> Result<String, reeve_schema::Error> {
     let checksum = file("", "SELECT 1;").checksum();
-    let stored = |name| Stored {
-        name,
-        checksum: &checksum,
-    };
+    let stored = |name| Stored { name, checksum: &checksum };
     let versions: Vec<Stored<'_>> = pushed.split_whitespace().map(stored).collect();
     let plan = squash::plan(now, &versions, None, &[], is_asked)?;
     Ok(plan.map_or_else(String::new, |plan| {
         let versions: Vec<&str> = plan.versions.iter().map(|one| one.name.as_str()).collect();
-        format!(
-            "{} = {} + {}",
-            plan.baseline.name,
-            plan.stands_for.join(" "),
-            versions.join(" ")
-        )
+        format!("{} = {} + {}", plan.baseline.name, plan.stands_for.join(" "), versions.join(" "))
     }))
 }
 
@@ -224,10 +166,7 @@ fn a_flyway_baseline_stands_for_the_versions_up_to_its_own() {
         ("", ""),
         ("B3__all", ""),
         ("structure", ""),
-        (
-            "V1__a V2__b",
-            "B3__all = V1__a V2__b V3__c + V1__a V2__b V3__c V4__d",
-        ),
+        ("V1__a V2__b", "B3__all = V1__a V2__b V3__c + V1__a V2__b V3__c V4__d"),
         ("B2__old V3__c V5__e", "B3__all = B2__old V3__c + V3__c V4__d"),
     ] {
         assert_eq!(squashed(pushed, &folder, false).unwrap(), expected, "{pushed}");
@@ -238,44 +177,26 @@ fn a_flyway_baseline_stands_for_the_versions_up_to_its_own() {
 
 #[test]
 fn a_squash_stands_for_the_oldest_versions_that_the_folder_lacks() {
-    let files: Files<'_> = &[
-        ("0_all/migration.sql", "SELECT 0;"),
-        ("3_c/migration.sql", "SELECT 1;"),
-    ];
+    let files: Files<'_> = &[("0_all/migration.sql", "SELECT 0;"), ("3_c/migration.sql", "SELECT 1;")];
     let folder = read(files).unwrap();
     assert_eq!(squashed("1_a 3_c", &folder, false).unwrap(), "");
     // 2_b was merged late. 4_d is newer than the checkout.
-    assert_eq!(
-        squashed("1_a 3_c 2_b 4_d", &folder, true).unwrap(),
-        "0_all = 1_a 2_b + 3_c"
-    );
-    assert_eq!(
-        squashed("0_all 1_a", &folder, true).unwrap(),
-        "0_all = 0_all 1_a + 3_c"
-    );
+    assert_eq!(squashed("1_a 3_c 2_b 4_d", &folder, true).unwrap(), "0_all = 1_a 2_b + 3_c");
+    assert_eq!(squashed("0_all 1_a", &folder, true).unwrap(), "0_all = 0_all 1_a + 3_c");
     assert_refused(squashed("3_c", &folder, true), "squashes nothing");
-    assert_refused(
-        squashed("3_c 4_d", &read(&files[1..]).unwrap(), true),
-        "squashes nothing",
-    );
+    assert_refused(squashed("3_c 4_d", &read(&files[1..]).unwrap(), true), "squashes nothing");
 }
 
 #[test]
 fn numbered_files_follow_a_dump() {
     let read_as_dump = |paths: &[&str]| {
         let files: Vec<_> = paths.iter().map(|path| (*path, "SELECT 1;")).collect();
-        let options = reeve_schema::Options {
-            layout: Some(Layout::Dump),
-            ..Default::default()
-        };
+        let options = reeve_schema::Options { layout: Some(Layout::Dump), ..Default::default() };
         Folder::read(crate::folder_with(&files).path(), &options)
     };
     let folder = read_as_dump(&["10_b.sql", "2_a.up.sql", "2_a.down.sql", "structure.sql"]).unwrap();
     assert_eq!(names(&folder.versions), ["structure", "2_a", "10_b"]);
     assert!(folder.layout == Layout::Dump && folder.versions[1].has_down);
-    assert_eq!(
-        names(&read_as_dump(&["1_all.sql", "2_a.sql"]).unwrap().versions),
-        ["1_all", "2_a"]
-    );
+    assert_eq!(names(&read_as_dump(&["1_all.sql", "2_a.sql"]).unwrap().versions), ["1_all", "2_a"]);
     assert_refused(read_as_dump(&["a.sql", "b.sql"]), "one file without a number");
 }

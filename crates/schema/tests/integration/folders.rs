@@ -16,30 +16,16 @@ fn with_sql<'a>(paths: &[&'a str]) -> Vec<(&'a str, &'a str)> {
 
 /// The names of the versions. A star marks those with a down script.
 fn versions(folder: &Folder) -> String {
-    let names = folder
-        .versions
-        .iter()
-        .map(|m| format!("{}{}", m.name, if m.has_down { "*" } else { "" }));
+    let names = folder.versions.iter().map(|m| format!("{}{}", m.name, if m.has_down { "*" } else { "" }));
     names.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn names_decide_the_layout_and_the_order() {
     for (paths, layout, expected) in [
+        (&["2_b/migration.sql", "10_a/migration.sql", "2_b/down.sql"][..], Layout::Prisma, "10_a 2_b*"),
         (
-            &["2_b/migration.sql", "10_a/migration.sql", "2_b/down.sql"][..],
-            Layout::Prisma,
-            "10_a 2_b*",
-        ),
-        (
-            &[
-                "V10__d.sql",
-                "V1_10__c.sql",
-                "sub/V1.2__b.sql",
-                "V1.SQL",
-                "U1.2__b.sql",
-                "V2__notes.md",
-            ],
+            &["V10__d.sql", "V1_10__c.sql", "sub/V1.2__b.sql", "V1.SQL", "U1.2__b.sql", "V2__notes.md"],
             Layout::Flyway,
             "V1 V1.2__b* V1_10__c V10__d",
         ),
@@ -54,30 +40,13 @@ fn names_decide_the_layout_and_the_order() {
             "20240101000000_a 20240102000000_b",
         ),
         (
-            &[
-                "000001_a.up.sql",
-                "000001_a.down.sql",
-                "000002_b.up.sql",
-                "embed.go",
-            ],
+            &["000001_a.up.sql", "000001_a.down.sql", "000002_b.up.sql", "embed.go"],
             Layout::GolangMigrate,
             "000001_a* 000002_b",
         ),
-        (
-            &["10_c.sql", "9-b.sql", "001.sql", ".1.sql", "README.md"],
-            Layout::Numbered,
-            "001 9-b 10_c",
-        ),
-        (
-            &["2024-10-01_b.sql", "2024-9-30_a.sql"],
-            Layout::Numbered,
-            "2024-9-30_a 2024-10-01_b",
-        ),
-        (
-            &["1_a_up.sql", "1_a_down.sql", "2_scale_down.sql"],
-            Layout::Numbered,
-            "1_a* 2_scale_down",
-        ),
+        (&["10_c.sql", "9-b.sql", "001.sql", ".1.sql", "README.md"], Layout::Numbered, "001 9-b 10_c"),
+        (&["2024-10-01_b.sql", "2024-9-30_a.sql"], Layout::Numbered, "2024-9-30_a 2024-10-01_b"),
+        (&["1_a_up.sql", "1_a_down.sql", "2_scale_down.sql"], Layout::Numbered, "1_a* 2_scale_down"),
         (&["schema.sql", "README.md"], Layout::Dump, "schema"),
     ] {
         let folder = read(&with_sql(paths)).unwrap();
@@ -112,14 +81,8 @@ fn a_guess_uses_the_project_is_reported_and_can_be_overridden() {
         let guessed = Folder::read(&path, &Options::default()).unwrap();
         assert_eq!(guessed.layout, layout, "{name}");
         assert!(guessed.warnings[0].contains("--layout"));
-        let chosen = Folder::read(
-            &path,
-            &Options {
-                layout: Some(Layout::Sqlx),
-                ..Options::default()
-            },
-        )
-        .unwrap();
+        let chosen =
+            Folder::read(&path, &Options { layout: Some(Layout::Sqlx), ..Options::default() }).unwrap();
         assert_eq!((chosen.layout, chosen.warnings.len()), (Layout::Sqlx, 0));
     }
 }
@@ -136,49 +99,19 @@ fn layouts_are_parsed_from_their_names() {
 fn unclear_folders_are_refused_by_file_name() {
     for (paths, expected) in [
         (&[][..], "the folder has no versioned migration"),
-        (
-            &["migrations/1_a/migration.sql"],
-            "migrations/1_a/migration.sql is not read from here",
-        ),
+        (&["migrations/1_a/migration.sql"], "migrations/1_a/migration.sql is not read from here"),
         (&["R__a.sql"], "the folder has no versioned migration"),
-        (
-            &["01_a.sql", "1_b.sql"],
-            "1_b.sql: it has the same version as 01_a.sql",
-        ),
-        (
-            &["V1.0__a.sql", "V1__b.sql"],
-            "V1__b.sql: it has the same version as V1.0__a.sql",
-        ),
+        (&["01_a.sql", "1_b.sql"], "1_b.sql: it has the same version as 01_a.sql"),
+        (&["V1.0__a.sql", "V1__b.sql"], "V1__b.sql: it has the same version as V1.0__a.sql"),
         (&["1_a.sql", "extra.sql"], "extra.sql: the name does not fit"),
         (&["a.sql", "b.sql"], "a.sql: the name does not fit"),
-        (
-            &["V1__a.sql", "V2_b.sql"],
-            "V2_b.sql: the name does not fit the flyway layout",
-        ),
-        (
-            &["1_a/migration.sql", "extra.sql"],
-            "extra.sql: the name does not fit the prisma layout",
-        ),
-        (
-            &["1_a/migration.sql", "2_b/migrate.sql"],
-            "2_b/migrate.sql: its folder has no migration.sql",
-        ),
-        (
-            &["1_a.up.sql", "2_b.down.sql"],
-            "2_b.down.sql: this down script has no up script",
-        ),
-        (
-            &["V1__a.sql", "U2__b.sql"],
-            "U2__b.sql: this down script has no up script",
-        ),
-        (
-            &["V1__a.sql", "java/V2__Fill.java"],
-            "java/V2__Fill.java: this migration is a program",
-        ),
-        (
-            &["1_a.sql", "2_fill.go"],
-            "2_fill.go: this migration is a program",
-        ),
+        (&["V1__a.sql", "V2_b.sql"], "V2_b.sql: the name does not fit the flyway layout"),
+        (&["1_a/migration.sql", "extra.sql"], "extra.sql: the name does not fit the prisma layout"),
+        (&["1_a/migration.sql", "2_b/migrate.sql"], "2_b/migrate.sql: its folder has no migration.sql"),
+        (&["1_a.up.sql", "2_b.down.sql"], "2_b.down.sql: this down script has no up script"),
+        (&["V1__a.sql", "U2__b.sql"], "U2__b.sql: this down script has no up script"),
+        (&["V1__a.sql", "java/V2__Fill.java"], "java/V2__Fill.java: this migration is a program"),
+        (&["1_a.sql", "2_fill.go"], "2_fill.go: this migration is a program"),
         (
             &["V1__a.sql", "createSchema__a.sql"],
             "createSchema__a.sql: Reeve does not run this Flyway callback",
@@ -187,22 +120,10 @@ fn unclear_folders_are_refused_by_file_name() {
     ] {
         assert_refused(read(&with_sql(paths)), expected);
     }
-    assert_refused(
-        read(&[("schema.sql", "")]),
-        "schema.sql: the dump has no statements",
-    );
-    let mysql = [
-        ("1_a/migration.sql", SQL),
-        ("migration_lock.toml", "# a\nprovider = \"mysql\""),
-    ];
-    assert_refused(
-        read(&mysql),
-        "migration_lock.toml:2: these migrations were made for mysql",
-    );
-    assert_refused(
-        read(&[("clinic.dump", "PGDMP")]),
-        "clinic.dump: this is a pg_dump archive",
-    );
+    assert_refused(read(&[("schema.sql", "")]), "schema.sql: the dump has no statements");
+    let mysql = [("1_a/migration.sql", SQL), ("migration_lock.toml", "# a\nprovider = \"mysql\"")];
+    assert_refused(read(&mysql), "migration_lock.toml:2: these migrations were made for mysql");
+    assert_refused(read(&[("clinic.dump", "PGDMP")]), "clinic.dump: this is a pg_dump archive");
 }
 
 #[test]
@@ -214,10 +135,7 @@ fn scripts_that_the_tool_would_not_run_are_named_in_a_warning() {
         ["schema.sql", "migrations/1.sql"],
     ] {
         let warnings = read(&with_sql(&paths)).unwrap().warnings;
-        assert!(
-            warnings[0].starts_with(&format!("{} is ignored", paths[1])),
-            "{warnings:?}"
-        );
+        assert!(warnings[0].starts_with(&format!("{} is ignored", paths[1])), "{warnings:?}");
     }
     let cut = read(&[("a.sql", "--\n-- PostgreSQL database dump\n--\nSELECT 1;")]).unwrap();
     assert!(cut.warnings[0].contains("check that the file is complete"));
@@ -232,16 +150,10 @@ fn flyway_repeatables_are_ordered_by_description() {
 #[test]
 fn flyway_settings_still_apply_when_the_stored_file_is_parsed_again() {
     let conf = "# a\nexecuteInTransaction=false\r\nplaceholderReplacement = false";
-    let read = read(&[("V1__a.sql", "SELECT '${a}'"), ("V1__a.sql.conf", conf)])
-        .unwrap()
-        .versions
-        .remove(0);
+    let read = read(&[("V1__a.sql", "SELECT '${a}'"), ("V1__a.sql.conf", conf)]).unwrap().versions.remove(0);
     let again = Migration::parse(Layout::Flyway, Kind::Version, read.name, read.file, None).unwrap();
     assert_eq!(again.up, read.up);
-    assert_eq!(
-        (again.up.statements[0].sql.as_str(), again.up.in_transaction),
-        ("SELECT '${a}'", false)
-    );
+    assert_eq!((again.up.statements[0].sql.as_str(), again.up.in_transaction), ("SELECT '${a}'", false));
 }
 
 #[test]
@@ -257,23 +169,14 @@ fn a_dump_is_read_from_its_own_path() {
 fn links_are_followed_once() {
     // The way Kubernetes mounts a ConfigMap.
     let root = folder_with(&with_sql(&["..2024/V1__a.sql", "..2024/sub/V2__b.sql"]));
-    for (target, link) in [
-        ("..2024", "..data"),
-        ("..data/V1__a.sql", "V1__a.sql"),
-        ("..data/sub", "sub"),
-        (".", "loop"),
-    ] {
+    for (target, link) in
+        [("..2024", "..data"), ("..data/V1__a.sql", "V1__a.sql"), ("..data/sub", "sub"), (".", "loop")]
+    {
         symlink(target, root.path().join(link)).unwrap();
     }
-    assert_eq!(
-        versions(&Folder::read(root.path(), &Options::default()).unwrap()),
-        "V1__a V2__b"
-    );
+    assert_eq!(versions(&Folder::read(root.path(), &Options::default()).unwrap()), "V1__a V2__b");
     symlink("missing", root.path().join("V3__c.sql")).unwrap();
-    assert_refused(
-        Folder::read(root.path(), &Options::default()),
-        "V3__c.sql: cannot be read",
-    );
+    assert_refused(Folder::read(root.path(), &Options::default()), "V3__c.sql: cannot be read");
 }
 
 #[test]
@@ -282,32 +185,17 @@ fn seeds_are_in_natural_order_and_are_not_migrations() {
     files.push(("data/a.sql", "SELECT '${not_flyway}'"));
     let root = folder_with(&files);
     let read = |seed| {
-        Folder::read(
-            root.path(),
-            &Options {
-                seed: Some(root.path().join(seed)),
-                ..Options::default()
-            },
-        )
+        Folder::read(root.path(), &Options { seed: Some(root.path().join(seed)), ..Options::default() })
     };
     let folder = read("data").unwrap();
-    assert_eq!(
-        (versions(&folder).as_str(), names(&folder.seeds)),
-        ("V1__a", vec!["a", "s9", "s10"])
-    );
+    assert_eq!((versions(&folder).as_str(), names(&folder.seeds)), ("V1__a", vec!["a", "s9", "s10"]));
     assert_eq!(folder.seeds[0].file.path, "_seed/a.sql");
     assert!(folder.warnings[0].starts_with("rows.csv is ignored"));
     assert_refused(read("."), "would run twice");
 
     let root = folder_with(&with_sql(&["1.sql", "rows.sql", "rows.csv"]));
     let read = |seed| {
-        Folder::read(
-            root.path(),
-            &Options {
-                seed: Some(root.path().join(seed)),
-                ..Options::default()
-            },
-        )
+        Folder::read(root.path(), &Options { seed: Some(root.path().join(seed)), ..Options::default() })
     };
     assert_eq!(read("rows.sql").unwrap().seeds[0].file.path, "seed/rows.sql");
     fs::remove_file(root.path().join("rows.sql")).unwrap();
@@ -320,10 +208,7 @@ fn limits_are_checked_before_files_are_read() {
     let refused = |sizes: &[u64], expected| {
         let root = folder_with(&[]);
         for (size, number) in sizes.iter().zip(1..) {
-            fs::File::create(root.path().join(format!("V{number}__a.sql")))
-                .unwrap()
-                .set_len(*size)
-                .unwrap();
+            fs::File::create(root.path().join(format!("V{number}__a.sql"))).unwrap().set_len(*size).unwrap();
         }
         assert_refused(Folder::read(root.path(), &Options::default()), expected);
     };
@@ -338,33 +223,20 @@ fn listed(kind: &str, number: u32, path: &str) -> String {
 }
 
 fn manifest() -> String {
-    let lists = [
-        listed("version", 1, "b.sql"),
-        listed("version", 2, "sub/a.sql"),
-        listed("seed", 1, "s.sql"),
-    ];
+    let lists =
+        [listed("version", 1, "b.sql"), listed("version", 2, "sub/a.sql"), listed("seed", 1, "s.sql")];
     format!("channel = \"ehr\"\n{}", lists.concat())
 }
 
-const LISTED_FILES: Files<'_> = &[
-    ("b.sql", SQL),
-    ("sub/a.sql", "\u{feff}SELECT 1;\r\n"),
-    ("s.sql", SQL),
-];
+const LISTED_FILES: Files<'_> = &[("b.sql", SQL), ("sub/a.sql", "\u{feff}SELECT 1;\r\n"), ("s.sql", SQL)];
 
 #[test]
 fn versions_toml_gives_the_order_and_ignores_line_endings() {
     let root = folder_with(LISTED_FILES);
     write(&root.path().join("versions.toml"), &manifest());
     let folder = Folder::read(root.path(), &Options::default()).unwrap();
-    assert_eq!(
-        (folder.layout, folder.manifest_channel.as_deref()),
-        (Layout::Manifest, Some("ehr"))
-    );
-    assert_eq!(
-        (versions(&folder).as_str(), names(&folder.seeds)),
-        ("n n_2", vec!["n"])
-    );
+    assert_eq!((folder.layout, folder.manifest_channel.as_deref()), (Layout::Manifest, Some("ehr")));
+    assert_eq!((versions(&folder).as_str(), names(&folder.seeds)), ("n n_2", vec!["n"]));
     assert_eq!(folder.versions[1].file.path, "sub/a.sql");
 }
 
@@ -386,52 +258,24 @@ fn versions_toml_accepts_upper_case_checksums() {
 fn versions_toml_must_agree_with_the_folder() {
     let good = manifest();
     for (path, text, expected) in [
-        (
-            "versions.toml",
-            good.replace("number = 2", "number = 3"),
-            "version 2 is missing; number them",
-        ),
-        (
-            "versions.toml",
-            good.replace("number = 2", "number = 1"),
-            "version 1 is listed twice",
-        ),
+        ("versions.toml", good.replace("number = 2", "number = 3"), "version 2 is missing; number them"),
+        ("versions.toml", good.replace("number = 2", "number = 1"), "version 1 is listed twice"),
         (
             "versions.toml",
             good.replacen("number = 1", "number = 2", 1)
                 .replace("2\nname = \"n\"\nfile = \"sub", "1\nname = \"n\"\nfile = \"sub"),
             "version 2 is listed before 1",
         ),
-        (
-            "versions.toml",
-            good.replace("sub/a", "../a"),
-            "is outside the folder; put it inside",
-        ),
-        (
-            "versions.toml",
-            good.replace("sub/a", "sub/c"),
-            "sub/c.sql: cannot be read",
-        ),
-        (
-            "versions.toml",
-            good.replacen("sha256", "#", 1),
-            "versions.toml:2: missing field `sha256`",
-        ),
-        (
-            "versions.toml",
-            "channel = \"ehr\"".to_owned(),
-            "lists no version",
-        ),
+        ("versions.toml", good.replace("sub/a", "../a"), "is outside the folder; put it inside"),
+        ("versions.toml", good.replace("sub/a", "sub/c"), "sub/c.sql: cannot be read"),
+        ("versions.toml", good.replacen("sha256", "#", 1), "versions.toml:2: missing field `sha256`"),
+        ("versions.toml", "channel = \"ehr\"".to_owned(), "lists no version"),
         (
             "b.sql",
             "SELECT 2;".to_owned(),
             "versions.toml: b.sql was changed after it was listed; put it back",
         ),
-        (
-            "sub/new.sql",
-            String::new(),
-            "sub/new.sql: versions.toml does not list this file",
-        ),
+        ("sub/new.sql", String::new(), "sub/new.sql: versions.toml does not list this file"),
     ] {
         let root = folder_with(LISTED_FILES);
         write(&root.path().join("versions.toml"), &good);
@@ -445,9 +289,6 @@ fn a_prisma_folder_with_versions_toml_keeps_its_history_table() {
     let manifest = format!("channel = \"ehr\"\n{}", listed("version", 1, "1_a/migration.sql"));
     let lock = ("migration_lock.toml", "provider = \"postgresql\"");
     let folder = read(&[("versions.toml", &manifest), ("1_a/migration.sql", SQL), lock]).unwrap();
-    assert_eq!(
-        (folder.layout, versions(&folder).as_str()),
-        (Layout::Prisma, "1_a")
-    );
+    assert_eq!((folder.layout, versions(&folder).as_str()), (Layout::Prisma, "1_a"));
     assert_eq!(folder.manifest_channel.as_deref(), Some("ehr"));
 }

@@ -33,41 +33,11 @@ fn each_tool_gets_its_own_values_and_checksum() {
             "\u{feff}123\r\n456\n789\r",
             "'01.2', 'a b', 'SQL', 'sub/it''s.sql', -873187034,",
         ),
-        (
-            Layout::Flyway,
-            Kind::Repeatable,
-            "R__a",
-            "",
-            "NULL, 'a', 'SQL', 'sub/it''s.sql', 0,",
-        ),
-        (
-            Layout::Flyway,
-            Kind::Version,
-            "B3__a",
-            "",
-            "'3', 'a', 'SQL_BASELINE'",
-        ),
-        (
-            Layout::GolangMigrate,
-            Kind::Version,
-            "000007_a",
-            "",
-            "SELECT 7, false WHERE NOT EXISTS",
-        ),
-        (
-            Layout::Dbmate,
-            Kind::Version,
-            "007_a",
-            "-- migrate:up",
-            "VALUES ('007')",
-        ),
-        (
-            Layout::Goose,
-            Kind::Version,
-            "007_a",
-            "-- +goose Up",
-            "VALUES (7, true)",
-        ),
+        (Layout::Flyway, Kind::Repeatable, "R__a", "", "NULL, 'a', 'SQL', 'sub/it''s.sql', 0,"),
+        (Layout::Flyway, Kind::Version, "B3__a", "", "'3', 'a', 'SQL_BASELINE'"),
+        (Layout::GolangMigrate, Kind::Version, "000007_a", "", "SELECT 7, false WHERE NOT EXISTS"),
+        (Layout::Dbmate, Kind::Version, "007_a", "-- migrate:up", "VALUES ('007')"),
+        (Layout::Goose, Kind::Version, "007_a", "-- +goose Up", "VALUES (7, true)"),
     ] {
         let migration =
             Migration::parse(layout, kind, name.to_owned(), file("sub/it's.sql", text), None).unwrap();
@@ -92,15 +62,10 @@ fn only_a_rollback_of_its_version_lowers_the_row_of_golang_migrate() {
 
 #[test]
 fn flyway_settings_do_not_change_its_checksum() {
-    let folder = read(&[
-        ("V1__a.sql", "123456789"),
-        ("V1__a.sql.conf", "executeInTransaction=false"),
-    ])
-    .unwrap();
+    let folder =
+        read(&[("V1__a.sql", "123456789"), ("V1__a.sql.conf", "executeInTransaction=false")]).unwrap();
     assert!(
-        history::record(&Layout::Flyway.into(), &folder.versions[0], TOOK)
-            .unwrap()
-            .contains("-873187034")
+        history::record(&Layout::Flyway.into(), &folder.versions[0], TOOK).unwrap().contains("-873187034")
     );
 }
 

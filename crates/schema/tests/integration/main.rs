@@ -22,10 +22,7 @@ use tempfile::TempDir;
 type Files<'a> = &'a [(&'a str, &'a str)];
 
 fn file(path: &str, bytes: impl AsRef<[u8]>) -> File {
-    File {
-        path: path.to_owned(),
-        bytes: bytes.as_ref().to_vec(),
-    }
+    File { path: path.to_owned(), bytes: bytes.as_ref().to_vec() }
 }
 
 fn parse(layout: Layout, bytes: impl AsRef<[u8]>) -> Result<Migration, Error> {
@@ -53,10 +50,7 @@ fn read(files: Files<'_>) -> Result<Folder, Error> {
 }
 
 fn names(migrations: &[Migration]) -> Vec<&str> {
-    migrations
-        .iter()
-        .map(|migration| migration.name.as_str())
-        .collect()
+    migrations.iter().map(|migration| migration.name.as_str()).collect()
 }
 
 #[track_caller]
@@ -65,12 +59,6 @@ fn assert_refused<T>(result: Result<T, Error>, expected: &str) {
         panic!("accepted, but expected: {expected}");
     };
     let message = error.to_string();
-    assert!(
-        message.contains(expected),
-        "expected: {expected}\n     got: {message}"
-    );
-    assert!(
-        message.contains("; ") && !message.contains('\n') && message.chars().count() < 280,
-        "{message}"
-    );
+    assert!(message.contains(expected), "expected: {expected}\n     got: {message}");
+    assert!(message.contains("; ") && !message.contains('\n') && message.chars().count() < 280, "{message}");
 }

@@ -12,11 +12,7 @@ fn config() -> Config {
     let default = Config::default();
     let is_chosen = std::env::var_os("PROPTEST_RNG_SEED").is_some();
     Config {
-        rng_seed: if is_chosen {
-            default.rng_seed
-        } else {
-            RngSeed::Fixed(1)
-        },
+        rng_seed: if is_chosen { default.rng_seed } else { RngSeed::Fixed(1) },
         failure_persistence: None,
         ..default
     }

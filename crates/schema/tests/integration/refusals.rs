@@ -25,103 +25,37 @@ fn what_cannot_run_is_refused_with_its_line() {
         ("COPY t FROM '/data.csv'", "COPY FROM A FILE OR PROGRAM"),
         ("COPY t FROM PROGRAM 'true'", "COPY FROM A FILE OR PROGRAM"),
         ("COPY (SELECT a FROM t) TO stdout", "COPY TO"),
-        (
-            "BEGIN; SELECT 1;",
-            "the transaction that begins here is never ended",
-        ),
-        (
-            "BEGIN; VACUUM; COMMIT;",
-            "this statement cannot run inside the transaction",
-        ),
-        (
-            "PREPARE TRANSACTION 'a'",
-            "\"PREPARE TRANSACTION 'a'\" uses two-phase commit",
-        ),
-        (
-            "ALTER TABLE public.rename OWNER TO Clinic",
-            "OWNER TO names the role clinic",
-        ),
-        (
-            "ALTER FUNCTION f(a int) OWNER TO \"current_user\"",
-            "OWNER TO names the role current_user",
-        ),
-        (
-            "CREATE SCHEMA s AUTHORIZATION clinic",
-            "AUTHORIZATION names the role clinic",
-        ),
+        ("BEGIN; SELECT 1;", "the transaction that begins here is never ended"),
+        ("BEGIN; VACUUM; COMMIT;", "this statement cannot run inside the transaction"),
+        ("PREPARE TRANSACTION 'a'", "\"PREPARE TRANSACTION 'a'\" uses two-phase commit"),
+        ("ALTER TABLE public.rename OWNER TO Clinic", "OWNER TO names the role clinic"),
+        ("ALTER FUNCTION f(a int) OWNER TO \"current_user\"", "OWNER TO names the role current_user"),
+        ("CREATE SCHEMA s AUTHORIZATION clinic", "AUTHORIZATION names the role clinic"),
         ("SET LOCAL ROLE clinic", "SET ROLE names the role clinic"),
-        (
-            "SET SESSION AUTHORIZATION 'clinic'",
-            "SET SESSION AUTHORIZATION names the role clinic",
-        ),
-        (
-            "GRANT SELECT ON t TO PUBLIC, GROUP clinic",
-            "GRANT names the role clinic",
-        ),
-        (
-            "REVOKE ALL ON t FROM clinic CASCADE",
-            "REVOKE names the role clinic",
-        ),
-        (
-            "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO clinic",
-            "GRANT names the role clinic",
-        ),
+        ("SET SESSION AUTHORIZATION 'clinic'", "SET SESSION AUTHORIZATION names the role clinic"),
+        ("GRANT SELECT ON t TO PUBLIC, GROUP clinic", "GRANT names the role clinic"),
+        ("REVOKE ALL ON t FROM clinic CASCADE", "REVOKE names the role clinic"),
+        ("ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO clinic", "GRANT names the role clinic"),
         (
             "ALTER DEFAULT PRIVILEGES FOR USER a GRANT ALL ON TABLES TO PUBLIC",
             "ALTER DEFAULT PRIVILEGES FOR ROLE names the role a",
         ),
-        (
-            "CREATE POLICY p ON t FOR SELECT TO clinic USING (true)",
-            "the policy names the role clinic",
-        ),
-        (
-            "GRANT ALL ON SCHEMA public\n  TO PUBLIC",
-            "\"GRANT ALL ON SCHEMA public TO PUBLIC\"",
-        ),
-        (
-            "grant usage, create on schema a, b to public",
-            "\"grant usage, create",
-        ),
-        (
-            "ALTER DEFAULT PRIVILEGES GRANT CREATE ON SCHEMAS TO PUBLIC",
-            "\"ALTER DEFAULT",
-        ),
-        (
-            "GRANT pg_monitor TO CURRENT_USER",
-            "\"GRANT pg_monitor TO CURRENT_USER\" changes the members",
-        ),
+        ("CREATE POLICY p ON t FOR SELECT TO clinic USING (true)", "the policy names the role clinic"),
+        ("GRANT ALL ON SCHEMA public\n  TO PUBLIC", "\"GRANT ALL ON SCHEMA public TO PUBLIC\""),
+        ("grant usage, create on schema a, b to public", "\"grant usage, create"),
+        ("ALTER DEFAULT PRIVILEGES GRANT CREATE ON SCHEMAS TO PUBLIC", "\"ALTER DEFAULT"),
+        ("GRANT pg_monitor TO CURRENT_USER", "\"GRANT pg_monitor TO CURRENT_USER\" changes the members"),
         ("create user a password 'secret'", "CREATE USER cannot run"),
         ("DROP ROLE IF EXISTS a", "DROP ROLE cannot run"),
-        (
-            "ALTER DATABASE a SET timezone = 'UTC'",
-            "ALTER DATABASE cannot run",
-        ),
-        (
-            "CREATE TABLESPACE a LOCATION '/a'",
-            "CREATE TABLESPACE cannot run",
-        ),
+        ("ALTER DATABASE a SET timezone = 'UTC'", "ALTER DATABASE cannot run"),
+        ("CREATE TABLESPACE a LOCATION '/a'", "CREATE TABLESPACE cannot run"),
         ("ALTER SYSTEM RESET ALL", "ALTER SYSTEM cannot run"),
-        (
-            "CREATE EVENT TRIGGER a ON sql_drop EXECUTE FUNCTION f()",
-            "CREATE EVENT TRIGGER cannot run",
-        ),
-        (
-            "CREATE SCHEMA _reeve",
-            "\"CREATE SCHEMA _reeve\" names the schema",
-        ),
+        ("CREATE EVENT TRIGGER a ON sql_drop EXECUTE FUNCTION f()", "CREATE EVENT TRIGGER cannot run"),
+        ("CREATE SCHEMA _reeve", "\"CREATE SCHEMA _reeve\" names the schema"),
         ("CREATE PUBLICATION a", "CREATE PUBLICATION cannot run"),
-        (
-            "CREATE SUBSCRIPTION a CONNECTION '' PUBLICATION a",
-            "CREATE SUBSCRIPTION cannot run",
-        ),
-        (
-            "CREATE SERVER a FOREIGN DATA WRAPPER b",
-            "CREATE SERVER cannot run",
-        ),
-        (
-            "CREATE USER MAPPING FOR a SERVER b",
-            "CREATE USER MAPPING cannot run",
-        ),
+        ("CREATE SUBSCRIPTION a CONNECTION '' PUBLICATION a", "CREATE SUBSCRIPTION cannot run"),
+        ("CREATE SERVER a FOREIGN DATA WRAPPER b", "CREATE SERVER cannot run"),
+        ("CREATE USER MAPPING FOR a SERVER b", "CREATE USER MAPPING cannot run"),
     ] {
         assert_refused(
             parse(Layout::Numbered, format!("SELECT 1;\n{text}")),
@@ -166,10 +100,7 @@ fn files_that_are_not_text_are_refused_with_a_way_to_convert_them() {
     for (bytes, expected) in [
         (&b"\xFF\xFES\0E\0"[..], "a.sql:1: the file is UTF-16"),
         (b"SELECT 1;\n-- caf\xE9", "a.sql:2: the file is not UTF-8"),
-        (
-            b"-- migrate:up\rSELECT 1;\r",
-            "a.sql:1: the lines end in CR alone",
-        ),
+        (b"-- migrate:up\rSELECT 1;\r", "a.sql:1: the lines end in CR alone"),
         (b"PGDMP\x01\x0E\0", "pg_restore"),
         (b"\x1F\x8B\x08\0", "gunzip"),
     ] {
@@ -180,56 +111,21 @@ fn files_that_are_not_text_are_refused_with_a_way_to_convert_them() {
 #[test]
 fn the_rules_of_each_tool_are_kept() {
     for (layout, text, expected) in [
-        (
-            Layout::Flyway,
-            "SELECT 1;\nSELECT '${app.name}'",
-            ":2: the Flyway placeholder ${app.name}",
-        ),
-        (
-            Layout::Dbmate,
-            "-- a\nSELECT 1;\n-- migrate:up\n",
-            ":2: this SQL is outside",
-        ),
+        (Layout::Flyway, "SELECT 1;\nSELECT '${app.name}'", ":2: the Flyway placeholder ${app.name}"),
+        (Layout::Dbmate, "-- a\nSELECT 1;\n-- migrate:up\n", ":2: this SQL is outside"),
         (Layout::Dbmate, "-- a", ":1: the file has no up section"),
-        (
-            Layout::Dbmate,
-            "-- migrate:down\n-- migrate:up\n",
-            ":1: this down marker follows no up",
-        ),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose Up\n",
-            ":2: this is a second up marker",
-        ),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose Dwon\n",
-            ":2: goose has no such annotation",
-        ),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose StatementBegin\n",
-            ":2: StatementBegin is never ended",
-        ),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose StatementEnd\n",
-            ":2: StatementEnd follows no",
-        ),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose ENVSUB ON\nSELECT '$A';",
-            ":3: goose's ENVSUB",
-        ),
+        (Layout::Dbmate, "-- migrate:down\n-- migrate:up\n", ":1: this down marker follows no up"),
+        (Layout::Goose, "-- +goose Up\n-- +goose Up\n", ":2: this is a second up marker"),
+        (Layout::Goose, "-- +goose Up\n-- +goose Dwon\n", ":2: goose has no such annotation"),
+        (Layout::Goose, "-- +goose Up\n-- +goose StatementBegin\n", ":2: StatementBegin is never ended"),
+        (Layout::Goose, "-- +goose Up\n-- +goose StatementEnd\n", ":2: StatementEnd follows no"),
+        (Layout::Goose, "-- +goose Up\n-- +goose ENVSUB ON\nSELECT '$A';", ":3: goose's ENVSUB"),
     ] {
         assert_refused(parse(layout, text), expected);
     }
     for (layout, text) in [
         (Layout::Flyway, "-- ${flyway:timestamp}\nSELECT $${\"a\":1}$$"),
-        (
-            Layout::Goose,
-            "-- +goose Up\n-- +goose ENVSUB ON\nSELECT 1;\n-- +goose ENVSUB OFF\nSELECT $$a$$;",
-        ),
+        (Layout::Goose, "-- +goose Up\n-- +goose ENVSUB ON\nSELECT 1;\n-- +goose ENVSUB OFF\nSELECT $$a$$;"),
     ] {
         assert_eq!(parse(layout, text).err(), None, "{text}");
     }
@@ -244,10 +140,8 @@ fn further_problems_are_listed_up_to_a_bound() {
 
 #[test]
 fn long_names_leave_room_for_the_advice() {
-    let long = file(
-        &format!("{}\n.sql", "é".repeat(300)),
-        format!("ALTER TABLE t OWNER TO {}", "ü".repeat(300)),
-    );
+    let long =
+        file(&format!("{}\n.sql", "é".repeat(300)), format!("ALTER TABLE t OWNER TO {}", "ü".repeat(300)));
     assert_refused(
         Migration::parse(Layout::Dump, Kind::Version, "a".into(), long, None),
         "--no-owner --no-privileges",

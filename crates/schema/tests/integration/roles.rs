@@ -5,12 +5,9 @@ use reeve_schema::{RoleNote, map_roles};
 
 fn roles() -> RoleMap {
     let mut roles = RoleMap::default();
-    for (name, role) in [
-        ("app", Role::Application),
-        ("Ro", Role::Reader),
-        ("boss", Role::Owner),
-        ("anon", Role::None),
-    ] {
+    for (name, role) in
+        [("app", Role::Application), ("Ro", Role::Reader), ("boss", Role::Owner), ("anon", Role::None)]
+    {
         roles.add(name, role);
     }
     roles
@@ -23,23 +20,14 @@ fn only_the_names_of_roles_are_replaced() {
             "GRANT SELECT (app) ON app.app TO APP, \"Ro\", anon",
             "GRANT SELECT (app) ON app.app TO T, T_read, T_mig",
         ),
-        (
-            "REVOKE ALL ON app FROM PUBLIC, app CASCADE",
-            "REVOKE ALL ON app FROM PUBLIC, T CASCADE",
-        ),
+        ("REVOKE ALL ON app FROM PUBLIC, app CASCADE", "REVOKE ALL ON app FROM PUBLIC, T CASCADE"),
         (
             "CREATE POLICY app ON t TO app USING (kind = 'app')",
             "CREATE POLICY app ON t TO T USING (kind = 'app')",
         ),
-        (
-            "ALTER POLICY p ON t RENAME TO app",
-            "ALTER POLICY p ON t RENAME TO app",
-        ),
+        ("ALTER POLICY p ON t RENAME TO app", "ALTER POLICY p ON t RENAME TO app"),
         ("ALTER TYPE app OWNER TO app", "ALTER TYPE app OWNER TO T_ddl"),
-        (
-            "CREATE SCHEMA AUTHORIZATION app",
-            "CREATE SCHEMA app AUTHORIZATION T_ddl",
-        ),
+        ("CREATE SCHEMA AUTHORIZATION app", "CREATE SCHEMA app AUTHORIZATION T_ddl"),
         ("UPDATE t SET role = 'app'", "UPDATE t SET role = 'app'"),
         ("CREATE ROLE app LOGIN", ""),
         ("GRANT CONNECT ON DATABASE ehr TO app", ""),
@@ -64,10 +52,7 @@ fn only_the_names_of_roles_are_replaced() {
 fn a_statement_that_does_less_than_it_says_is_noted() {
     for (sql, note) in [
         ("REVOKE SELECT (ssn) ON patient FROM app", RoleNote::RevokesColumn),
-        (
-            "CREATE POLICY p ON t USING (current_user <> 'app')",
-            RoleNote::NameInText("app".into()),
-        ),
+        ("CREATE POLICY p ON t USING (current_user <> 'app')", RoleNote::NameInText("app".into())),
         ("ALTER ROLE app BYPASSRLS", RoleNote::Skipped),
         ("GRANT ALL ON SCHEMA public TO app", RoleNote::GrantsCreate),
         ("GRANT SELECT, INSERT ON log TO app", RoleNote::PartialGrant),

@@ -5,17 +5,11 @@ use reeve_schema::{Action, Extension, Layout, Script};
 use crate::parse;
 
 fn script(text: &str) -> Script {
-    parse(Layout::Numbered, text)
-        .unwrap_or_else(|error| panic!("{text}: {error}"))
-        .up
+    parse(Layout::Numbered, text).unwrap_or_else(|error| panic!("{text}: {error}")).up
 }
 
 fn sql(script: &Script) -> Vec<&str> {
-    script
-        .statements
-        .iter()
-        .map(|statement| statement.sql.as_str())
-        .collect()
+    script.statements.iter().map(|statement| statement.sql.as_str()).collect()
 }
 
 #[test]
@@ -47,14 +41,7 @@ fn a_statement_ends_only_at_its_own_semicolon() {
 
 #[test]
 fn files_without_sql_have_no_statements() {
-    for text in [
-        "",
-        "\u{feff}",
-        " \r\n",
-        "-- a;",
-        "/* a */;;\n",
-        "\\restrict k\r\n\\unrestrict k",
-    ] {
+    for text in ["", "\u{feff}", " \r\n", "-- a;", "/* a */;;\n", "\\restrict k\r\n\\unrestrict k"] {
         assert_eq!(script(text).statements, [], "{text:?}");
     }
 }
@@ -63,21 +50,14 @@ fn files_without_sql_have_no_statements() {
 fn lines_are_those_of_the_file() {
     let script =
         script("\u{feff}-- a\r\nSELECT\r\n'\r\n'; SELECT 2;\r\n\\restrict k\r\n/*\r\n*/ SELECT 3 -- b");
-    let found: Vec<_> = script
-        .statements
-        .iter()
-        .map(|s| (s.line, s.sql.as_str()))
-        .collect();
+    let found: Vec<_> = script.statements.iter().map(|s| (s.line, s.sql.as_str())).collect();
     assert_eq!(found, [(2, "SELECT\r\n'\r\n'"), (4, "SELECT 2"), (7, "SELECT 3")]);
 }
 
 #[test]
 fn backslashes_follow_standard_conforming_strings() {
     let text = r"SET standard_conforming_strings = off; SELECT 'a\';'; RESET ALL; SELECT 'a\'; SELECT 1";
-    assert_eq!(
-        sql(&script(text))[1..],
-        [r"SELECT 'a\';'", "RESET ALL", r"SELECT 'a\'", "SELECT 1"]
-    );
+    assert_eq!(sql(&script(text))[1..], [r"SELECT 'a\';'", "RESET ALL", r"SELECT 'a\'", "SELECT 1"]);
 }
 
 #[test]
@@ -87,15 +67,8 @@ fn copy_takes_the_rows_up_to_the_end_marker() {
         let text = format!(
             "COPY t (a, b) FROM stdin; -- rows{newline}{rows}\\. {newline}copy u from STDIN csv;{newline}\\."
         );
-        let found: Vec<_> = script(&text)
-            .statements
-            .into_iter()
-            .map(|s| (s.line, s.action))
-            .collect();
-        let copy = |rows: &str, first_line| Action::CopyIn {
-            data: rows.into(),
-            first_line,
-        };
+        let found: Vec<_> = script(&text).statements.into_iter().map(|s| (s.line, s.action)).collect();
+        let copy = |rows: &str, first_line| Action::CopyIn { data: rows.into(), first_line };
         assert_eq!(found, [(1, copy(&rows, 2)), (5, copy("", 6))]);
     }
 }
@@ -131,23 +104,11 @@ fn extensions_and_optional_statements_are_recognised() {
 fn a_script_runs_in_a_transaction_unless_it_cannot() {
     for (text, expected) in [
         ("CREATE INDEX \"concurrently\" ON t (a)", true),
-        (
-            "REFRESH MATERIALIZED VIEW CONCURRENTLY v; REINDEX TABLE t; CLUSTER t; ANALYZE",
-            true,
-        ),
-        (
-            "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; SAVEPOINT a; ROLLBACK TO a",
-            true,
-        ),
+        ("REFRESH MATERIALIZED VIEW CONCURRENTLY v; REINDEX TABLE t; CLUSTER t; ANALYZE", true),
+        ("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; SAVEPOINT a; ROLLBACK TO a", true),
         ("DO $$ BEGIN CREATE TEMP TABLE t () ON COMMIT DROP; END $$", true),
-        (
-            "ALTER TYPE e ADD VALUE 'a'; ALTER TYPE e ADD VALUE 'b' AFTER 'a'",
-            true,
-        ),
-        (
-            "LOCK t; ALTER TYPE e ADD VALUE 'a'; UPDATE t SET note = 'a'",
-            true,
-        ),
+        ("ALTER TYPE e ADD VALUE 'a'; ALTER TYPE e ADD VALUE 'b' AFTER 'a'", true),
+        ("LOCK t; ALTER TYPE e ADD VALUE 'a'; UPDATE t SET note = 'a'", true),
         ("ALTER TYPE e ADD VALUE 'a'; UPDATE t SET e = 'a'", false),
         ("create unique index concurrently i on t (a)", false),
         ("DROP INDEX CONCURRENTLY i", false),
@@ -157,10 +118,7 @@ fn a_script_runs_in_a_transaction_unless_it_cannot() {
         ("VACUUM t", false),
         ("CLUSTER", false),
         ("DO $$ BEGIN LOOP COMMIT; END LOOP; END $$", false),
-        (
-            "CREATE PROCEDURE p() LANGUAGE plpgsql AS $$ BEGIN COMMIT; END $$; CALL p()",
-            false,
-        ),
+        ("CREATE PROCEDURE p() LANGUAGE plpgsql AS $$ BEGIN COMMIT; END $$; CALL p()", false),
         ("SELECT 1; BEGIN; SELECT 2; COMMIT", false),
         ("BEGIN; SELECT 1; COMMIT; SELECT 2", false),
         ("BEGIN; SELECT 1; COMMIT AND CHAIN; SELECT 2; COMMIT", false),
@@ -196,18 +154,8 @@ fn a_script_that_steps_out_of_its_tools_transaction_is_committed() {
 fn markers_divide_a_file_into_up_and_down() {
     // Each half is its statements, and whether it runs in a transaction.
     for (layout, text, up, down) in [
-        (
-            Layout::Dbmate,
-            "-- c\n--migrate:up\nA;\n-- migrate:down\nB;",
-            ("A", true),
-            ("B", true),
-        ),
-        (
-            Layout::Dbmate,
-            "-- migrate:up transaction:false\nA\n-- migrate:down\n",
-            ("A", false),
-            ("", true),
-        ),
+        (Layout::Dbmate, "-- c\n--migrate:up\nA;\n-- migrate:down\nB;", ("A", true), ("B", true)),
+        (Layout::Dbmate, "-- migrate:up transaction:false\nA\n-- migrate:down\n", ("A", false), ("", true)),
         (
             Layout::Dbmate,
             "-- migrate:up\nA;\n-- migrate:down\nB;\n-- migrate:up transaction:false\nC;\n-- migrate:down\n",
@@ -226,43 +174,22 @@ fn markers_divide_a_file_into_up_and_down() {
             ("A", false),
             ("B", false),
         ),
-        (
-            Layout::Manifest,
-            "-- migrate:up\nA;\n-- migrate:down\nB;",
-            ("A", true),
-            ("B", true),
-        ),
+        (Layout::Manifest, "-- migrate:up\nA;\n-- migrate:down\nB;", ("A", true), ("B", true)),
         (
             Layout::Numbered,
             "-- +migrate Up notransaction\nA;\n-- +migrate Down\nB;",
             ("A", false),
             ("B", true),
         ),
-        (
-            Layout::Numbered,
-            "-- Up Migration\nA;\n-- Down Migration\nB;",
-            ("A", true),
-            ("B", true),
-        ),
-        (
-            Layout::Numbered,
-            "A;\n---- create above / drop below ----\nB;",
-            ("A", true),
-            ("B", true),
-        ),
+        (Layout::Numbered, "-- Up Migration\nA;\n-- Down Migration\nB;", ("A", true), ("B", true)),
+        (Layout::Numbered, "A;\n---- create above / drop below ----\nB;", ("A", true), ("B", true)),
     ] {
         for text in [text.to_owned(), format!("\u{feff}{}", text.replace('\n', "\r\n"))] {
             let migration = parse(layout, &text).unwrap();
             assert!(migration.has_down, "{text}");
-            for (script, expected) in [
-                (&migration.up, up),
-                (&migration.down(layout).unwrap().unwrap(), down),
-            ] {
-                assert_eq!(
-                    (sql(script).join("|").as_str(), script.in_transaction),
-                    expected,
-                    "{text}"
-                );
+            for (script, expected) in [(&migration.up, up), (&migration.down(layout).unwrap().unwrap(), down)]
+            {
+                assert_eq!((sql(script).join("|").as_str(), script.in_transaction), expected, "{text}");
             }
         }
     }
@@ -277,11 +204,7 @@ fn a_dump_is_not_divided_at_a_marker_in_its_data() {
 
 #[test]
 fn a_bad_down_script_fails_only_when_it_is_asked_for() {
-    let migration = parse(
-        Layout::Dbmate,
-        "-- migrate:up\nSELECT 1;\n-- migrate:down\nDROP ROLE a;",
-    )
-    .unwrap();
+    let migration = parse(Layout::Dbmate, "-- migrate:up\nSELECT 1;\n-- migrate:down\nDROP ROLE a;").unwrap();
     crate::assert_refused(migration.down(Layout::Dbmate), "a.sql:4: DROP ROLE");
 }
 

@@ -25,18 +25,12 @@ fn chunks_unpack_to_the_file_or_not_at_all() {
         assert_eq!(chunks.len(), count);
         assert!(chunks.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
         assert_eq!(unpack(chunks.iter().map(Vec::as_slice)).unwrap(), bytes);
-        assert_refused(
-            unpack(chunks[..count - 1].iter().map(Vec::as_slice)),
-            "cannot be unpacked",
-        );
+        assert_refused(unpack(chunks[..count - 1].iter().map(Vec::as_slice)), "cannot be unpacked");
     }
 }
 
 #[test]
 fn unpacking_stops_at_the_file_limit() {
     let chunks = pack(&vec![0; FILE_BYTES_MAX as usize + 1]);
-    assert_refused(
-        unpack(chunks.iter().map(Vec::as_slice)),
-        "more than 67108864 bytes",
-    );
+    assert_refused(unpack(chunks.iter().map(Vec::as_slice)), "more than 67108864 bytes");
 }

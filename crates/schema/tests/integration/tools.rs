@@ -12,12 +12,7 @@ const SQL: &str = "SELECT 1;\n";
 const JOURNAL: &str = "meta/_journal.json";
 
 fn statements(migration: &Migration) -> Vec<&str> {
-    migration
-        .up
-        .statements
-        .iter()
-        .map(|one| one.sql.as_str())
-        .collect()
+    migration.up.statements.iter().map(|one| one.sql.as_str()).collect()
 }
 
 fn record(layout: Layout, migration: &Migration) -> String {
@@ -26,13 +21,7 @@ fn record(layout: Layout, migration: &Migration) -> String {
 
 /// As an agent does, from what the registry stores.
 fn parsed_again(layout: Layout, migration: &Migration) -> Migration {
-    let Migration {
-        kind,
-        name,
-        file,
-        down_file,
-        ..
-    } = migration.clone();
+    let Migration { kind, name, file, down_file, .. } = migration.clone();
     Migration::parse(layout, kind, name, file, down_file).unwrap()
 }
 
@@ -46,23 +35,12 @@ fn drizzle_runs_what_its_journal_lists_in_that_order() {
         r#"{"dialect": "pg", "entries": [{"tag": "0001_b", "when": 20}, {"tag": "0000_a", "when": 10}]}"#;
     let split =
         "SELECT 1\n--> statement-breakpoint\nSELECT '--> statement-breakpoint';--> statement-breakpoint";
-    let files = [
-        (JOURNAL, journal),
-        ("0000_a.sql", split),
-        ("0001_b.sql", "abc"),
-        ("0001_left.sql", SQL),
-    ];
+    let files = [(JOURNAL, journal), ("0000_a.sql", split), ("0001_b.sql", "abc"), ("0001_left.sql", SQL)];
     let folder = read(&files).unwrap();
-    assert_eq!(
-        (folder.layout, names(&folder.versions)),
-        (Layout::Drizzle, vec!["0001_b", "0000_a"])
-    );
+    assert_eq!((folder.layout, names(&folder.versions)), (Layout::Drizzle, vec!["0001_b", "0000_a"]));
     assert!(folder.warnings[0].starts_with("0000_a.sql is not dated after"));
     assert!(folder.warnings[1].starts_with("0001_left.sql is ignored"));
-    assert_eq!(
-        statements(&folder.versions[1]),
-        ["SELECT 1", "SELECT '--> statement-breakpoint'"]
-    );
+    assert_eq!(statements(&folder.versions[1]), ["SELECT 1", "SELECT '--> statement-breakpoint'"]);
     assert_eq!(folder.versions[1].up.statements[1].line, 3);
 
     let stored = parsed_again(Layout::Drizzle, &folder.versions[0]);
@@ -72,10 +50,7 @@ fn drizzle_runs_what_its_journal_lists_in_that_order() {
     assert_eq!(record(Layout::Drizzle, &stored), expected);
     assert!(stored.file.matches(hash) && stored.file.matches(&stored.file.checksum()));
 
-    let options = Options {
-        layout: Some(Layout::Numbered),
-        ..Options::default()
-    };
+    let options = Options { layout: Some(Layout::Numbered), ..Options::default() };
     let numbered = read_with(&files[..3], &options).unwrap();
     assert!(numbered.warnings[0].contains("files that it does not list run too"));
 }
@@ -84,35 +59,17 @@ fn drizzle_runs_what_its_journal_lists_in_that_order() {
 fn a_journal_that_does_not_fit_its_folder_is_refused() {
     let entry = r#"{"tag": "0000_a", "when": 1}"#;
     for (journal, expected) in [
-        (
-            format!("{{\"entries\": [{entry}, {entry}]}}"),
-            "0000_a.sql is listed twice",
-        ),
-        (
-            r#"{"entries": [{"tag": "../a", "when": 1}]}"#.to_owned(),
-            "is listed, and is not in the folder",
-        ),
-        (
-            format!("{{\"dialect\": \"sqlite\", \"entries\": [{entry}]}}"),
-            "made for sqlite",
-        ),
+        (format!("{{\"entries\": [{entry}, {entry}]}}"), "0000_a.sql is listed twice"),
+        (r#"{"entries": [{"tag": "../a", "when": 1}]}"#.to_owned(), "is listed, and is not in the folder"),
+        (format!("{{\"dialect\": \"sqlite\", \"entries\": [{entry}]}}"), "made for sqlite"),
         (r#"{"entries": []}"#.to_owned(), "it lists no migration"),
         ("{\n<<<<<<< HEAD".to_owned(), "_journal.json:2: "),
         (format!("{{\"x\": {}", "[".repeat(100_000)), "_journal.json:1: "),
     ] {
-        assert_refused(
-            read(&[(JOURNAL, journal.as_str()), ("0000_a.sql", SQL)]),
-            expected,
-        );
+        assert_refused(read(&[(JOURNAL, journal.as_str()), ("0000_a.sql", SQL)]), expected);
     }
-    let options = Options {
-        layout: Some(Layout::Drizzle),
-        ..Options::default()
-    };
-    assert_refused(
-        read_with(&[("0000_a.sql", SQL)], &options),
-        "_journal.json: it is missing",
-    );
+    let options = Options { layout: Some(Layout::Drizzle), ..Options::default() };
+    assert_refused(read_with(&[("0000_a.sql", SQL)], &options), "_journal.json: it is missing");
 }
 
 #[test]
@@ -126,10 +83,7 @@ fn diesel_orders_by_version_without_dashes() {
         ("backfill.sql", SQL),
     ])
     .unwrap();
-    assert_eq!(
-        names(&folder.versions),
-        ["20170308140537_b", "2017-10-08-193512_c"]
-    );
+    assert_eq!(names(&folder.versions), ["20170308140537_b", "2017-10-08-193512_c"]);
     assert!(folder.warnings[0].starts_with("backfill.sql is ignored"));
     let last = parsed_again(folder.layout, &folder.versions[1]);
     assert!(folder.versions[0].up.in_transaction && !last.up.in_transaction);
@@ -145,11 +99,7 @@ fn diesel_orders_by_version_without_dashes() {
     for (path, text, expected) in [
         ("2_b/down.sql", SQL, "its folder has no up.sql"),
         ("1_b/up.sql", SQL, "it has the same version as"),
-        (
-            "1_a/metadata.toml",
-            "run_in_transaction = 0",
-            "1_a/metadata.toml: ",
-        ),
+        ("1_a/metadata.toml", "run_in_transaction = 0", "1_a/metadata.toml: "),
         (long.as_str(), SQL, "at most 50 characters"),
     ] {
         assert_refused(read(&[("1_a/up.sql", SQL), (path, text)]), expected);
@@ -158,10 +108,7 @@ fn diesel_orders_by_version_without_dashes() {
 
 #[test]
 fn supabase_skips_an_old_first_file_named_init() {
-    let options = Options {
-        layout: Some(Layout::Supabase),
-        ..Options::default()
-    };
+    let options = Options { layout: Some(Layout::Supabase), ..Options::default() };
     for (init, other, runs) in [
         ("20211208000000_init.sql", "20220101000000_a.sql", false),
         ("20211209000000_init.sql", "20220101000000_a.sql", true),
@@ -186,10 +133,7 @@ fn supabase_skips_privileges_of_its_own_roles() {
     assert!(
         folder.warnings[0].contains("are skipped") && folder.warnings[1].starts_with("notes.sql is ignored")
     );
-    assert_eq!(
-        statements(&folder.versions[0]),
-        ["create table t ()", "grant select on t to public"]
-    );
+    assert_eq!(statements(&folder.versions[0]), ["create table t ()", "grant select on t to public"]);
     assert!(
         record(Layout::Supabase, &folder.versions[0])
             .contains("('20240101000000', 'it''s', ARRAY['create table t ()', ")
@@ -197,14 +141,8 @@ fn supabase_skips_privileges_of_its_own_roles() {
     for (sql, expected) in [
         ("grant all on t to ann", "names the role ann"),
         ("grant anon to ann", "changes the members of a role"),
-        (
-            "alter table t add a int, owner to postgres",
-            "names the role postgres",
-        ),
-        (
-            "create policy p on t to authenticated using (true)",
-            "names the role authenticated",
-        ),
+        ("alter table t add a int, owner to postgres", "names the role postgres"),
+        ("create policy p on t to authenticated using (true)", "names the role authenticated"),
     ] {
         assert_refused(parse(Layout::Supabase, sql), expected);
     }
@@ -222,22 +160,12 @@ fn flyway_merges_locations_and_may_have_no_prefix() {
     ]);
     let read = |first: &str, others: &[&str], layout: Option<Layout>| {
         let locations = others.iter().map(|name| root.path().join(name)).collect();
-        Folder::read(
-            &root.path().join(first),
-            &Options {
-                layout,
-                locations,
-                ..Options::default()
-            },
-        )
+        Folder::read(&root.path().join(first), &Options { layout, locations, ..Options::default() })
     };
     let merged = read("a", &["b", "a/pg"], None).unwrap();
     assert_eq!(names(&merged.versions), ["V1__a", "V2__b", "V3__c"]);
     assert!(!merged.versions[1].up.in_transaction);
-    assert_refused(
-        read("a", &["c"], Some(Layout::Flyway)),
-        "10__b.sql: the name does not fit",
-    );
+    assert_refused(read("a", &["c"], Some(Layout::Flyway)), "10__b.sql: the name does not fit");
     assert_refused(read("c", &["c"], None), "only Flyway has several locations");
 
     assert!(read("c", &[], None).unwrap().warnings[0].contains("--layout flyway"));
@@ -249,53 +177,27 @@ fn flyway_merges_locations_and_may_have_no_prefix() {
 #[test]
 fn flyway_placeholders_travel_with_the_file_and_leave_its_checksum_alone() {
     let sql = "-- ${unset}\nSELECT '${Unit}', '${flyway:filename}'; -- end";
-    let files = [
-        ("V1__a.sql", sql),
-        ("U1__a.sql", "DROP TABLE ${unit}"),
-        ("V2__b.sql", SQL),
-    ];
-    let options = Options {
-        placeholders: vec![("unit".into(), "${a}=b".into())],
-        ..Options::default()
-    };
+    let files = [("V1__a.sql", sql), ("U1__a.sql", "DROP TABLE ${unit}"), ("V2__b.sql", SQL)];
+    let options = Options { placeholders: vec![("unit".into(), "${a}=b".into())], ..Options::default() };
     let folder = read_with(&files, &options).unwrap();
     let stored = parsed_again(Layout::Flyway, &folder.versions[0]);
     assert_eq!(statements(&stored), ["SELECT '${a}=b', 'V1__a.sql'"]);
-    assert_eq!(
-        stored.down(Layout::Flyway).unwrap().unwrap().statements[0].sql,
-        "DROP TABLE ${a}=b"
-    );
+    assert_eq!(stored.down(Layout::Flyway).unwrap().unwrap().statements[0].sql, "DROP TABLE ${a}=b");
     assert_refused(
         read(&files),
         "V1__a.sql:2: the Flyway placeholder ${Unit} has no value here; pass --placeholder",
     );
 
-    let plain = read_with(
-        &files,
-        &Options {
-            no_placeholders: true,
-            ..Options::default()
-        },
-    )
-    .unwrap();
-    assert_eq!(
-        statements(&plain.versions[0]),
-        ["SELECT '${Unit}', '${flyway:filename}'"]
-    );
-    assert_eq!(
-        record(Layout::Flyway, &plain.versions[0]),
-        record(Layout::Flyway, &stored)
-    );
+    let plain = read_with(&files, &Options { no_placeholders: true, ..Options::default() }).unwrap();
+    assert_eq!(statements(&plain.versions[0]), ["SELECT '${Unit}', '${flyway:filename}'"]);
+    assert_eq!(record(Layout::Flyway, &plain.versions[0]), record(Layout::Flyway, &stored));
     assert_eq!(plain.versions[1].file, file("V2__b.sql", SQL));
 }
 
 #[test]
 fn flyway_callbacks_run_around_the_files() {
     let mut folder = read(&[
-        (
-            "V1__a.sql",
-            "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT 'v'; COMMIT",
-        ),
+        ("V1__a.sql", "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT 'v'; COMMIT"),
         ("R__a.sql", "SELECT 'r'"),
         ("afterMigrate__b.sql", SQL),
         ("afterMigrate__a.sql", SQL),
@@ -308,60 +210,26 @@ fn flyway_callbacks_run_around_the_files() {
     assert!(callbacks::arrange(Layout::Sqlx, &mut folder.versions, &mut folder.repeatables).is_empty());
     let start = callbacks::arrange(folder.layout, &mut folder.versions, &mut folder.repeatables);
     assert_eq!(names(&start), ["beforeMigrate"]);
-    assert_eq!(
-        history::record(&Layout::Flyway.into(), &start[0], Duration::ZERO),
-        None
-    );
-    assert_eq!(
-        names(&folder.repeatables),
-        ["afterVersioned", "R__a", "afterMigrate__a", "afterMigrate__b"]
-    );
+    assert_eq!(history::record(&Layout::Flyway.into(), &start[0], Duration::ZERO), None);
+    assert_eq!(names(&folder.repeatables), ["afterVersioned", "R__a", "afterMigrate__a", "afterMigrate__b"]);
     let around = |own| vec!["SET work_mem = '8MB'", "SELECT 'before'", own, "SELECT 'after'"];
     assert_eq!(statements(&folder.versions[0])[1..], around("SELECT 'v'"));
     assert_eq!(statements(&folder.repeatables[1]), around("SELECT 'r'"));
     assert_eq!(statements(&folder.repeatables[2]), ["SELECT 1"]);
-    assert_eq!(
-        folder.repeatables[1].up.statements[3].callback.as_deref(),
-        Some("afterEachMigrate.sql")
-    );
-    assert_refused(
-        read(&[("V1__a.sql", SQL), ("afterEachMigrate.sql", "VACUUM")]),
-        "it cannot run in one",
-    );
+    assert_eq!(folder.repeatables[1].up.statements[3].callback.as_deref(), Some("afterEachMigrate.sql"));
+    assert_refused(read(&[("V1__a.sql", SQL), ("afterEachMigrate.sql", "VACUUM")]), "it cannot run in one");
 }
 
 #[test]
 fn a_channel_moves_its_history_table_and_creates_its_schemas() {
-    let setup = Setup::new(
-        Layout::Flyway,
-        vec!["App".into(), "public".into()],
-        "App.versions",
-    );
-    assert_eq!(
-        setup.set_search_path().unwrap(),
-        r#"SET search_path = "App", "public""#
-    );
-    assert_eq!(
-        setup.create_schemas().unwrap(),
-        r#"CREATE SCHEMA IF NOT EXISTS "App""#
-    );
+    let setup = Setup::new(Layout::Flyway, vec!["App".into(), "public".into()], "App.versions");
+    assert_eq!(setup.set_search_path().unwrap(), r#"SET search_path = "App", "public""#);
+    assert_eq!(setup.create_schemas().unwrap(), r#"CREATE SCHEMA IF NOT EXISTS "App""#);
     let create = history::create_table(&setup).unwrap();
-    assert!(
-        create.contains(r#"INDEX IF NOT EXISTS "versions_s_idx" ON "App"."versions""#),
-        "{create}"
-    );
-    let mut migration = parse(
-        Layout::Flyway,
-        r#"CREATE SCHEMA "App"; CREATE SCHEMA app; SELECT 1"#,
-    )
-    .unwrap();
+    assert!(create.contains(r#"INDEX IF NOT EXISTS "versions_s_idx" ON "App"."versions""#), "{create}");
+    let mut migration = parse(Layout::Flyway, r#"CREATE SCHEMA "App"; CREATE SCHEMA app; SELECT 1"#).unwrap();
     setup.allow_existing_schemas(&mut migration);
-    let actions: Vec<Action> = migration
-        .up
-        .statements
-        .into_iter()
-        .map(|one| one.action)
-        .collect();
+    let actions: Vec<Action> = migration.up.statements.into_iter().map(|one| one.action).collect();
     assert_eq!(actions, [Action::Optional, Action::Execute, Action::Execute]);
 }
 
@@ -374,14 +242,8 @@ fn a_guess_that_leaves_most_files_out_is_refused() {
         (["1_a/up.sql", "a.sql", "b.sql"], Layout::Diesel),
     ] {
         let files = paths.map(|path| (path, SQL));
-        assert_refused(
-            read(&files),
-            &format!("read as {layout}, 2 of its 3 scripts would not run"),
-        );
-        let options = Options {
-            layout: Some(layout),
-            ..Options::default()
-        };
+        assert_refused(read(&files), &format!("read as {layout}, 2 of its 3 scripts would not run"));
+        let options = Options { layout: Some(layout), ..Options::default() };
         assert_eq!(read_with(&files, &options).unwrap().versions.len(), 1);
     }
 }
@@ -390,33 +252,18 @@ fn a_guess_that_leaves_most_files_out_is_refused() {
 fn a_down_script_names_what_it_drops() {
     for (sql, expected) in [
         ("DROP TABLE IF EXISTS a, s.\"B\"", "table a; table s.\"B\""),
-        (
-            "drop materialized view v cascade",
-            "materialized view v and what depends on it",
-        ),
-        (
-            "DROP INDEX CONCURRENTLY i; DROP FUNCTION f(int, int), g",
-            "index i; function f; function g",
-        ),
+        ("drop materialized view v cascade", "materialized view v and what depends on it"),
+        ("DROP INDEX CONCURRENTLY i; DROP FUNCTION f(int, int), g", "index i; function f; function g"),
         ("DROP TRIGGER t ON a", "trigger t on a"),
         (
             "ALTER TABLE ONLY s.a DROP b, ALTER c DROP NOT NULL, DROP COLUMN IF EXISTS d, DROP CONSTRAINT k",
             "column s.a.b; column s.a.d; constraint k on s.a",
         ),
-        (
-            "TRUNCATE a; DELETE FROM b; DELETE FROM c WHERE d",
-            "all rows of a; all rows of b; rows of c",
-        ),
-        (
-            "SELECT set_config('a.b', '', true);\ndo $$ $$",
-            "not checked: the DO on line 2",
-        ),
+        ("TRUNCATE a; DELETE FROM b; DELETE FROM c WHERE d", "all rows of a; all rows of b; rows of c"),
+        ("SELECT set_config('a.b', '', true);\ndo $$ $$", "not checked: the DO on line 2"),
         ("CREATE TABLE a (); ALTER TABLE; DROP; -- DROP TABLE a", ""),
     ] {
-        assert_eq!(
-            parse(Layout::Numbered, sql).unwrap().up.drops().join("; "),
-            expected
-        );
+        assert_eq!(parse(Layout::Numbered, sql).unwrap().up.drops().join("; "), expected);
     }
 }
 
@@ -435,25 +282,13 @@ fn no_depth_of_nesting_overflows_the_stack() {
         for depth in [90, 1_900, 7_900, 30_000] {
             let value = format!("{}1{}", open.repeat(depth), close.repeat(depth));
             let sql = format!("ALTER TABLE a ALTER b SET DEFAULT {value};\nSELECT {value};\nDROP TABLE c;");
-            let migration = Migration::parse(
-                Layout::Numbered,
-                Kind::Version,
-                "1".into(),
-                file("1.sql", sql),
-                None,
-            )
-            .unwrap();
-            let harms: Vec<Harm> = lint(&migration.file, &migration.up)
-                .iter()
-                .map(|one| one.harm)
-                .collect();
+            let migration =
+                Migration::parse(Layout::Numbered, Kind::Version, "1".into(), file("1.sql", sql), None)
+                    .unwrap();
+            let harms: Vec<Harm> = lint(&migration.file, &migration.up).iter().map(|one| one.harm).collect();
             assert_eq!(harms.last(), Some(&Harm::DropsData), "{open}{close} {depth}");
             if depth == 90 || depth == 30_000 {
-                assert_eq!(
-                    harms.contains(&Harm::NotChecked),
-                    depth > 90,
-                    "{open}{close} {depth}"
-                );
+                assert_eq!(harms.contains(&Harm::NotChecked), depth > 90, "{open}{close} {depth}");
             }
         }
     }
@@ -477,21 +312,13 @@ fn a_folder_that_only_its_own_tool_can_run_is_refused_with_the_way_to_do_that() 
 #[test]
 fn a_generated_comment_is_no_down_script() {
     for (down, has_down) in [
-        (
-            "-- Could not auto-generate a down migration.\n-- UPDATE t SET a = 1;\n",
-            false,
-        ),
-        (
-            "-- Could not auto-generate a down migration.\nDROP TABLE t;\n",
-            true,
-        ),
+        ("-- Could not auto-generate a down migration.\n-- UPDATE t SET a = 1;\n", false),
+        ("-- Could not auto-generate a down migration.\nDROP TABLE t;\n", true),
         ("-- Nothing to undo.\n", true),
     ] {
-        let folder = super::read(&[
-            ("1718107200000_a/up.sql", "SELECT 1"),
-            ("1718107200000_a/down.sql", down),
-        ])
-        .unwrap();
+        let folder =
+            super::read(&[("1718107200000_a/up.sql", "SELECT 1"), ("1718107200000_a/down.sql", down)])
+                .unwrap();
         assert_eq!(folder.versions[0].has_down, has_down, "{down}");
     }
 }

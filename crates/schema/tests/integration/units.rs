@@ -10,20 +10,9 @@ fn a_block_is_one_unit_and_every_other_statement_its_own() {
                SELECT 2; ROLLBACK; VACUUM";
     let script = parse(Layout::Numbered, sql).unwrap().up;
     let units = script.units();
-    let shapes: Vec<_> = units
-        .iter()
-        .map(|u| (u.begin, u.statements.len(), u.rolls_back))
-        .collect();
+    let shapes: Vec<_> = units.iter().map(|u| (u.begin, u.statements.len(), u.rolls_back)).collect();
     let begin = Some("BEGIN ISOLATION LEVEL SERIALIZABLE");
-    assert_eq!(
-        shapes,
-        [
-            (None, 1, false),
-            (begin, 2, false),
-            (begin, 1, true),
-            (None, 1, false)
-        ]
-    );
+    assert_eq!(shapes, [(None, 1, false), (begin, 2, false), (begin, 1, true), (None, 1, false)]);
 }
 
 #[test]
@@ -50,13 +39,6 @@ fn statements_are_classified_by_what_an_interruption_leaves() {
 fn settings_and_definitions_are_recognised() {
     let sql = "SET search_path = lab; SELECT pg_catalog.set_config('a.b', '1', false); SELECT 1; ALTER TABLE a ADD b int";
     let script = parse(Layout::Numbered, sql).unwrap().up;
-    let kinds: Vec<_> = script
-        .statements
-        .iter()
-        .map(|s| (s.is_setting(), s.is_definition()))
-        .collect();
-    assert_eq!(
-        kinds,
-        [(true, false), (true, false), (false, false), (false, true)]
-    );
+    let kinds: Vec<_> = script.statements.iter().map(|s| (s.is_setting(), s.is_definition())).collect();
+    assert_eq!(kinds, [(true, false), (true, false), (false, false), (false, true)]);
 }

@@ -60,9 +60,7 @@ pub async fn read_segment(
     segment: &Path,
     mut each: impl FnMut(Record),
 ) -> io::Result<()> {
-    pg_waldump
-        .args(["--rmgr=Transaction", "--rmgr=XLOG"])
-        .arg(segment);
+    pg_waldump.args(["--rmgr=Transaction", "--rmgr=XLOG"]).arg(segment);
     pg_waldump.env("TZ", "UTC").kill_on_drop(true);
     let mut child = pg_waldump.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     if let Some(output) = child.stdout.take() {
@@ -134,12 +132,7 @@ struct Skipped {
 impl Check {
     /// Replay has ended at `stop_lsn`, after a transaction that is dated `last_replayed`.
     pub fn new(target: i64, stop_lsn: u64, last_replayed: Option<i64>) -> Check {
-        Check {
-            target,
-            stop_lsn,
-            last_replayed,
-            ..Check::default()
-        }
+        Check { target, stop_lsn, last_replayed, ..Check::default() }
     }
 
     /// Takes the next record.
@@ -171,13 +164,8 @@ impl Check {
 
     /// What the user should know, once replay has followed [`Check::replay_to`].
     pub fn warnings(&self) -> Vec<String> {
-        let jumped = |jump: Jump| {
-            format!(
-                "the server's clock jumped from {} to {}",
-                show(jump.from),
-                show(jump.to)
-            )
-        };
+        let jumped =
+            |jump: Jump| format!("the server's clock jumped from {} to {}", show(jump.from), show(jump.to));
         let skipped = self.skipped.map(|skipped| match self.replay_to() {
             Some(_) => format!(
                 "{}. Replay went past transactions dated after the requested time, to include {} dated before it. To \
@@ -195,10 +183,7 @@ impl Check {
             ),
         });
         let explained = self.skipped.map(|skipped| skipped.after.to + JUMP_MIN_MICROS);
-        let others = self
-            .jumps
-            .iter()
-            .filter(|jump| Some(jump.from.min(jump.to)) > explained);
+        let others = self.jumps.iter().filter(|jump| Some(jump.from.min(jump.to)) > explained);
         let largest = others.max_by_key(|jump| jump.micros()).map(|jump| {
             format!(
                 "{}, near the requested time, so the data may be up to {} s older or newer than that time",
@@ -279,11 +264,7 @@ mod tests {
             // Concurrent transactions.
             (&[90, 101, 99, 102], None, ""),
             (&[90, 692, 95, 99, 101, 100], Some(3), "to include 2 dated"),
-            (
-                &[90, 692, 93, 694, 95, 101],
-                Some(4),
-                "1970-01-01T00:01:32.999999Z",
-            ),
+            (&[90, 692, 93, 694, 95, 101], Some(4), "1970-01-01T00:01:32.999999Z"),
             // The target occurs twice.
             (&[90, 120, 60, 99, 101], None, "without 2 later ones"),
             (&[90, 692, 110], None, "up to 582 s older or newer"),
@@ -316,10 +297,7 @@ mod tests {
             twice.read(Record::Jump(Jump { from, to }));
         }
         let warnings = twice.warnings();
-        assert!(
-            warnings.len() == 2 && warnings[1].contains("up to 300 s"),
-            "{warnings:?}"
-        );
+        assert!(warnings.len() == 2 && warnings[1].contains("up to 300 s"), "{warnings:?}");
         for (from, to, is_near) in [(95, 695, true), (3_800, 4_400, false)] {
             let (mut check, from, to) = (check(&[90, 700]), from * SECOND, to * SECOND);
             check.read(Record::Jump(Jump { from, to }));
@@ -329,26 +307,14 @@ mod tests {
 
     #[test]
     fn the_lines_of_pg_waldump_are_read() {
-        let end = Some(Record::TransactionEnd {
-            lsn: 0x1_0151_65D0,
-            time: 5_207_900,
-        });
+        let end = Some(Record::TransactionEnd { lsn: 0x1_0151_65D0, time: 5_207_900 });
         let jump = Jump { from: 1, to: 2 };
         for (description, expected) in [
-            (
-                "COMMIT 1970-01-01 00:00:05.207900 UTC; inval msgs: catcache 80",
-                end,
-            ),
+            ("COMMIT 1970-01-01 00:00:05.207900 UTC; inval msgs: catcache 80", end),
             ("ABORT 1970-01-01 00:00:05.207900 UTC", end),
             ("COMMIT_PREPARED 726: 1970-01-01 00:00:05.207900 UTC", end),
-            (
-                "PREPARE gid x: 1970-01-01 00:00:05.207900 UTC",
-                Some(Record::Prepare),
-            ),
-            (
-                &format!("RESTORE_POINT {}", jump.restore_point()),
-                Some(Record::Jump(jump)),
-            ),
+            ("PREPARE gid x: 1970-01-01 00:00:05.207900 UTC", Some(Record::Prepare)),
+            (&format!("RESTORE_POINT {}", jump.restore_point()), Some(Record::Jump(jump))),
             ("RESTORE_POINT before the release", None),
             ("NEXTOID 24576", None),
         ] {

@@ -31,15 +31,9 @@ impl Repository {
         self,
         copy: impl Future<Output = Result<Repository, StoreError>> + Send + 'static,
     ) -> Repository {
-        let fallback = Fallback {
-            repository: copy.boxed().shared(),
-            cause: OnceLock::new(),
-            is_alone: false,
-        };
-        Repository {
-            fallback: Some(Arc::new(fallback)),
-            ..self
-        }
+        let fallback =
+            Fallback { repository: copy.boxed().shared(), cause: OnceLock::new(), is_alone: false };
+        Repository { fallback: Some(Arc::new(fallback)), ..self }
     }
 
     /// For a copy that is read because the first store could not be opened.
@@ -49,10 +43,7 @@ impl Repository {
             cause: cause.into(),
             is_alone: true,
         };
-        Repository {
-            fallback: Some(Arc::new(fallback)),
-            ..self
-        }
+        Repository { fallback: Some(Arc::new(fallback)), ..self }
     }
 
     /// Why anything was read from the copy.
@@ -71,9 +62,7 @@ impl Repository {
         if let Some(cause) = fallback.cause.get() {
             return match from_copy().await {
                 Err(second) if fallback.is_alone => Err(both_failed(cause.clone(), second)),
-                Err(second) => read(self.clone())
-                    .await
-                    .map_err(|first| both_failed(first, second)),
+                Err(second) => read(self.clone()).await.map_err(|first| both_failed(first, second)),
                 found => found,
             };
         }
@@ -81,9 +70,7 @@ impl Repository {
             Err(first) => first,
             found => return found,
         };
-        let found = from_copy()
-            .await
-            .map_err(|second| both_failed(first.clone(), second))?;
+        let found = from_copy().await.map_err(|second| both_failed(first.clone(), second))?;
         fallback.cause.get_or_init(|| first);
         Ok(found)
     }
@@ -115,28 +102,15 @@ impl Repository {
             async { task.await.map_err(other)? }
         };
         let copies = stream::iter(0..parts.count).map(copy_part);
-        copies
-            .buffered(PARTS_IN_FLIGHT)
-            .boxed()
-            .try_collect::<()>()
-            .await?;
-        create(
-            &to.store,
-            &name,
-            [header(KIND).into_bytes(), to.seal(&name, &json)?].concat(),
-        )
-        .await?;
+        copies.buffered(PARTS_IN_FLIGHT).boxed().try_collect::<()>().await?;
+        create(&to.store, &name, [header(KIND).into_bytes(), to.seal(&name, &json)?].concat()).await?;
         to.manifest(backup).await.map(drop)
     }
 
     async fn copy_part(self, name: String, to: Repository) -> Result<(), StoreError> {
         let sealed = to.seal(&name, &self.open(&name, &self.existing(&name).await?)?)?;
         let path = to.store.path(&name);
-        to.store
-            .objects()
-            .put(&path, sealed.into())
-            .await
-            .map_err(failed)?;
+        to.store.objects().put(&path, sealed.into()).await.map_err(failed)?;
         to.open(&name, &to.existing(&name).await?).map(drop)
     }
 

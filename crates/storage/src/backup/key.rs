@@ -15,10 +15,9 @@ pub async fn read_key(store: &Store, tenant: &str) -> Result<Option<Vec<u8>>, St
         key.transpose()
     });
     read.map_err(|error| match error.reason {
-        Reason::Damaged => StoreError::new(
-            Reason::NoKey,
-            format!("{name} is not a key that this release reads"),
-        ),
+        Reason::Damaged => {
+            StoreError::new(Reason::NoKey, format!("{name} is not a key that this release reads"))
+        }
         _ => error,
     })
 }
@@ -27,10 +26,9 @@ pub async fn read_key(store: &Store, tenant: &str) -> Result<Option<Vec<u8>>, St
 pub async fn missing_key(store: &Store, tenant: &str, backup: &str) -> StoreError {
     let manifest = format!("{ROOT}/{tenant}/{backup}/manifest");
     match get(store, &manifest).await {
-        Ok(Some(_)) => StoreError::new(
-            Reason::NoKey,
-            format!("{} is missing; put a copy of it back", name(tenant)),
-        ),
+        Ok(Some(_)) => {
+            StoreError::new(Reason::NoKey, format!("{} is missing; put a copy of it back", name(tenant)))
+        }
         Ok(None) => missing(store, &manifest).await,
         Err(error) => error,
     }
@@ -68,12 +66,7 @@ pub async fn delete_ring(store: &Store, wal_key: u64) -> Result<(), StoreError> 
 
 async fn put(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
     let path = store.path(name);
-    store
-        .objects()
-        .put(&path, bytes.into())
-        .await
-        .map(drop)
-        .map_err(failed)
+    store.objects().put(&path, bytes.into()).await.map(drop).map_err(failed)
 }
 
 fn ring_name(wal_key: u64) -> String {

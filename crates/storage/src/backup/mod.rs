@@ -78,8 +78,7 @@ impl Repository {
     fn open(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
         let why = "was changed, cut or replaced, or is encrypted with another key";
         let mut keys = std::iter::once(&self.key).chain(&self.other_keys);
-        keys.find_map(|key| key.open(name.as_bytes(), sealed).ok())
-            .ok_or_else(|| damaged(name, why))
+        keys.find_map(|key| key.open(name.as_bytes(), sealed).ok()).ok_or_else(|| damaged(name, why))
     }
 }
 
@@ -155,11 +154,7 @@ pub(crate) async fn get(store: &Store, name: &str) -> Result<Option<bytes::Bytes
 /// Writes an object unless it exists.
 async fn create(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
     let path = store.path(name);
-    match store
-        .objects()
-        .put_opts(&path, bytes.into(), PutMode::Create.into())
-        .await
-    {
+    match store.objects().put_opts(&path, bytes.into(), PutMode::Create.into()).await {
         Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
         Err(error) => Err(failed(error)),
     }
@@ -169,10 +164,7 @@ async fn create(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreEr
 pub async fn folders(store: &Store, name: &str) -> Result<Vec<String>, StoreError> {
     let listing = store.objects().list_with_delimiter(Some(&store.path(name))).await;
     let prefixes = listing.map_err(failed)?.common_prefixes;
-    Ok(prefixes
-        .iter()
-        .filter_map(|path| path.filename().map(str::to_owned))
-        .collect())
+    Ok(prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
 }
 
 /// Deletes every object below a name.
@@ -180,21 +172,16 @@ pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> 
     // A listing would leave out the temporary files of interrupted writes.
     if let Some(root) = store.folder() {
         return match tokio::fs::remove_dir_all(root.join(name)).await {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StoreError::new(
-                Reason::Folder,
-                format!("cannot delete {name}: {error}"),
-            )),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(StoreError::new(Reason::Folder, format!("cannot delete {name}: {error}")))
+            }
             // Nothing is found in an empty mount point either.
             _ => store.check_in_place().await,
         };
     }
     let listing = store.objects().list(Some(&store.path(name))).map_err(failed);
     let deletes = listing.map_ok(|object| delete_object(store, object.location));
-    deletes
-        .try_buffer_unordered(DELETES_AT_ONCE)
-        .boxed()
-        .try_collect()
-        .await
+    deletes.try_buffer_unordered(DELETES_AT_ONCE).boxed().try_collect().await
 }
 
 pub(crate) async fn delete_object(store: &Store, path: object_store::path::Path) -> Result<(), StoreError> {
@@ -223,7 +210,5 @@ fn header(kind: &str) -> String {
 
 fn without_header<'a>(name: &str, kind: &str, object: &'a [u8]) -> Result<&'a [u8], StoreError> {
     let why = "does not start as version 1 of the format does: it is damaged, or a newer Reeve wrote it";
-    object
-        .strip_prefix(header(kind).as_bytes())
-        .ok_or_else(|| damaged(name, why))
+    object.strip_prefix(header(kind).as_bytes()).ok_or_else(|| damaged(name, why))
 }

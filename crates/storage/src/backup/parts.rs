@@ -31,12 +31,7 @@ impl Parts {
         let mut random = [0; 8];
         aws_lc_rs::rand::fill(&mut random)
             .map_err(|_| other("the system's random number generator failed"))?;
-        Ok(Parts {
-            attempt: hex::encode(random),
-            count: 0,
-            dump_bytes: 0,
-            stored_bytes: 0,
-        })
+        Ok(Parts { attempt: hex::encode(random), count: 0, dump_bytes: 0, stored_bytes: 0 })
     }
 }
 
@@ -129,8 +124,7 @@ impl Repository {
             let compressed = self.open(&name, &sealed)?;
             drop(sealed);
             let part = zstd::bulk::decompress(&compressed, PART_BYTES);
-            part.map(Bytes::from)
-                .map_err(|_| damaged(&name, "cannot be decompressed"))
+            part.map(Bytes::from).map_err(|_| damaged(&name, "cannot be decompressed"))
         });
         opening.await.map_err(other)?
     }

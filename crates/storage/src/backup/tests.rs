@@ -53,12 +53,7 @@ async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
     let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);
     let files = objects(folder.path(), "t_1", "b_1", &back_up(&own, "b_1", &dump).await);
     let older = objects(folder.path(), "t_1", "b_0", &back_up(&own, "b_0", &dump).await);
-    let others = objects(
-        folder.path(),
-        "t_2",
-        "b_1",
-        &back_up(&neighbour, "b_1", &dump).await,
-    );
+    let others = objects(folder.path(), "t_2", "b_1", &back_up(&neighbour, "b_1", &dump).await);
     assert_eq!(files.len(), 3);
 
     for (index, file) in files.iter().enumerate() {
@@ -79,9 +74,7 @@ async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
             ("another tenant's", fs::read(&others[index]).ok()),
             ("missing", None),
         ] {
-            bytes
-                .map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes))
-                .unwrap();
+            bytes.map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes)).unwrap();
             let error = read(&own, "b_1").await.unwrap_err();
             assert_eq!(error.reason, Reason::Damaged, "{fault}: {error}");
         }
@@ -104,10 +97,7 @@ async fn the_first_key_and_the_first_commit_count() {
     let first = back_up(&repository, "b_1", b"first").await;
     assert_eq!(back_up(&repository, "b_1", b"second").await, first);
     repository.tidy("b_1", &first).await.unwrap();
-    assert_eq!(
-        folders(&store, "tenants/t_1/b_1").await.unwrap(),
-        [first.parts.attempt]
-    );
+    assert_eq!(folders(&store, "tenants/t_1/b_1").await.unwrap(), [first.parts.attempt]);
     assert_eq!(read(&repository, "b_1").await.unwrap(), b"first");
 
     for _ in 0..2 {
@@ -120,10 +110,7 @@ async fn the_first_key_and_the_first_commit_count() {
 async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
     let folder = tempfile::tempdir().unwrap();
     let repository = Repository::new(store(folder.path()), "t_1", &[1; 32]);
-    assert_eq!(
-        read(&repository, "b_1").await.unwrap_err().reason,
-        Reason::Unreachable
-    );
+    assert_eq!(read(&repository, "b_1").await.unwrap_err().reason, Reason::Unreachable);
     let deleted = delete(&store(folder.path()), "t_1", "b_1").await;
     assert_eq!(deleted.unwrap_err().reason, Reason::Unreachable);
 }
@@ -146,10 +133,7 @@ async fn nothing_is_written_to_the_place_of_a_folder_that_was_unmounted_after_it
         let (mut parts, now) = (Parts::begin().unwrap(), std::time::SystemTime::now());
         for result in [
             repository.write("b_2", &mut parts, SECRET, drop).await,
-            opened
-                .put_retained("audit/1", "record".into(), now)
-                .await
-                .map(drop),
+            opened.put_retained("audit/1", "record".into(), now).await.map(drop),
             other.copy_object("wal", &opened).await,
             delete_folder(&opened, "tenants/t_1").await,
         ] {
@@ -257,10 +241,7 @@ async fn a_damaged_or_expired_backup_is_not_copied() {
     let dump = SECRET.repeat(PART_BYTES / SECRET.len() + 1);
     let (original, copy, manifest) = original_and_copy(&folders, &dump).await;
     fs::write(&objects(folders[0].path(), "t_1", "b_1", &manifest)[2], "damaged").unwrap();
-    assert_eq!(
-        original.copy_to("b_1", &copy).await.unwrap_err().reason,
-        Reason::Damaged
-    );
+    assert_eq!(original.copy_to("b_1", &copy).await.unwrap_err().reason, Reason::Damaged);
     assert_eq!(holds(&copy.store, "t_1", "b_1").await, Ok(false));
     delete(&original.store, "t_1", "b_1").await.unwrap();
     assert!(original.copy_to("b_1", &copy).await.is_err());

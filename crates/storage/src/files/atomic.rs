@@ -75,10 +75,7 @@ impl<'a> AtomicWrite<'a> {
 
     /// Creates the file's folder if it is missing.
     pub fn create_folder(self) -> Self {
-        AtomicWrite {
-            create_folder: true,
-            ..self
-        }
+        AtomicWrite { create_folder: true, ..self }
     }
 
     /// Replaces the file. A failure removes the temporary file; a crash may leave it.
@@ -101,11 +98,7 @@ impl<'a> AtomicWrite<'a> {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(self.mode)
-            .open(&self.temporary)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&self.temporary)?;
         self.fill(file, bytes).inspect_err(|_| self.discard())
     }
 

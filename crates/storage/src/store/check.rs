@@ -17,11 +17,7 @@ impl Store {
         let checked = self.check_requests(name, multipart).await;
         let deleted = delete_folder(self, name).await.map_err(doing("delete"));
         checked.and(deleted)?;
-        match self
-            .read(&object)
-            .await
-            .map_err(doing("look for a missing object"))?
-        {
+        match self.read(&object).await.map_err(doing("look for a missing object"))? {
             Some(_) => Err(unusable("an object is still there after it was deleted")),
             None => Ok(()),
         }
@@ -41,10 +37,7 @@ impl Store {
             None => "write conditionally (If-None-Match)",
         };
         for content in [CONTENT, "this must not replace it\n"] {
-            match objects
-                .put_opts(&path, content.into(), PutMode::Create.into())
-                .await
-            {
+            match objects.put_opts(&path, content.into(), PutMode::Create.into()).await {
                 Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => {}
                 Err(error) => return Err(doing(how)(StoreError::of_store(&error))),
             }
@@ -54,19 +47,12 @@ impl Store {
                 "it ignores conditional writes (If-None-Match), or does not return what was written",
             ));
         }
-        if !self
-            .list_below(name)
-            .await
-            .map_err(doing("list"))?
-            .contains("once")
-        {
+        if !self.list_below(name).await.map_err(doing("list"))?.contains("once") {
             return Err(unusable("a listing does not show what was just written"));
         }
         if multipart {
             let upload = async {
-                let mut upload = objects
-                    .put_multipart(&self.path(&format!("{name}/parts")))
-                    .await?;
+                let mut upload = objects.put_multipart(&self.path(&format!("{name}/parts"))).await?;
                 upload.put_part(CONTENT.into()).await?;
                 upload.complete().await
             };

@@ -31,11 +31,7 @@ pub(super) fn provider(
         return instance_role::provider(bucket, settings);
     }
     let keys = match inline.keys.clone() {
-        Some((access, secret)) => Keys {
-            access,
-            secret,
-            token: None,
-        },
+        Some((access, secret)) => Keys { access, secret, token: None },
         None => Keys::read(settings)?,
     };
     Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
@@ -56,10 +52,7 @@ impl Keys {
     fn read(settings: &S3Settings) -> Result<Keys, StoreError> {
         let of = |file: &Path, name: &str| match file.as_os_str().is_empty() {
             false => read_key(file).map(Some),
-            true => Ok(std::env::var(name)
-                .ok()
-                .filter(|text| !text.is_empty())
-                .map(Zeroizing::new)),
+            true => Ok(std::env::var(name).ok().filter(|text| !text.is_empty()).map(Zeroizing::new)),
         };
         let none = || {
             let what = "there is no access key: neither files in backup.s3 nor AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
@@ -85,9 +78,7 @@ fn read_key(file: &Path) -> Result<Zeroizing<String>, StoreError> {
     let opened = std::fs::File::open(file).map_err(|error| wrong(error.to_string()))?;
     let about = opened.metadata().map_err(|error| wrong(error.to_string()))?;
     if about.permissions().mode() & 0o007 != 0 {
-        return Err(wrong(
-            "it can be read by others; set its mode to 0600 or 0640".to_owned(),
-        ));
+        return Err(wrong("it can be read by others; set its mode to 0600 or 0640".to_owned()));
     }
     let mut text = Zeroizing::new(String::new());
     let read = opened.take(KEY_BYTES_MAX).read_to_string(&mut text);

@@ -162,10 +162,9 @@ fn of_code(code: &str, page: &str) -> StoreError {
         "InvalidAccessKeyId" | "NotSignedUp" | "InvalidToken" | "ExpiredToken" => {
             (Reason::WrongKey, "the access key is unknown or has expired")
         }
-        "RequestTimeTooSkewed" | "RequestExpired" => (
-            Reason::ClockSkew,
-            "this machine's clock and the store's differ too much",
-        ),
+        "RequestTimeTooSkewed" | "RequestExpired" => {
+            (Reason::ClockSkew, "this machine's clock and the store's differ too much")
+        }
         "AuthorizationHeaderMalformed" | "PermanentRedirect" | "IllegalLocationConstraintException" => {
             (Reason::WrongRegion, "the bucket is in another region")
         }
@@ -183,11 +182,7 @@ fn of_code(code: &str, page: &str) -> StoreError {
         _ => (Reason::Other, "the store denied access"),
     };
     // Nothing but letters, whatever the store sends.
-    let code: String = code
-        .chars()
-        .filter(char::is_ascii_alphanumeric)
-        .take(60)
-        .collect();
+    let code: String = code.chars().filter(char::is_ascii_alphanumeric).take(60).collect();
     let what = match between(page, "<Message>", "</Message>").filter(|message| !message.is_empty()) {
         Some(message) => format!("{what} ({code}: {})", readable(message)),
         None => format!("{what} ({code})"),

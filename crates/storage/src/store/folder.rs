@@ -56,10 +56,7 @@ impl Folder {
             match identity(&path) {
                 Ok(found) if found == opened => Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&path, error)),
-                _ => Err(failed(
-                    &path,
-                    "was unmounted or moved while in use; mount it again",
-                )),
+                _ => Err(failed(&path, "was unmounted or moved while in use; mount it again")),
             }
         });
         compared.await.map_err(|error| failed(&self.path, error))?
@@ -153,10 +150,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 /// [`StoreError::of_store`] finds the error again.
 fn wrap(error: StoreError) -> object_store::Error {
-    object_store::Error::Generic {
-        store: "folder",
-        source: Box::new(error),
-    }
+    object_store::Error::Generic { store: "folder", source: Box::new(error) }
 }
 
 /// Removes the files of abandoned uploads, which `object_store` names `<name>#<number>`, and returns their number.

@@ -34,9 +34,7 @@ fn variable(name: &str) -> Option<String> {
 /// Whether the environment has no access key, and names the role of a pod or a container.
 pub(super) fn is_in_environment() -> bool {
     variable("AWS_ACCESS_KEY_ID").is_none()
-        && [TOKEN_FILE, RELATIVE_URI, FULL_URI]
-            .into_iter()
-            .any(|name| variable(name).is_some())
+        && [TOKEN_FILE, RELATIVE_URI, FULL_URI].into_iter().any(|name| variable(name).is_some())
 }
 
 /// Fetches keys when a request needs them, and again before they expire.
@@ -50,30 +48,19 @@ fn provider_in(
     settings: &S3Settings,
 ) -> Result<AwsCredentialProvider, StoreError> {
     let (builder, setting, service) = if let Some(file) = environment(TOKEN_FILE) {
-        (
-            web_identity(environment, file, &settings.region),
-            TOKEN_FILE,
-            "STS",
-        )
+        (web_identity(environment, file, &settings.region), TOKEN_FILE, "STS")
     } else if let Some(path) = environment(RELATIVE_URI) {
         (task(path), RELATIVE_URI, "the container's agent")
     } else if let Some(address) = environment(FULL_URI) {
         (container(environment, address), FULL_URI, "the container's agent")
     } else {
-        (
-            instance(settings),
-            "backup.s3.metadata_endpoint",
-            "the metadata service",
-        )
+        (instance(settings), "backup.s3.metadata_endpoint", "the metadata service")
     };
     // `object_store` exposes its provider only through a store.
     let store = builder
         .map_err(|why| StoreError::new(Reason::Settings, format!("{setting}: {why}")))?
         .with_bucket_name(bucket)
-        .with_retry(RetryConfig {
-            max_retries: RETRIES_MAX,
-            ..RetryConfig::default()
-        })
+        .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
         .build()
         .map_err(|error| StoreError::of_store(&error))?;
     Ok(Arc::new(InstanceRole {
@@ -93,10 +80,7 @@ fn web_identity(environment: Environment<'_>, file: String, region: &str) -> Res
         .with_http_connector(Transport::new(private_url(&address, &[])?, &roots, STS_TIMEOUT)?)
         .with_config(Key::StsEndpoint, address)
         .with_config(Key::WebIdentityTokenFile, file)
-        .with_config(
-            Key::RoleArn,
-            environment("AWS_ROLE_ARN").ok_or("it needs AWS_ROLE_ARN")?,
-        )
+        .with_config(Key::RoleArn, environment("AWS_ROLE_ARN").ok_or("it needs AWS_ROLE_ARN")?)
         .with_config(
             Key::RoleSessionName,
             environment("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "reeve".to_owned()),
@@ -114,10 +98,7 @@ fn container(environment: Environment<'_>, address: String) -> Result<AmazonS3Bu
     // Without the file, `object_store` would take the instance's role instead.
     let file = environment(HEADER_FILE).ok_or("it needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     Ok(AmazonS3Builder::new()
-        .with_http_connector(Transport::direct(
-            private_url(&address, &CONTAINER_HOSTS)?,
-            STS_TIMEOUT,
-        )?)
+        .with_http_connector(Transport::direct(private_url(&address, &CONTAINER_HOSTS)?, STS_TIMEOUT)?)
         .with_config(Key::ContainerCredentialsFullUri, address)
         .with_config(Key::ContainerAuthorizationTokenFile, file))
 }
@@ -153,20 +134,17 @@ impl CredentialProvider for InstanceRole {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let header = self
-            .header_file
-            .as_ref()
-            .and_then(|path| std::fs::read(path).ok());
+        let header = self.header_file.as_ref().and_then(|path| std::fs::read(path).ok());
         let keys = match header.is_some_and(|header| header.iter().any(u8::is_ascii_control)) {
             // `object_store` would panic.
             true => Err(format!(
                 "the file of {HEADER_FILE} has a line break or another control character; remove it"
             )),
-            false => self.keys.get_credential().await.map_err(|error| {
-                StoreError::of_store(&error)
-                    .what
-                    .replace("the store", self.service)
-            }),
+            false => self
+                .keys
+                .get_credential()
+                .await
+                .map_err(|error| StoreError::of_store(&error).what.replace("the store", self.service)),
         };
         keys.map_err(|why| {
             let what = format!("the instance role gave no keys: {why}");
@@ -202,14 +180,7 @@ mod tests {
             _ => None,
         };
         let provider = provider_in(&environment, "b", &S3Settings::default()).unwrap();
-        assert!(
-            provider
-                .get_credential()
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("line break")
-        );
+        assert!(provider.get_credential().await.unwrap_err().to_string().contains("line break"));
     }
 
     #[tokio::test]
@@ -218,12 +189,7 @@ mod tests {
         std::fs::write(&token, "jwt").unwrap();
         for (endpoint, file, body, expected) in [
             ("AWS_ENDPOINT_URL_STS", TOKEN_FILE, OF_STS, "WebIdentityToken=jwt"),
-            (
-                FULL_URI,
-                "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-                OF_CONTAINER,
-                "authorization: jwt",
-            ),
+            (FULL_URI, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", OF_CONTAINER, "authorization: jwt"),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = format!("http://{}", listener.local_addr().unwrap());
@@ -231,12 +197,7 @@ mod tests {
                 let (mut stream, _) = listener.accept().unwrap();
                 let lines = BufReader::new(&stream).lines().map(Result::unwrap);
                 let head: String = lines.take_while(|line| !line.is_empty()).collect();
-                write!(
-                    stream,
-                    "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
-                    body.len()
-                )
-                .unwrap();
+                write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
                 head
             });
             let environment = |name: &str| match name {
@@ -244,15 +205,8 @@ mod tests {
                 _ if name == endpoint => Some(address.clone()),
                 _ => (name == file).then(|| token.path().display().to_string()),
             };
-            let settings = S3Settings {
-                metadata_endpoint: address.clone(),
-                ..S3Settings::default()
-            };
-            let keys = provider_in(&environment, "b", &settings)
-                .unwrap()
-                .get_credential()
-                .await
-                .unwrap();
+            let settings = S3Settings { metadata_endpoint: address.clone(), ..S3Settings::default() };
+            let keys = provider_in(&environment, "b", &settings).unwrap().get_credential().await.unwrap();
             assert_eq!(keys.token.as_deref(), Some("session"));
             let head = server.join().unwrap();
             assert!(head.contains(expected), "{head}");

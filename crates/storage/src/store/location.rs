@@ -24,9 +24,7 @@ impl Location {
             };
         }
         let Some(rest) = url.strip_prefix("s3://") else {
-            return Err(format!(
-                "{url:?} is neither file:///a/folder nor s3://bucket/prefix"
-            ));
+            return Err(format!("{url:?} is neither file:///a/folder nor s3://bucket/prefix"));
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.contains(['@', ':']) {
@@ -35,9 +33,7 @@ impl Location {
         }
         let is_word = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_word) {
-            return Err(format!(
-                "{bucket:?} is not a valid bucket name: 3 to 63 of a-z, 0-9, '.' and '-'"
-            ));
+            return Err(format!("{bucket:?} is not a valid bucket name: 3 to 63 of a-z, 0-9, '.' and '-'"));
         }
         let prefix = prefix.trim_end_matches('/');
         let is_part = |part: &str| {
@@ -50,10 +46,7 @@ impl Location {
                  separators"
             ));
         }
-        Ok(Location::Bucket {
-            bucket: bucket.to_owned(),
-            prefix: prefix.to_owned(),
-        })
+        Ok(Location::Bucket { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
 
     /// Splits off the last path segment: returns the parent and that name.
@@ -65,10 +58,7 @@ impl Location {
             }
             Location::Bucket { bucket, prefix } => {
                 let (prefix, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
-                let parent = Location::Bucket {
-                    bucket: bucket.clone(),
-                    prefix: prefix.to_owned(),
-                };
+                let parent = Location::Bucket { bucket: bucket.clone(), prefix: prefix.to_owned() };
                 (!name.is_empty()).then(|| (parent, name.to_owned()))
             }
         }
@@ -81,16 +71,8 @@ mod tests {
 
     #[test]
     fn only_folder_and_bucket_urls_parse() {
-        assert_eq!(
-            Location::parse("file:///mnt/reeve"),
-            Ok(Location::Folder("/mnt/reeve".into()))
-        );
-        let bucket = |prefix: &str| {
-            Ok(Location::Bucket {
-                bucket: "backups".into(),
-                prefix: prefix.into(),
-            })
-        };
+        assert_eq!(Location::parse("file:///mnt/reeve"), Ok(Location::Folder("/mnt/reeve".into())));
+        let bucket = |prefix: &str| Ok(Location::Bucket { bucket: "backups".into(), prefix: prefix.into() });
         assert_eq!(Location::parse("s3://backups"), bucket(""));
         assert_eq!(Location::parse("s3://backups/a/b/"), bucket("a/b"));
         for odd in [

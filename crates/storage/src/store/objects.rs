@@ -42,10 +42,7 @@ impl Store {
             }
             match left {
                 0 => upload.finish().await,
-                _ => Err(StoreError::new(
-                    Reason::Cut,
-                    format!("{name} was not read in full"),
-                )),
+                _ => Err(StoreError::new(Reason::Cut, format!("{name} was not read in full"))),
             }
         };
         let copied = copying.await;

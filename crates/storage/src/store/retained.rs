@@ -116,21 +116,9 @@ mod tests {
         let enabled = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>";
         for (status, page, expected) in [
             (200, enabled.to_owned(), Some(ObjectLock::Locked)),
-            (
-                200,
-                "<ObjectLockConfiguration/>".to_owned(),
-                Some(ObjectLock::NotLocked),
-            ),
-            (
-                404,
-                error("ObjectLockConfigurationNotFoundError"),
-                Some(ObjectLock::NotLocked),
-            ),
-            (
-                200,
-                "<ListBucketResult/>".to_owned(),
-                Some(ObjectLock::NotChecked),
-            ),
+            (200, "<ObjectLockConfiguration/>".to_owned(), Some(ObjectLock::NotLocked)),
+            (404, error("ObjectLockConfigurationNotFoundError"), Some(ObjectLock::NotLocked)),
+            (200, "<ListBucketResult/>".to_owned(), Some(ObjectLock::NotChecked)),
             (403, error("AccessDenied"), Some(ObjectLock::NotChecked)),
             (400, error("NotImplemented"), Some(ObjectLock::NotChecked)),
             (403, error("ExpiredToken"), None),
@@ -145,9 +133,6 @@ mod tests {
     fn the_date_of_a_lock_is_in_whole_seconds() {
         let until = SystemTime::UNIX_EPOCH + Duration::from_millis(2_000_000_000_123);
         let headers = lock_headers(until).unwrap();
-        assert_eq!(
-            headers["x-amz-object-lock-retain-until-date"],
-            "2033-05-18T03:33:20Z"
-        );
+        assert_eq!(headers["x-amz-object-lock-retain-until-date"], "2033-05-18T03:33:20Z");
     }
 }

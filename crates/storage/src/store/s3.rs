@@ -86,9 +86,7 @@ impl Bucket {
 
     /// A client that signs and sends these headers, and a checksum, with each upload. It shares the connections.
     pub(super) fn with_headers(&self, headers: HeaderMap) -> Result<AmazonS3, StoreError> {
-        let options = ClientOptions::new()
-            .with_allow_http(true)
-            .with_default_headers(headers);
+        let options = ClientOptions::new().with_allow_http(true).with_default_headers(headers);
         let builder = AmazonS3Builder::clone(&self.builder)
             .with_client_options(options)
             .with_checksum_algorithm(Checksum::SHA256);
@@ -115,10 +113,7 @@ impl Bucket {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.uri_mut() = signed.as_str().parse().map_err(|error| odd(&error))?;
         let lost = |error: object_store::client::HttpError| {
-            StoreError::of_store(&object_store::Error::Generic {
-                store: "S3",
-                source: Box::new(error),
-            })
+            StoreError::of_store(&object_store::Error::Generic { store: "S3", source: Box::new(error) })
         };
         let answer = self.transport.client().execute(request).await.map_err(lost)?;
         let status = answer.status();
@@ -147,8 +142,7 @@ fn server(bucket: &str, settings: &S3Settings) -> Result<Url, StoreError> {
     };
     if !settings.path_style {
         let host = format!("{bucket}.{}", url.host_str().unwrap_or_default());
-        url.set_host(Some(&host))
-            .map_err(|error| wrong(error.to_string()))?;
+        url.set_host(Some(&host)).map_err(|error| wrong(error.to_string()))?;
     }
     Ok(url)
 }
@@ -161,10 +155,7 @@ fn read_uploads(page: &str) -> Vec<UnfinishedUpload> {
     };
     let uploads = page.split("<Upload>").skip(1).filter_map(|upload| {
         let upload = upload.split_once("</Upload>")?.0;
-        Some(UnfinishedUpload {
-            key: field(upload, "Key")?,
-            id: field(upload, "UploadId")?,
-        })
+        Some(UnfinishedUpload { key: field(upload, "Key")?, id: field(upload, "UploadId")? })
     });
     uploads.collect()
 }
@@ -176,10 +167,7 @@ mod tests {
     #[test]
     fn uploads_are_read_from_a_page() {
         let page = "<ListMultipartUploadsResult><Bucket>b</Bucket><Upload><Initiated>x</Initiated><Key>p/a</Key><UploadId>1</UploadId></Upload><Upload><UploadId>2</UploadId><Key>p/b</Key></Upload></ListMultipartUploadsResult>";
-        let of = |key: &str, id: &str| UnfinishedUpload {
-            key: key.into(),
-            id: id.into(),
-        };
+        let of = |key: &str, id: &str| UnfinishedUpload { key: key.into(), id: id.into() };
         assert_eq!(read_uploads(page), [of("p/a", "1"), of("p/b", "2")]);
         assert_eq!(read_uploads("<ListMultipartUploadsResult/>"), []);
     }

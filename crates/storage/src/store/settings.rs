@@ -71,10 +71,7 @@ impl S3Settings {
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         let wrong = |field, why: &str| Err((field, why.to_owned()));
         if self.region.is_empty() {
-            return wrong(
-                "backup.s3.region",
-                "must be set; any value will do for a server without regions",
-            );
+            return wrong("backup.s3.region", "must be set; any value will do for a server without regions");
         }
         if self.access_key_file.as_os_str().is_empty() != self.secret_key_file.as_os_str().is_empty() {
             return wrong(
@@ -89,8 +86,7 @@ impl S3Settings {
                     "cannot be combined with access_key_file; remove one of them",
                 );
             }
-            self.metadata_url()
-                .map_err(|why| ("backup.s3.metadata_endpoint", why))?;
+            self.metadata_url().map_err(|why| ("backup.s3.metadata_endpoint", why))?;
         }
         if self.patience_ms < 100 {
             return wrong("backup.s3.patience_ms", "must be at least 100");
@@ -105,11 +101,9 @@ impl S3Settings {
     pub(super) fn endpoint_url(&self) -> Result<Url, String> {
         let url = origin(&self.endpoint)?;
         if url.scheme() == "http" && !self.allow_plain_http && !is_loopback(url.host()) {
-            return Err(
-                "it uses plain http, which can be read and changed in transit; use https, or set \
+            return Err("it uses plain http, which can be read and changed in transit; use https, or set \
                  backup.s3.allow_plain_http"
-                    .to_owned(),
-            );
+                .to_owned());
         }
         Ok(url)
     }

@@ -45,11 +45,7 @@ impl Transport {
     /// For the instance metadata service, whose keys must not pass through a proxy.
     pub(super) fn direct(server: Url, timeout: Duration) -> Result<Transport, String> {
         let client = build(http_client::builder(&server, Path::new(""), timeout)?.no_proxy())?;
-        Ok(Transport {
-            requests: client.clone(),
-            uploads: client,
-            server,
-        })
+        Ok(Transport { requests: client.clone(), uploads: client, server })
     }
 
     pub(super) fn client(&self) -> HttpClient {

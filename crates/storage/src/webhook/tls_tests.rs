@@ -9,14 +9,8 @@ use super::*;
 
 async fn receive(headers: HeaderMap, body: Bytes) -> (StatusCode, [(&'static str, &'static str); 1]) {
     let header = |name: &str| headers.get(name).map_or("", |value| value.to_str().unwrap());
-    let signed = |key: &[u8]| {
-        sign(
-            key,
-            header("webhook-id"),
-            header("webhook-timestamp").parse().unwrap(),
-            &body,
-        )
-    };
+    let signed =
+        |key: &[u8]| sign(key, header("webhook-id"), header("webhook-timestamp").parse().unwrap(), &body);
     let status = match header("authorization") {
         "Bearer busy" => StatusCode::TOO_MANY_REQUESTS,
         "Bearer s3cr3t" if header("webhook-signature") == [signed(b"new"), signed(b"old")].join(" ") => {
@@ -28,15 +22,9 @@ async fn receive(headers: HeaderMap, body: Bytes) -> (StatusCode, [(&'static str
 }
 
 async fn post(url: &str, ca_pem: &str, identity_pem: &str, bearer_token: &str) -> Result<(), PostError> {
-    let credentials = Credentials {
-        ca_pem,
-        identity_pem,
-        bearer_token,
-    };
+    let credentials = Credentials { ca_pem, identity_pem, bearer_token };
     let endpoint = Endpoint::new(&format!("{url}/s3cr3t"), credentials, Duration::from_secs(60)).unwrap();
-    endpoint
-        .post(&[b"new", b"old"], "id", "application/json", "[]".into())
-        .await
+    endpoint.post(&[b"new", b"old"], "id", "application/json", "[]".into()).await
 }
 
 #[tokio::test]
@@ -59,10 +47,7 @@ async fn each_missing_or_wrong_credential_names_its_remedy() {
     ];
     for (url, ca_pem, identity, token, remedy) in cases {
         let error = post(url, ca_pem, identity, token).await.unwrap_err().to_string();
-        assert!(
-            error.contains(remedy) && !error.contains("s3cr3t"),
-            "{remedy}: {error}"
-        );
+        assert!(error.contains(remedy) && !error.contains("s3cr3t"), "{remedy}: {error}");
     }
     let busy = post(&url, &root, &own, "busy").await.unwrap_err();
     assert_eq!(busy.retry_after, Some(Duration::from_secs(7)));
@@ -75,11 +60,7 @@ async fn the_files_that_openssl_writes_are_accepted() {
     std::fs::write(folder.path().join("ca"), ca.pem() + &ca.key_pem()).unwrap();
     std::fs::write(folder.path().join("v3"), "extendedKeyUsage=clientAuth").unwrap();
     let openssl = |args: &str| {
-        let output = Command::new("openssl")
-            .args(args.split(' '))
-            .current_dir(&folder)
-            .output()
-            .unwrap();
+        let output = Command::new("openssl").args(args.split(' ')).current_dir(&folder).output().unwrap();
         assert!(output.status.success(), "{args}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -97,9 +78,7 @@ async fn the_files_that_openssl_writes_are_accepted() {
         // The chain is in the wrong order, and each part is from a Windows editor.
         let windows = |pem: &str| format!("\u{feff}{}", pem.trim().replace('\n', "\r\n"));
         let (root, own) = (windows(&ca.pem()), windows(&key) + &windows(&cert));
-        post(&url, &root, &(root.clone() + &own), "s3cr3t")
-            .await
-            .expect(make_key);
+        post(&url, &root, &(root.clone() + &own), "s3cr3t").await.expect(make_key);
 
         let version_1 = openssl("x509 -req -in csr -CA ca");
         crate::sink_tls::check_identity(&(version_1 + &key)).expect(make_key);
@@ -108,10 +87,7 @@ async fn the_files_that_openssl_writes_are_accepted() {
             (ca.key_pem(), "does not match"),
         ];
         if make_key.contains("traditional") {
-            unusable.push((
-                openssl("rsa -in key -traditional -aes256 -passout pass:word"),
-                "is encrypted",
-            ));
+            unusable.push((openssl("rsa -in key -traditional -aes256 -passout pass:word"), "is encrypted"));
         }
         for (key, why) in unusable {
             let error = crate::sink_tls::check_identity(&(key + &cert)).unwrap_err();

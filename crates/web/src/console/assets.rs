@@ -9,21 +9,9 @@ use sha2::{Digest, Sha256};
 
 /// The path, media type and content of each.
 const ASSETS: [(&str, &str, &str); 3] = [
-    (
-        "/assets/console.css",
-        "text/css; charset=utf-8",
-        include_str!("assets/console.css"),
-    ),
-    (
-        "/assets/console.js",
-        "text/javascript; charset=utf-8",
-        include_str!("assets/console.js"),
-    ),
-    (
-        "/assets/icon.svg",
-        "image/svg+xml",
-        include_str!("assets/icon.svg"),
-    ),
+    ("/assets/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("/assets/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("/assets/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
 /// Pages put this in the assets' URLs, so that a browser loads them again after an upgrade.
@@ -38,10 +26,7 @@ pub(super) fn version() -> &'static str {
 pub(super) fn router() -> Router {
     let mut router = Router::new();
     for (path, media_type, content) in ASSETS {
-        let headers = [
-            (header::CONTENT_TYPE, media_type),
-            (header::CACHE_CONTROL, "max-age=3600"),
-        ];
+        let headers = [(header::CONTENT_TYPE, media_type), (header::CACHE_CONTROL, "max-age=3600")];
         router = router.route(path, get(move || std::future::ready((headers.clone(), content))));
     }
     router

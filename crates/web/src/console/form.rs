@@ -27,19 +27,11 @@ struct Choice {
 
 impl Field {
     pub fn text(name: &'static str, label: String, value: &str) -> Field {
-        Field {
-            name,
-            label,
-            value: value.to_owned(),
-            ..Field::default()
-        }
+        Field { name, label, value: value.to_owned(), ..Field::default() }
     }
 
     pub fn hidden(name: &'static str, value: &str) -> Field {
-        Field {
-            is_hidden: true,
-            ..Field::text(name, String::new(), value)
-        }
+        Field { is_hidden: true, ..Field::text(name, String::new(), value) }
     }
 
     /// `choices` are values with their labels. Without any, it is a text field.
@@ -49,29 +41,17 @@ impl Field {
         selected: &str,
         choices: Vec<(String, String)>,
     ) -> Field {
-        let choice = |(value, label): (String, String)| Choice {
-            is_selected: value == selected,
-            value,
-            label,
-        };
-        Field {
-            choices: choices.into_iter().map(choice).collect(),
-            ..Field::text(name, label, selected)
-        }
+        let choice =
+            |(value, label): (String, String)| Choice { is_selected: value == selected, value, label };
+        Field { choices: choices.into_iter().map(choice).collect(), ..Field::text(name, label, selected) }
     }
 
     pub fn multiline(self) -> Field {
-        Field {
-            is_multiline: true,
-            ..self
-        }
+        Field { is_multiline: true, ..self }
     }
 
     pub fn required(self) -> Field {
-        Field {
-            is_required: true,
-            ..self
-        }
+        Field { is_required: true, ..self }
     }
 
     pub fn with_hint(self, hint: String) -> Field {
@@ -116,12 +96,7 @@ struct Submit<'a> {
 
 /// A button that sends its form, with the field `step` unless that is empty. A plain one skips the browser's checks.
 pub fn submit(emphasis: Emphasis, step: &'static str, label: &str) -> Markup {
-    Markup::of(&Submit {
-        class: emphasis.class(),
-        step,
-        skips_checks: emphasis == Emphasis::Plain,
-        label,
-    })
+    Markup::of(&Submit { class: emphasis.class(), step, skips_checks: emphasis == Emphasis::Plain, label })
 }
 
 /// A row of filters above a list.

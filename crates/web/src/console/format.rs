@@ -15,9 +15,7 @@ pub fn now() -> i64 {
 
 /// RFC 3339, to the second.
 fn exact(time: Timestamp) -> String {
-    jiff::Timestamp::from_second(time.seconds)
-        .map(|at| at.to_string())
-        .unwrap_or_default()
+    jiff::Timestamp::from_second(time.seconds).map(|at| at.to_string()).unwrap_or_default()
 }
 
 /// "2026-11-23 22:15:00 UTC", which the restore form also accepts.
@@ -138,13 +136,7 @@ mod tests {
             (en.length(600), "10 min"),
             (vi.length(7_200), "2 giờ"),
             (en.length(864_000), "10 days"),
-            (
-                en.duration(Duration {
-                    seconds: 0,
-                    nanos: 7_000_000,
-                }),
-                "7 ms",
-            ),
+            (en.duration(Duration { seconds: 0, nanos: 7_000_000 }), "7 ms"),
             (en.duration(Duration { seconds: 3, nanos: 0 }), "3 s"),
             (en.word("STATE_ROLLED_BACK"), "rolled back"),
             (en.word("STATE_UNSPECIFIED"), "unknown"),
@@ -155,16 +147,8 @@ mod tests {
         ] {
             assert_eq!(shown, expected);
         }
-        assert!(
-            en.relative(Some(at(now() + 900_000)))
-                .to_string()
-                .contains(">in 10 days<")
-        );
-        assert!(
-            en.relative(Some(at(now() - 900_000)))
-                .to_string()
-                .contains(">10 days ago<")
-        );
+        assert!(en.relative(Some(at(now() + 900_000))).to_string().contains(">in 10 days<"));
+        assert!(en.relative(Some(at(now() - 900_000))).to_string().contains(">10 days ago<"));
         assert!(en.relative(None).is_empty());
     }
 }

@@ -8,12 +8,8 @@ use http::{HeaderMap, header};
 /// The cookie that remembers a choice. It holds nothing but the language's tag.
 pub(super) const COOKIE: &str = "reeve_language";
 
-static VIETNAMESE: LazyLock<HashMap<&'static str, &'static str>> = LazyLock::new(|| {
-    include_str!("vi.tsv")
-        .lines()
-        .filter_map(|line| line.split_once('\t'))
-        .collect()
-});
+static VIETNAMESE: LazyLock<HashMap<&'static str, &'static str>> =
+    LazyLock::new(|| include_str!("vi.tsv").lines().filter_map(|line| line.split_once('\t')).collect());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
@@ -25,23 +21,13 @@ impl Language {
     /// The language in the URL, else in the cookie, else the browser's first that the console has.
     pub(super) fn of(chosen: &str, headers: &HeaderMap) -> Language {
         let entries = |name: header::HeaderName, separator: char| {
-            let values = headers
-                .get_all(name)
-                .into_iter()
-                .filter_map(|value| value.to_str().ok());
-            values
-                .flat_map(|value| value.split(separator))
-                .map(str::trim)
-                .collect::<Vec<&str>>()
+            let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+            values.flat_map(|value| value.split(separator)).map(str::trim).collect::<Vec<&str>>()
         };
         let cookies = entries(header::COOKIE, ';');
-        let remembered = cookies
-            .iter()
-            .filter_map(|cookie| cookie.strip_prefix(COOKIE)?.strip_prefix('='));
+        let remembered = cookies.iter().filter_map(|cookie| cookie.strip_prefix(COOKIE)?.strip_prefix('='));
         let accepted = entries(header::ACCEPT_LANGUAGE, ',');
-        let mut tags = std::iter::once(chosen)
-            .chain(remembered)
-            .chain(accepted.iter().copied());
+        let mut tags = std::iter::once(chosen).chain(remembered).chain(accepted.iter().copied());
         tags.find_map(Language::from_tag).unwrap_or(Language::English)
     }
 
@@ -81,11 +67,7 @@ impl Language {
     pub fn fill(self, english: &str, values: &[&str]) -> String {
         let pattern = self.t(english);
         let values = values.iter().copied().chain(std::iter::repeat(""));
-        pattern
-            .split("{}")
-            .zip(values)
-            .flat_map(|(text, value)| [text, value])
-            .collect()
+        pattern.split("{}").zip(values).flat_map(|(text, value)| [text, value]).collect()
     }
 }
 
@@ -110,28 +92,15 @@ mod tests {
     #[test]
     fn every_text_has_a_translation_with_the_same_placeholders() {
         let mut all = String::new();
-        sources(
-            &Path::new(env!("CARGO_MANIFEST_DIR")).join("src/console"),
-            &mut all,
-        );
-        let calls = [".t(", ".fill(", ".in_menu("]
-            .into_iter()
-            .flat_map(|call| all.split(call).skip(1));
-        let texts: Vec<&str> = calls
-            .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
-            .collect();
+        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/console"), &mut all);
+        let calls = [".t(", ".fill(", ".in_menu("].into_iter().flat_map(|call| all.split(call).skip(1));
+        let texts: Vec<&str> =
+            calls.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next()).collect();
         assert!(texts.len() > 200, "{}", texts.len());
-        let missing: Vec<_> = texts
-            .iter()
-            .filter(|text| !VIETNAMESE.contains_key(**text))
-            .collect();
+        let missing: Vec<_> = texts.iter().filter(|text| !VIETNAMESE.contains_key(**text)).collect();
         assert!(missing.is_empty(), "add these to vi.tsv: {missing:#?}");
         for (english, vietnamese) in VIETNAMESE.iter() {
-            assert_eq!(
-                english.matches("{}").count(),
-                vietnamese.matches("{}").count(),
-                "{english}"
-            );
+            assert_eq!(english.matches("{}").count(), vietnamese.matches("{}").count(), "{english}");
         }
     }
 
@@ -147,11 +116,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(header::COOKIE, cookie.parse().unwrap());
             headers.insert(header::ACCEPT_LANGUAGE, accepted.parse().unwrap());
-            assert_eq!(
-                Language::of(chosen, &headers).tag(),
-                expected,
-                "{chosen} {cookie} {accepted}"
-            );
+            assert_eq!(Language::of(chosen, &headers).tag(), expected, "{chosen} {cookie} {accepted}");
         }
     }
 

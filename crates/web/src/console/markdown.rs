@@ -22,20 +22,12 @@ struct Element {
 
 fn element(tag: &'static str, parts: Vec<Markup>) -> Markup {
     let attribute = None;
-    Markup::of(&Element {
-        tag,
-        attribute,
-        parts,
-    })
+    Markup::of(&Element { tag, attribute, parts })
 }
 
 fn element_with(tag: &'static str, name: &'static str, value: &str, parts: Vec<Markup>) -> Markup {
     let attribute = Some((name, value.to_owned()));
-    Markup::of(&Element {
-        tag,
-        attribute,
-        parts,
-    })
+    Markup::of(&Element { tag, attribute, parts })
 }
 
 /// An English document, without its title.
@@ -53,10 +45,7 @@ pub fn render(document: &str, link: Linker<'_>) -> Markup {
         blocks.push(if start.starts_with("```") {
             let indent = &line[..line.len() - start.len()];
             let code = following(&|next| !next.starts_with("```"));
-            let code: Vec<&str> = code
-                .iter()
-                .map(|line| line.strip_prefix(indent).unwrap_or(line))
-                .collect();
+            let code: Vec<&str> = code.iter().map(|line| line.strip_prefix(indent).unwrap_or(line)).collect();
             let block = element("pre", vec![text(code.join("\n"))]);
             lines.next();
             block
@@ -101,9 +90,7 @@ fn list_item(line: &str) -> Option<(Option<&str>, &str)> {
 
 /// A heading's id, as GitHub derives it.
 fn anchor(title: &str) -> String {
-    let kept = title
-        .chars()
-        .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    let kept = title.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
@@ -173,14 +160,8 @@ mod tests {
                 "Do:\n- a\n- **b `c`**.",
                 r#"<p>Do:</p><ul><li>a</li><li><strong>b <code class="value">c</code></strong>.</li></ul>"#,
             ),
-            (
-                "([`a`](b)), [c] * ẫ `",
-                r#"<p>(<a class="link" href="/b">`a`</a>), [c] * ẫ `</p>"#,
-            ),
-            (
-                "| A | B |\n|---|---|\n| | a \\| b |",
-                r#"<td data-label="B"><div><span>a | b</span>"#,
-            ),
+            ("([`a`](b)), [c] * ẫ `", r#"<p>(<a class="link" href="/b">`a`</a>), [c] * ẫ `</p>"#),
+            ("| A | B |\n|---|---|\n| | a \\| b |", r#"<td data-label="B"><div><span>a | b</span>"#),
             ("<img src=x>", "<p>&#60;img src=x&#62;</p>"),
         ] {
             let html = render(document, &link).to_string();

@@ -52,10 +52,7 @@ impl Tone {
 }
 
 #[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"<{{ tag }} class="{{ class }}">{{ body }}</{{ tag }}>"#
-)]
+#[template(ext = "html", source = r#"<{{ tag }} class="{{ class }}">{{ body }}</{{ tag }}>"#)]
 struct Element<'a> {
     tag: &'static str,
     class: &'a str,
@@ -73,9 +70,7 @@ struct Text<'a> {
 }
 
 pub fn text(value: impl AsRef<str>) -> Markup {
-    Markup::of(&Text {
-        value: value.as_ref(),
-    })
+    Markup::of(&Text { value: value.as_ref() })
 }
 
 pub fn nothing() -> Markup {
@@ -84,11 +79,7 @@ pub fn nothing() -> Markup {
 
 /// The parts that are not empty, one after the other.
 pub fn join(parts: impl IntoIterator<Item = Markup>) -> Markup {
-    let parts: Vec<String> = parts
-        .into_iter()
-        .map(|part| part.0)
-        .filter(|part| !part.is_empty())
-        .collect();
+    let parts: Vec<String> = parts.into_iter().map(|part| part.0).filter(|part| !part.is_empty()).collect();
     Markup(parts.join(" "))
 }
 
@@ -99,19 +90,11 @@ pub fn lines(parts: impl IntoIterator<Item = Markup>) -> Markup {
 
 /// A `div` with a class of console.css; nothing if it would be empty.
 pub fn block(class: &'static str, body: Markup) -> Markup {
-    if body.is_empty() {
-        body
-    } else {
-        element("div", class, body)
-    }
+    if body.is_empty() { body } else { element("div", class, body) }
 }
 
 fn styled(tag: &'static str, class: &str, value: &str) -> Markup {
-    if value.is_empty() {
-        nothing()
-    } else {
-        element(tag, class, text(value))
-    }
+    if value.is_empty() { nothing() } else { element(tag, class, text(value)) }
 }
 
 pub fn muted(value: impl AsRef<str>) -> Markup {
@@ -149,10 +132,7 @@ pub fn notice(tone: Tone, body: Markup) -> Markup {
 }
 
 #[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"<div class="notice bad" role="alert">{{ body }}</div>"#
-)]
+#[template(ext = "html", source = r#"<div class="notice bad" role="alert">{{ body }}</div>"#)]
 struct Alert {
     body: Markup,
 }
@@ -186,10 +166,7 @@ struct Expandable<'a> {
 
 /// A title that shows its body when it is clicked.
 pub fn expandable(title: impl AsRef<str>, body: Markup) -> Markup {
-    Markup::of(&Expandable {
-        title: title.as_ref(),
-        body,
-    })
+    Markup::of(&Expandable { title: title.as_ref(), body })
 }
 
 #[derive(Template)]
@@ -205,10 +182,7 @@ pub fn link_target(id: &'static str, body: Markup) -> Markup {
 }
 
 #[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"<span class="message" lang="en">{{ value }}</span>"#
-)]
+#[template(ext = "html", source = r#"<span class="message" lang="en">{{ value }}</span>"#)]
 struct Message<'a> {
     value: &'a str,
 }
@@ -222,10 +196,7 @@ pub fn message(value: impl AsRef<str>) -> Markup {
 }
 
 #[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"<a class="{{ class }}" href="{{ href }}">{{ label }}</a>"#
-)]
+#[template(ext = "html", source = r#"<a class="{{ class }}" href="{{ href }}">{{ label }}</a>"#)]
 struct Link<'a> {
     class: &'static str,
     href: &'a str,
@@ -268,10 +239,7 @@ pub fn button(emphasis: Emphasis, href: impl AsRef<str>, label: impl AsRef<str>)
 }
 
 #[derive(Template)]
-#[template(
-    ext = "html",
-    source = r#"<time datetime="{{ exact }}" title="{{ exact }}">{{ label }}</time>"#
-)]
+#[template(ext = "html", source = r#"<time datetime="{{ exact }}" title="{{ exact }}">{{ label }}</time>"#)]
 struct Time<'a> {
     exact: &'a str,
     label: &'a str,
@@ -294,12 +262,7 @@ struct Bar<'a> {
 }
 
 pub fn bar(tone: Tone, value: u64, max: u64, label: &str) -> Markup {
-    Markup::of(&Bar {
-        class: tone.class(),
-        value,
-        max: max.max(1),
-        label,
-    })
+    Markup::of(&Bar { class: tone.class(), value, max: max.max(1), label })
 }
 
 #[derive(Template)]
@@ -313,22 +276,12 @@ struct Section<'a> {
 
 /// A card of the page's full width. `aside` stands to the right of its title.
 pub fn section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
-    Markup::of(&Section {
-        width: "full",
-        title: title.as_ref(),
-        aside,
-        body,
-    })
+    Markup::of(&Section { width: "full", title: title.as_ref(), aside, body })
 }
 
 /// A card that shares its row with the next one on a wide screen.
 pub fn half_section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
-    Markup::of(&Section {
-        width: "half",
-        title: title.as_ref(),
-        aside,
-        body,
-    })
+    Markup::of(&Section { width: "half", title: title.as_ref(), aside, body })
 }
 
 struct Labelled {
@@ -350,19 +303,12 @@ pub fn table<const N: usize>(
     if_empty: impl AsRef<str>,
 ) -> Markup {
     let rows: Vec<Vec<Markup>> = rows.into_iter().map(Vec::from).collect();
-    if rows.is_empty() {
-        empty(if_empty)
-    } else {
-        table_of(Vec::from(headings), rows)
-    }
+    if rows.is_empty() { empty(if_empty) } else { table_of(Vec::from(headings), rows) }
 }
 
 /// A table whose columns are known only at run time.
 pub fn table_of(headings: Vec<String>, rows: Vec<Vec<Markup>>) -> Markup {
-    let rows = rows
-        .into_iter()
-        .map(|row| labelled(headings.iter().cloned().zip(row)))
-        .collect();
+    let rows = rows.into_iter().map(|row| labelled(headings.iter().cloned().zip(row))).collect();
     Markup::of(&Table { headings, rows })
 }
 
@@ -379,11 +325,7 @@ struct Facts {
 
 fn description_list(class: &'static str, pairs: Vec<(String, Markup)>) -> Markup {
     let facts = labelled(pairs.into_iter().filter(|(_, value)| !value.is_empty()));
-    if facts.is_empty() {
-        nothing()
-    } else {
-        Markup::of(&Facts { class, facts })
-    }
+    if facts.is_empty() { nothing() } else { Markup::of(&Facts { class, facts }) }
 }
 
 /// Names and values. Those without a value are left out.

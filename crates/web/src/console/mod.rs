@@ -42,11 +42,7 @@ const FORM_BYTES_MAX: usize = 128 << 10;
 
 /// The console's routes, and the page for unknown paths. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
-    let console = Console {
-        gateway,
-        sessions,
-        sent: SentForms::default(),
-    };
+    let console = Console { gateway, sessions, sent: SentForms::default() };
     let handler = |needs: Action, work: Work| {
         let console = console.clone();
         move |request: Request| console.clone().serve(needs, work, request)
@@ -60,10 +56,7 @@ pub fn router(gateway: Gateway, sessions: Sessions) -> Router {
         router = router.route(route.path, get(handler.clone()).post(handler));
     }
     router
-        .route(
-            SIGN_IN_PAGE,
-            get(move |request: Request| show_sign_in(request, console.sessions.clone())),
-        )
+        .route(SIGN_IN_PAGE, get(move |request: Request| show_sign_in(request, console.sessions.clone())))
         .fallback(not_found)
         .layer(map_response(headers::secure))
 }
@@ -173,33 +166,17 @@ fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status
 async fn show_sign_in(request: Request, sessions: Sessions) -> Response {
     let (parts, _) = request.into_parts();
     let address = address_of(&parts);
-    session::sign_in_page(
-        &sessions,
-        &parts.uri,
-        &parts.headers,
-        |notice, failure, destination| {
-            let sso_link = sessions
-                .offers_sso()
-                .then(|| destination.after(session::SSO_PATH));
-            respond(
-                &address,
-                None,
-                sign_in::page(address.language, notice, failure, sso_link),
-            )
-        },
-    )
+    session::sign_in_page(&sessions, &parts.uri, &parts.headers, |notice, failure, destination| {
+        let sso_link = sessions.offers_sso().then(|| destination.after(session::SSO_PATH));
+        respond(&address, None, sign_in::page(address.language, notice, failure, sso_link))
+    })
 }
 
 async fn not_found(request: Request) -> Response {
     // The language link repeats the path, and this one may begin with `//`.
-    let address = Address {
-        path: "/".to_owned(),
-        ..address_of(&request.into_parts().0)
-    };
+    let address = Address { path: "/".to_owned(), ..address_of(&request.into_parts().0) };
     let status = Status::not_found(address.language.t("The console has no page at this address."));
-    let page = Page {
-        parent: markup::link("/", address.language.t("Overview")),
-        ..Page::failed(&address, &status)
-    };
+    let page =
+        Page { parent: markup::link("/", address.language.t("Overview")), ..Page::failed(&address, &status) };
     respond(&address, None, page)
 }

@@ -30,12 +30,7 @@ pub struct Page {
 impl Page {
     /// A page that updates itself every two seconds.
     pub fn live(title: String, body: Vec<Markup>) -> Page {
-        Page {
-            title,
-            body,
-            refresh_ms: 2_000,
-            ..Page::default()
-        }
+        Page { title, body, refresh_ms: 2_000, ..Page::default() }
     }
 
     /// Shows why the page could not be read.
@@ -47,11 +42,7 @@ impl Page {
             Code::Aborted => language.t("This page is out of date"),
             _ => language.t("This page could not be read"),
         };
-        Page {
-            status: http_status(status),
-            refresh_ms: 0,
-            ..Page::live(title, vec![refusal(status)])
-        }
+        Page { status: http_status(status), refresh_ms: 0, ..Page::live(title, vec![refusal(status)]) }
     }
 }
 
@@ -61,10 +52,7 @@ pub fn refusal(status: &Status) -> Markup {
         Reason::Unspecified => return markup::alert(markup::text(status.message())),
         reason => error::reason_name(reason),
     };
-    markup::alert(markup::lines([
-        markup::message(status.message()),
-        markup::code(reason),
-    ]))
+    markup::alert(markup::lines([markup::message(status.message()), markup::code(reason)]))
 }
 
 pub(super) fn http_status(status: &Status) -> StatusCode {
@@ -118,12 +106,7 @@ struct Layout {
 pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
     let language = address.language;
     let (other, other_language_name) = language.other();
-    let changes = [
-        ("lang", other.tag()),
-        ("request_id", ""),
-        ("confirm", ""),
-        ("step", ""),
-    ];
+    let changes = [("lang", other.tag()), ("request_id", ""), ("confirm", ""), ("step", "")];
     let mut layout = Layout {
         language: language.tag(),
         assets_version: assets::version(),
@@ -150,11 +133,7 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
         resume: language.t("Resume live updates"),
     };
     if let Some(visit) = visit {
-        layout.cluster = visit
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.cluster.clone())
-            .unwrap_or_default();
+        layout.cluster = visit.cluster.as_ref().map(|cluster| cluster.cluster.clone()).unwrap_or_default();
         layout.menu = menu(visit);
         let name = markup::strong(match visit.principal.display_name.as_str() {
             "" => format::short_name(&visit.principal.id),
@@ -165,11 +144,8 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
         }
         let role = markup::muted(visit.word(visit.principal.role().as_str_name()));
         layout.account = markup::block("person", join([name, role]));
-        layout.sign_out = form::post(
-            SIGN_OUT_PATH,
-            &[],
-            form::submit(Emphasis::Plain, "", &visit.t("Sign out")),
-        );
+        layout.sign_out =
+            form::post(SIGN_OUT_PATH, &[], form::submit(Emphasis::Plain, "", &visit.t("Sign out")));
         layout.quorum = quorum_notice(visit);
     }
     (page.status, Html(Markup::of(&layout).to_string())).into_response()
@@ -177,9 +153,7 @@ pub(super) fn render(address: &Address, visit: Option<&Visit>, page: Page) -> Re
 
 fn menu(visit: &Visit) -> Vec<MenuItem> {
     let first_segment = visit.address.path.split('/').nth(1).unwrap_or_default();
-    let allowed = super::pages::all()
-        .into_iter()
-        .filter(|route| visit.may(route.needs));
+    let allowed = super::pages::all().into_iter().filter(|route| visit.may(route.needs));
     let items = allowed.filter_map(|route| {
         Some(MenuItem {
             href: route.path,

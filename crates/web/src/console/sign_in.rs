@@ -25,17 +25,8 @@ pub(super) fn page(
     }
     let how = paragraph(language.t("This command opens the console in your browser, signed in as you."));
     let command = markup::command(&["reeve".to_owned(), "console".to_owned()]);
-    body.push(markup::section(
-        language.t("From a terminal"),
-        nothing(),
-        join([how, command]),
-    ));
-    Page {
-        title: language.t("Sign in"),
-        body,
-        is_narrow: true,
-        ..Page::default()
-    }
+    body.push(markup::section(language.t("From a terminal"), nothing(), join([how, command])));
+    Page { title: language.t("Sign in"), body, is_narrow: true, ..Page::default() }
 }
 
 fn explain(language: Language, notice: Notice) -> Markup {

@@ -80,9 +80,7 @@ impl Deref for Visit {
 
 /// The read level of every page: whatever this node has. So pages work without a quorum, and then say so.
 pub fn local() -> Option<v1::ReadLevel> {
-    Some(v1::ReadLevel {
-        level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})),
-    })
+    Some(v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) })
 }
 
 /// A request that reads.
@@ -136,26 +134,17 @@ impl Visit {
 
     /// A principal with its person's name and address, or else the last part of its id.
     pub fn name(&self, id: &str) -> String {
-        self.people
-            .label(id)
-            .unwrap_or_else(|| format::short_name(id).to_owned())
+        self.people.label(id).unwrap_or_else(|| format::short_name(id).to_owned())
     }
 
     /// The same, where a person must not be taken for a token of the same name.
     pub fn kind_and_name(&self, id: &str) -> String {
-        self.people
-            .label(id)
-            .unwrap_or_else(|| format::kind_and_name(id).to_owned())
+        self.people.label(id).unwrap_or_else(|| format::kind_and_name(id).to_owned())
     }
 
     async fn count_pending_approvals(&self) -> Result<usize, Status> {
-        let request = v1::ListApprovalsRequest {
-            include_ended: false,
-            read: local(),
-        };
-        let listed = PolicyServiceClient::new(self.channel())
-            .list_approvals(read(request))
-            .await?;
+        let request = v1::ListApprovalsRequest { include_ended: false, read: local() };
+        let listed = PolicyServiceClient::new(self.channel()).list_approvals(read(request)).await?;
         let waits = |approval: &&v1::Approval| {
             approval.state() == v1::approval::State::Pending && approval.requester != self.principal.id
         };
@@ -195,10 +184,7 @@ impl Visit {
     /// What a filter's value stands for, or `None` if it is empty. An unknown value must not list everything.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Status> {
         let value = self.field(name);
-        match choices
-            .iter()
-            .find(|(known, _)| known.eq_ignore_ascii_case(value))
-        {
+        match choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(value)) {
             Some((_, choice)) => Ok(Some(*choice)),
             None if value.is_empty() => Ok(None),
             None => {
@@ -224,11 +210,7 @@ impl Visit {
         let mut links = Vec::new();
         if !self.field("page").is_empty() {
             let first = self.href_with(&[("page", "")]);
-            links.push(markup::button(
-                markup::Emphasis::Plain,
-                first,
-                self.t("First page"),
-            ));
+            links.push(markup::button(markup::Emphasis::Plain, first, self.t("First page")));
         }
         if !next_page_token.is_empty() {
             let next = self.href_with(&[("page", next_page_token)]);
@@ -249,10 +231,7 @@ impl Visit {
     pub fn checked(&self, body: Result<Markup, Status>) -> Markup {
         body.unwrap_or_else(|status| {
             let label = markup::badge(markup::Tone::Neutral, self.t("not checked"));
-            markup::block(
-                "not-checked",
-                markup::join([label, markup::message(status.message())]),
-            )
+            markup::block("not-checked", markup::join([label, markup::message(status.message())]))
         })
     }
 }
@@ -261,13 +240,9 @@ impl Visit {
 impl Visit {
     /// A visit in English whose calls all fail.
     pub(super) fn with_role(role: reeve_domain::policy::Role, query: &str) -> Visit {
-        let caller = crate::WebCaller {
-            credential: crate::Credential::None,
-            address: ([127, 0, 0, 1], 1).into(),
-        };
-        let allowed = Action::ALL
-            .into_iter()
-            .filter(|action| reeve_domain::policy::allows(role, *action));
+        let caller =
+            crate::WebCaller { credential: crate::Credential::None, address: ([127, 0, 0, 1], 1).into() };
+        let allowed = Action::ALL.into_iter().filter(|action| reeve_domain::policy::allows(role, *action));
         Visit {
             address: Address {
                 language: Language::English,

@@ -39,14 +39,8 @@ pub(super) fn entry(record: &DynamicMessage) -> Option<Json> {
 pub(super) fn entry_schema() -> Json {
     let mut properties = Map::new();
     let mut add = |name: &str, schema: Json| properties.insert(name.to_owned(), schema);
-    add(
-        "time",
-        json!({"type": "string", "format": "date-time", "description": "When the change was made."}),
-    );
-    add(
-        "revision",
-        json!({"type": "integer", "description": "The revision of the change."}),
-    );
+    add("time", json!({"type": "string", "format": "date-time", "description": "When the change was made."}));
+    add("revision", json!({"type": "integer", "description": "The revision of the change."}));
     for (name, description) in TEXTS {
         add(name, json!({"type": "string", "description": description}));
     }

@@ -91,12 +91,7 @@ fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Respo
         let next = tokio::time::timeout(KEEP_ALIVE, lines.next()).await;
         Some((next.unwrap_or_else(|_| Some(Ok(b" ".to_vec())))?, lines))
     });
-    (
-        [(CONTENT_TYPE, JSON_LINES)],
-        UNBUFFERED,
-        Body::from_stream(lines.fuse()),
-    )
-        .into_response()
+    ([(CONTENT_TYPE, JSON_LINES)], UNBUFFERED, Body::from_stream(lines.fuse())).into_response()
 }
 
 /// An error ends the connection before the last chunk, so that no client takes a part for the file.
@@ -110,11 +105,7 @@ fn download(stream: Streaming<DynamicMessage>) -> Response {
 }
 
 fn internal(cause: impl std::fmt::Display) -> Status {
-    error::status(
-        Reason::Internal,
-        format!("cannot convert a message: {cause}"),
-        &[],
-    )
+    error::status(Reason::Internal, format!("cannot convert a message: {cause}"), &[])
 }
 
 /// Encodes any request, and decodes responses of one type.
@@ -150,8 +141,6 @@ impl Decoder for DynamicCodec {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        DynamicMessage::decode(self.0.clone(), buffer)
-            .map(Some)
-            .map_err(internal)
+        DynamicMessage::decode(self.0.clone(), buffer).map(Some).map_err(internal)
     }
 }

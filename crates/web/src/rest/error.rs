@@ -37,10 +37,7 @@ impl From<Status> for ApiError {
 impl ApiError {
     /// An error of HTTP itself, for which gRPC has no code.
     pub(crate) fn with_http(http: StatusCode, status: Status) -> ApiError {
-        ApiError {
-            http,
-            ..status.into()
-        }
+        ApiError { http, ..status.into() }
     }
 
     /// The error of a route's call, with the field that it names as REST calls it.

@@ -65,11 +65,7 @@ struct Transcoder {
 
 /// Serves `/v1/…`, `/openapi.json` and `/postman.json`. Requests must carry a `ConnectInfo<SocketAddr>`.
 pub fn router(gateway: Gateway, limits: BodyLimits) -> Router {
-    let transcoder = Transcoder {
-        gateway,
-        limits,
-        large_bodies: Semaphore::new(LARGE_BODIES_MAX),
-    };
+    let transcoder = Transcoder { gateway, limits, large_bodies: Semaphore::new(LARGE_BODIES_MAX) };
     let document = |text: &'static LazyLock<String>| {
         get(move || async move { ([(CONTENT_TYPE, call::JSON)], text.as_str()) })
     };
@@ -95,9 +91,7 @@ async fn serve(
     let (head, body) = request.into_parts();
     let mut response = match route::find(&head.method, head.uri.path()) {
         Ok((route, variables)) => {
-            let served = transcoder
-                .transcode(route, &variables, &head, body, address)
-                .await;
+            let served = transcoder.transcode(route, &variables, &head, body, address).await;
             served.unwrap_or_else(IntoResponse::into_response)
         }
         Err(missing) => no_route(&missing),
@@ -136,10 +130,7 @@ impl Transcoder {
         let key = message.get_field_by_name("request_id");
         let key = key.and_then(|key| HeaderValue::from_str(key.as_str()?).ok());
 
-        let reason = head
-            .headers
-            .get("reeve-audit-reason")
-            .map_or(&[][..], HeaderValue::as_bytes);
+        let reason = head.headers.get("reeve-audit-reason").map_or(&[][..], HeaderValue::as_bytes);
         let reason: Vec<u8> = percent_encoding::percent_decode(reason).collect();
         let mut request = reeve_proto::audit_reason::with(tonic::Request::new(message), reason);
         let trace = head.headers.get("traceparent");
@@ -199,9 +190,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<String, Status> {
 
 fn check_content_type(headers: &HeaderMap, body: &[u8]) -> Result<(), ApiError> {
     let value = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let media_type = value
-        .and_then(|value| value.split(';').next())
-        .unwrap_or_default();
+    let media_type = value.and_then(|value| value.split(';').next()).unwrap_or_default();
     if body.is_empty() || media_type.trim().eq_ignore_ascii_case(call::JSON) {
         return Ok(());
     }
@@ -215,40 +204,26 @@ async fn replace_slug(
     message: &mut DynamicMessage,
     channel: &GatewayChannel,
 ) -> Result<(), Status> {
-    let Some(parameter) = route
-        .parameters_in(Place::Path)
-        .find(|known| known.field.name() == "tenant_id")
+    let Some(parameter) = route.parameters_in(Place::Path).find(|known| known.field.name() == "tenant_id")
     else {
         return Ok(());
     };
-    let key = message
-        .get_field(&parameter.field)
-        .as_str()
-        .unwrap_or_default()
-        .to_owned();
+    let key = message.get_field(&parameter.field).as_str().unwrap_or_default().to_owned();
     if TenantId::parse(&key).is_ok() {
         return Ok(());
     }
     if let Err(why) = Slug::parse(&key) {
-        return Err(grpc_error::field(
-            &parameter.name,
-            format!("must be a tenant's id or slug: {why}"),
-        ));
+        return Err(grpc_error::field(&parameter.name, format!("must be a tenant's id or slug: {why}")));
     }
     let kind = v1::claim::Kind::Slug.into();
     let request = v1::ResolveRequest {
         claim: Some(v1::Claim { kind, key }),
-        read: Some(v1::ReadLevel {
-            level: Some(v1::read_level::Level::Linearizable(Default::default())),
-        }),
+        read: Some(v1::ReadLevel { level: Some(v1::read_level::Level::Linearizable(Default::default())) }),
         ..Default::default()
     };
     let mut resolver = ResolverServiceClient::new(channel.clone());
     let resolution = resolver.resolve(request).await?.into_inner().resolution;
-    message.set_field(
-        &parameter.field,
-        Value::String(resolution.unwrap_or_default().tenant_id),
-    );
+    message.set_field(&parameter.field, Value::String(resolution.unwrap_or_default().tenant_id));
     Ok(())
 }
 

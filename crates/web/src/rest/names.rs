@@ -146,9 +146,7 @@ mod tests {
     fn every_rename_applies_to_something() {
         for (old, new) in RENAMES {
             let suffix = format!(".{old}");
-            let is_used = NAMES
-                .iter()
-                .any(|(full, name)| full.ends_with(&suffix) && name == new);
+            let is_used = NAMES.iter().any(|(full, name)| full.ends_with(&suffix) && name == new);
             assert!(is_used, "{old} is not in the protos");
         }
     }
@@ -167,9 +165,6 @@ mod tests {
         assert_eq!(of("reeve.v1.Tenant.ACCESS_MODE_READ_ONLY"), "read_only");
         assert_eq!(of("reeve.v1.ERROR_REASON_BAD_FIELD"), "BAD_FIELD");
         assert_eq!(words("S3Keys.access_key"), ["s3", "keys", "access", "key"]);
-        assert_eq!(
-            in_text("With validate_only, turn `turn` off."),
-            "With dry_run, turn `scheduling` off."
-        );
+        assert_eq!(in_text("With validate_only, turn `turn` off."), "With dry_run, turn `scheduling` off.");
     }
 }

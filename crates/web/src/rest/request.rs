@@ -21,11 +21,7 @@ pub(super) struct Input<'a> {
 }
 
 pub(super) fn build(route: &Route, input: &Input<'_>) -> Result<DynamicMessage, Status> {
-    let mut builder = Builder {
-        route,
-        message: DynamicMessage::new(route.call.input()),
-        filled: Vec::new(),
-    };
+    let mut builder = Builder { route, message: DynamicMessage::new(route.call.input()), filled: Vec::new() };
     for (parameter, value) in route.parameters_in(Place::Path).zip(input.variables) {
         let text = percent_decode_str(value).decode_utf8();
         let text = text.map_err(|_| error::field(&parameter.name, "is not UTF-8"))?;
@@ -63,14 +59,9 @@ impl<'a> Builder<'a> {
 
     fn add_headers(&mut self, headers: &HeaderMap) -> Result<(), Status> {
         let route = self.route;
-        let takes_etag = route
-            .parameters_in(Place::Header)
-            .any(|known| known.name == IF_MATCH);
+        let takes_etag = route.parameters_in(Place::Header).any(|known| known.name == IF_MATCH);
         if !takes_etag && headers.contains_key(IF_MATCH) && route.method != http::Method::GET {
-            return Err(error::field(
-                IF_MATCH,
-                "this request cannot be made conditional; leave it out",
-            ));
+            return Err(error::field(IF_MATCH, "this request cannot be made conditional; leave it out"));
         }
         for parameter in route.parameters_in(Place::Header) {
             let text = match headers.get(parameter.name.as_str()).map(|value| value.to_str()) {
@@ -120,8 +111,7 @@ impl<'a> Builder<'a> {
             // A retry must be the same request, whatever the order of its keys.
             mask.sort_unstable();
             let mask = mask.into_iter().map(|name| Value::String(name.to_owned()));
-            self.message
-                .set_field_by_name("update_mask", Value::List(mask.collect()));
+            self.message.set_field_by_name("update_mask", Value::List(mask.collect()));
         }
         Ok(())
     }
@@ -134,10 +124,7 @@ impl<'a> Builder<'a> {
                 let place = format!("{:?}", other.place).to_lowercase();
                 return error::field(name, format!("belongs in the request's {place}"));
             }
-            let known: Vec<&str> = route
-                .parameters_in(place)
-                .map(|known| known.name.as_str())
-                .collect();
+            let known: Vec<&str> = route.parameters_in(place).map(|known| known.name.as_str()).collect();
             let what = match place {
                 Place::Query => "a query parameter",
                 _ => "a field",
@@ -148,24 +135,15 @@ impl<'a> Builder<'a> {
 
     /// Null leaves the field unset.
     fn set(&mut self, parameter: &'a Parameter, value: &Json) -> Result<(), Status> {
-        let Parameter {
-            name, parents, field, ..
-        } = parameter;
+        let Parameter { name, parents, field, .. } = parameter;
         if value.is_null() {
             return Ok(());
         }
         // The registry reads an empty etag as no condition.
         if field.name() == "etag" && value.as_str() == Some("") {
-            return Err(error::field(
-                name,
-                "is empty; send the tenant's etag, or leave it out",
-            ));
+            return Err(error::field(name, "is empty; send the tenant's etag, or leave it out"));
         }
-        if self
-            .filled
-            .iter()
-            .any(|known| known.field == *field && known.parents == *parents)
-        {
+        if self.filled.iter().any(|known| known.field == *field && known.parents == *parents) {
             return Err(error::field(name, "is given twice; send it once"));
         }
         self.filled.push(parameter);
@@ -186,20 +164,14 @@ impl<'a> Builder<'a> {
 fn from_query(field: &FieldDescriptor, texts: &[String]) -> Result<Json, &'static str> {
     let kind = field.kind();
     if field.is_map() {
-        let pairs = texts
-            .iter()
-            .map(|text| text.split_once('=').ok_or("must be KEY=VALUE"));
+        let pairs = texts.iter().map(|text| text.split_once('=').ok_or("must be KEY=VALUE"));
         let pairs = pairs.map(|pair| pair.map(|(key, value)| (key.to_owned(), Json::from(value))));
         return pairs.collect::<Result<Map<_, _>, _>>().map(Json::Object);
     }
     match texts {
         _ if field.is_list() => Ok(texts.iter().map(|text| from_text(&kind, text)).collect()),
         // A message without fields is a flag.
-        [text]
-            if kind
-                .as_message()
-                .is_some_and(|message| message.fields().len() == 0) =>
-        {
+        [text] if kind.as_message().is_some_and(|message| message.fields().len() == 0) => {
             match text.as_str() {
                 "true" => Ok(Json::Object(Map::new())),
                 "false" => Ok(Json::Null),

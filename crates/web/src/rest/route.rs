@@ -16,8 +16,7 @@ pub(super) const IF_MATCH: &str = "If-Match";
 /// Every row that can be read. A test fails for any other.
 pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let rows = table::ROUTES.iter();
-    rows.filter_map(|(rpc, row)| Route::parse(*rpc, row).ok())
-        .collect()
+    rows.filter_map(|(rpc, row)| Route::parse(*rpc, row).ok()).collect()
 });
 
 /// One row of the route table.
@@ -114,9 +113,7 @@ impl Route {
         for name in required.into_iter().flat_map(|names| names.split(',')) {
             let mut parameters = route.parameters.iter_mut();
             let found = parameters.find(|known| known.place == Place::Body && known.name == name);
-            found
-                .ok_or_else(|| format!("the body has no field {name}"))?
-                .is_required = true;
+            found.ok_or_else(|| format!("the body has no field {name}"))?.is_required = true;
         }
         Ok(route)
     }
@@ -201,13 +198,7 @@ impl Route {
             parents.push(field);
         }
         let field = parents.pop().ok_or_else(missing)?;
-        self.parameters.push(Parameter {
-            name: name.to_owned(),
-            place,
-            parents,
-            field,
-            is_required: false,
-        });
+        self.parameters.push(Parameter { name: name.to_owned(), place, parents, field, is_required: false });
         Ok(())
     }
 
@@ -263,11 +254,7 @@ impl Parameter {
     /// Whether it is a required duration, which null turns off.
     pub(super) fn is_nullable(&self) -> bool {
         self.is_required
-            && self
-                .field
-                .kind()
-                .as_message()
-                .is_some_and(|message| message.full_name() == DURATION)
+            && self.field.kind().as_message().is_some_and(|message| message.full_name() == DURATION)
     }
 
     /// The path of proto field names that it fills.
@@ -290,14 +277,9 @@ mod tests {
     #[test]
     fn every_call_has_a_route_or_is_internal() {
         let has_route = |rpc: &Rpc| table::ROUTES.iter().any(|(known, _)| known == rpc);
-        let wrong = Rpc::ALL
-            .iter()
-            .filter(|rpc| has_route(rpc) == table::INTERNAL.contains(rpc));
+        let wrong = Rpc::ALL.iter().filter(|rpc| has_route(rpc) == table::INTERNAL.contains(rpc));
         let wrong: Vec<_> = wrong.collect();
-        assert!(
-            wrong.is_empty(),
-            "list each in ROUTES or INTERNAL of table.rs: {wrong:?}"
-        );
+        assert!(wrong.is_empty(), "list each in ROUTES or INTERNAL of table.rs: {wrong:?}");
     }
 
     #[test]
@@ -308,10 +290,7 @@ mod tests {
             let (found, _) = find(&route.method, &route.path).unwrap();
             assert_eq!((found.rpc, &found.path), (*rpc, &route.path), "{row} is hidden");
             let is_change = route.call.input().get_field_by_name("request_id").is_some();
-            assert!(
-                !is_change || route.method != Method::GET,
-                "{row} changes something"
-            );
+            assert!(!is_change || route.method != Method::GET, "{row} changes something");
         }
     }
 
@@ -332,11 +311,7 @@ mod tests {
             (Rpc::TenantGetTenant, "GET /v1/x/{nothing}", "no field nothing"),
             (Rpc::TenantGetTenant, "GET /v1/x fast", "not an option"),
             (Rpc::TenantGetTenant, "GET /v1/x mask=a", "must name a field"),
-            (
-                Rpc::TenantGetTenant,
-                "GET /v1/x required=tenant",
-                "the body has no field",
-            ),
+            (Rpc::TenantGetTenant, "GET /v1/x required=tenant", "the body has no field"),
             (Rpc::ResolverBatchResolve, "GET /v1/x", "use POST"),
             (Rpc::AgentSession, "POST /v1/x", "streams from the client"),
         ] {

@@ -13,10 +13,7 @@ use tower::ServiceExt;
 
 use super::*;
 
-const LIMITS: BodyLimits = BodyLimits {
-    bytes: 256 << 10,
-    timeout: Duration::from_secs(60),
-};
+const LIMITS: BodyLimits = BodyLimits { bytes: 256 << 10, timeout: Duration::from_secs(60) };
 
 /// What the registry would see of one call.
 struct Call {
@@ -48,11 +45,7 @@ impl Answer {
 
 impl Registry {
     fn new(messages: Vec<Vec<u8>>, status: Status) -> Registry {
-        Registry {
-            calls: Arc::default(),
-            messages,
-            status,
-        }
+        Registry { calls: Arc::default(), messages, status }
     }
 
     fn answering(message: impl Message) -> Registry {
@@ -73,11 +66,8 @@ impl Registry {
         }
         let framed =
             |message: &Vec<u8>| [&[0][..], &(message.len() as u32).to_be_bytes()[..], &message[..]].concat();
-        let mut frames: Vec<_> = registry
-            .messages
-            .iter()
-            .map(|message| Frame::data(Bytes::from(framed(message))))
-            .collect();
+        let mut frames: Vec<_> =
+            registry.messages.iter().map(|message| Frame::data(Bytes::from(framed(message)))).collect();
         let mut trailers = HeaderMap::new();
         registry.status.add_header(&mut trailers).unwrap();
         frames.push(Frame::trailers(trailers));
@@ -92,11 +82,7 @@ impl Registry {
 
     /// `line` is `METHOD URI`. The given headers replace the usual token and content type.
     async fn send_with(&self, line: &str, headers: &[(&'static str, &str)], body: impl Into<Body>) -> Answer {
-        let response = self
-            .router(LIMITS)
-            .oneshot(request(line, headers, body.into()))
-            .await
-            .unwrap();
+        let response = self.router(LIMITS).oneshot(request(line, headers, body.into())).await.unwrap();
         let (head, body) = response.into_parts();
         Answer {
             status: head.status.as_u16(),
@@ -129,19 +115,11 @@ impl Registry {
 fn request(line: &str, headers: &[(&'static str, &str)], body: Body) -> Request {
     let (method, uri) = line.split_once(' ').unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], 9));
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .extension(ConnectInfo(address));
+    let request = Request::builder().method(method).uri(uri).extension(ConnectInfo(address));
     let mut request = request.body(body).unwrap();
-    let usual = [
-        ("authorization", "Bearer secret"),
-        ("content-type", "application/json"),
-    ];
+    let usual = [("authorization", "Bearer secret"), ("content-type", "application/json")];
     for (name, value) in usual.iter().chain(headers) {
-        request
-            .headers_mut()
-            .insert(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+        request.headers_mut().insert(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
     }
     request
 }
@@ -158,10 +136,7 @@ async fn the_body_query_and_headers_fill_the_request() {
     assert_eq!((create.request_id.as_str(), create.validate_only), ("k1", true));
     assert_eq!(create.class(), v1::tenant::Class::Dedicated);
     assert_eq!(create.turn.unwrap().priority(), v1::operation::Priority::Urgent);
-    assert_eq!(
-        (create.claims[0].key.as_str(), create.labels["a"].as_str()),
-        ("a.example", "b")
-    );
+    assert_eq!((create.claims[0].key.as_str(), create.labels["a"].as_str()), ("a.example", "b"));
     assert_eq!(create.limits.unwrap().connections, 7);
     assert!(create.settings.unwrap().fields.contains_key("beds"));
 
@@ -174,10 +149,7 @@ async fn the_body_query_and_headers_fill_the_request() {
     let line = "GET /v1/tenants?page_size=5&read.stale=true&read.linearizable=false";
     let list: v1::ListTenantsRequest = Registry::received(line, &[("if-match", "x")], "").await;
     assert_eq!(list.page_size, 5);
-    assert!(matches!(
-        list.read.unwrap().level,
-        Some(v1::read_level::Level::Stale(_))
-    ));
+    assert!(matches!(list.read.unwrap().level, Some(v1::read_level::Level::Stale(_))));
 
     let pause: v1::ManageRolloutRequest = Registry::received("POST /v1/rollouts/ehr/pause", &[], " ").await;
     assert_eq!(pause.action(), v1::manage_rollout_request::Action::Pause);
@@ -203,10 +175,7 @@ async fn a_patch_changes_only_the_fields_of_its_body() {
         Registry::received("PATCH /v1/tenants/a?force=true", &[("if-match", "*")], body).await;
     assert_eq!(update.update_mask, ["labels", "quota"]);
     let tenant = update.tenant.unwrap();
-    assert_eq!(
-        (tenant.id.as_str(), tenant.etag.as_str(), update.force),
-        ("a", "e1", true)
-    );
+    assert_eq!((tenant.id.as_str(), tenant.etag.as_str(), update.force), ("a", "e1", true));
 }
 
 #[tokio::test]
@@ -256,10 +225,7 @@ async fn bad_requests_name_the_field_and_reach_no_handler() {
         let answer = registry.send(line, body).await;
         let error = &answer.json()["error"];
         assert_eq!(answer.status, 400, "{line} {body}: {error}");
-        assert!(
-            error["message"].as_str().unwrap().starts_with(expected),
-            "{line} {body}: {error}"
-        );
+        assert!(error["message"].as_str().unwrap().starts_with(expected), "{line} {body}: {error}");
         assert_eq!(error["metadata"]["field"], expected.split(':').next().unwrap());
     }
     for (header, value, status) in [
@@ -269,38 +235,24 @@ async fn bad_requests_name_the_field_and_reach_no_handler() {
         ("idempotency-key", "é", 400),
         ("if-match", "e1", 400),
     ] {
-        let answer = registry
-            .send_with("POST /v1/tenants", &[(header, value)], "{}")
-            .await;
+        let answer = registry.send_with("POST /v1/tenants", &[(header, value)], "{}").await;
         assert_eq!(answer.status, status, "{header}: {}", answer.text);
         assert_eq!(answer.headers.contains_key("www-authenticate"), status == 401);
     }
     for empty in ["", "\"\""] {
-        let answer = registry
-            .send_with("POST /v1/tenants/a/suspend", &[("if-match", empty)], "")
-            .await;
+        let answer = registry.send_with("POST /v1/tenants/a/suspend", &[("if-match", empty)], "").await;
         assert_eq!(answer.json()["error"]["metadata"]["field"], "If-Match");
     }
     assert_eq!(registry.send("GET /v1/nothing", "").await.status, 404);
     let wrong_method = registry.send("PUT /v1/tenants", "").await;
-    assert_eq!(
-        (
-            wrong_method.status,
-            wrong_method.headers["allow"].to_str().unwrap()
-        ),
-        (405, "GET, POST")
-    );
+    assert_eq!((wrong_method.status, wrong_method.headers["allow"].to_str().unwrap()), (405, "GET, POST"));
     assert_eq!(registry.paths(), [""; 0]);
 }
 
 #[tokio::test]
 async fn only_the_bearer_token_and_the_trace_reach_the_registry() {
     let registry = Registry::answering(());
-    let headers = [
-        ("cookie", "session=1"),
-        ("traceparent", "00-1"),
-        ("grpc-timeout", "1n"),
-    ];
+    let headers = [("cookie", "session=1"), ("traceparent", "00-1"), ("grpc-timeout", "1n")];
     registry.send_with("GET /v1/me", &headers, "").await;
     registry.send("POST /v1/enrollments", "").await;
     let calls = registry.calls.lock();
@@ -313,39 +265,24 @@ async fn only_the_bearer_token_and_the_trace_reach_the_registry() {
 
 #[tokio::test]
 async fn responses_are_plain_json() {
-    let number = |number| prost_types::Value {
-        kind: Some(prost_types::value::Kind::NumberValue(number)),
-    };
-    let settings = [
-        ("beds".to_owned(), number(5.0)),
-        ("share".to_owned(), number(0.5)),
-    ];
+    let number = |number| prost_types::Value { kind: Some(prost_types::value::Kind::NumberValue(number)) };
+    let settings = [("beds".to_owned(), number(5.0)), ("share".to_owned(), number(0.5))];
     let tenant = v1::Tenant {
         state: v1::tenant::State::Active.into(),
         class: 99,
         etag: "e1".to_owned(),
         mod_revision: 7,
         labels: [("a".to_owned(), "b".to_owned())].into(),
-        settings: Some(prost_types::Struct {
-            fields: settings.into(),
-        }),
-        create_time: Some(prost_types::Timestamp {
-            seconds: 60,
-            nanos: 0,
-        }),
+        settings: Some(prost_types::Struct { fields: settings.into() }),
+        create_time: Some(prost_types::Timestamp { seconds: 60, nanos: 0 }),
         ..Default::default()
     };
     let freshness = v1::Freshness {
-        staleness: Some(prost_types::Duration {
-            seconds: 1,
-            nanos: 500_000_000,
-        }),
+        staleness: Some(prost_types::Duration { seconds: 1, nanos: 500_000_000 }),
         ..Default::default()
     };
-    let registry = Registry::answering(v1::GetTenantResponse {
-        tenant: Some(tenant),
-        freshness: Some(freshness),
-    });
+    let registry =
+        Registry::answering(v1::GetTenantResponse { tenant: Some(tenant), freshness: Some(freshness) });
     let answer = registry.send("GET /v1/tenants/a", "").await;
     let json = answer.json();
     let expected = json!({
@@ -362,27 +299,13 @@ async fn responses_are_plain_json() {
 
 #[tokio::test]
 async fn a_started_operation_is_accepted_unless_it_is_a_dry_run() {
-    let operation = v1::Operation {
-        id: "op_1".to_owned(),
-        ..Default::default()
-    };
-    let registry = Registry::answering(v1::CreateBackupResponse {
-        operation: Some(operation),
-    });
+    let operation = v1::Operation { id: "op_1".to_owned(), ..Default::default() };
+    let registry = Registry::answering(v1::CreateBackupResponse { operation: Some(operation) });
     let started = registry.send("POST /v1/tenants/a/backups", "").await;
     assert_eq!(started.status, 202);
     assert_eq!(started.headers["location"], "/v1/operations/op_1");
-    assert_eq!(
-        started.headers["idempotency-key"],
-        registry.last::<v1::CreateBackupRequest>().request_id
-    );
-    assert_eq!(
-        registry
-            .send("POST /v1/tenants/a/backups?dry_run=true", "")
-            .await
-            .status,
-        200
-    );
+    assert_eq!(started.headers["idempotency-key"], registry.last::<v1::CreateBackupRequest>().request_id);
+    assert_eq!(registry.send("POST /v1/tenants/a/backups?dry_run=true", "").await.status, 200);
     assert_eq!(registry.send("GET /v1/operations/op_1", "").await.status, 200);
 }
 
@@ -413,13 +336,8 @@ async fn errors_have_a_status_and_a_reason() {
 
 #[tokio::test]
 async fn a_stream_that_fails_never_looks_complete() {
-    let chunk = |data: &str| {
-        v1::SaveSnapshotResponse {
-            data: data.into(),
-            ..Default::default()
-        }
-        .encode_to_vec()
-    };
+    let chunk =
+        |data: &str| v1::SaveSnapshotResponse { data: data.into(), ..Default::default() }.encode_to_vec();
     let stopping = grpc_error::status(Reason::NodeStopping, "stopping", &[]);
 
     let watch = Registry::new(vec![Vec::new(), Vec::new()], stopping.clone());
@@ -439,72 +357,34 @@ async fn a_stream_that_fails_never_looks_complete() {
 #[tokio::test]
 async fn a_slug_is_resolved_for_a_call_that_takes_only_an_id() {
     let registry = Registry::answering(v1::ResolveResponse {
-        resolution: Some(v1::Resolution {
-            tenant_id: "t_0123456789ab".to_owned(),
-            ..Default::default()
-        }),
+        resolution: Some(v1::Resolution { tenant_id: "t_0123456789ab".to_owned(), ..Default::default() }),
         ..Default::default()
     });
     for tenant in ["cho-ray", "t_0123456789ab"] {
-        registry
-            .send(&format!("POST /v1/tenants/{tenant}/credential/acknowledge"), "")
-            .await;
-        assert_eq!(
-            registry.last::<v1::AcknowledgeCredentialRequest>().tenant_id,
-            "t_0123456789ab"
-        );
+        registry.send(&format!("POST /v1/tenants/{tenant}/credential/acknowledge"), "").await;
+        assert_eq!(registry.last::<v1::AcknowledgeCredentialRequest>().tenant_id, "t_0123456789ab");
     }
     let acknowledge = Rpc::ResolverAcknowledgeCredential.path();
-    assert_eq!(
-        registry.paths(),
-        [Rpc::ResolverResolve.path(), acknowledge, acknowledge]
-    );
+    assert_eq!(registry.paths(), [Rpc::ResolverResolve.path(), acknowledge, acknowledge]);
 }
 
 #[tokio::test]
 async fn a_large_body_needs_a_valid_token_and_an_endless_one_is_cut_off() {
-    let endless = || {
-        Body::from_stream(futures::stream::repeat(Ok::<_, Infallible>(Bytes::from_static(
-            &[b' '; 4096],
-        ))))
-    };
+    let endless =
+        || Body::from_stream(futures::stream::repeat(Ok::<_, Infallible>(Bytes::from_static(&[b' '; 4096]))));
     let refusing = Registry::new(Vec::new(), grpc_error::status(Reason::Unauthenticated, "no", &[]));
-    assert_eq!(
-        refusing
-            .send_with("POST /v1/tenants", &[], endless())
-            .await
-            .status,
-        401
-    );
-    assert_eq!(
-        refusing
-            .send_with("POST /v1/enrollments", &[], endless())
-            .await
-            .status,
-        413
-    );
+    assert_eq!(refusing.send_with("POST /v1/tenants", &[], endless()).await.status, 401);
+    assert_eq!(refusing.send_with("POST /v1/enrollments", &[], endless()).await.status, 413);
     assert_eq!(refusing.paths(), [Rpc::AccessWhoAmI.path()]);
 
     let registry = Registry::answering(());
-    assert_eq!(
-        registry
-            .send_with("POST /v1/tenants", &[], endless())
-            .await
-            .status,
-        413
-    );
+    assert_eq!(registry.send_with("POST /v1/tenants", &[], endless()).await.status, 413);
     let large = " ".repeat(LIMITS.bytes) + r#"{"versions": [], "repeatables": []}"#;
     assert_eq!(registry.send("POST /v1/tenants", &large).await.status, 413);
     assert_eq!(registry.send("PUT /v1/schemas/ehr", &large).await.status, 200);
 
-    let limits = BodyLimits {
-        timeout: Duration::from_millis(10),
-        ..LIMITS
-    };
+    let limits = BodyLimits { timeout: Duration::from_millis(10), ..LIMITS };
     let silent = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
-    let response = registry
-        .router(limits)
-        .oneshot(request("POST /v1/tenants", &[], silent))
-        .await;
+    let response = registry.router(limits).oneshot(request("POST /v1/tenants", &[], silent)).await;
     assert_eq!(response.unwrap().status(), 408);
 }

@@ -13,25 +13,13 @@ pub(super) struct Kind {
 }
 
 /// Holds the session until the browser closes. The registry enforces the time limits.
-pub(super) const SESSION: Kind = Kind {
-    name: "reeve_session",
-    attributes: "SameSite=Strict",
-};
+pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "SameSite=Strict" };
 /// Ties the identity provider's answer to the browser that asked. `Lax`, because that answer comes from another site.
-pub(super) const SSO: Kind = Kind {
-    name: "reeve_sso",
-    attributes: "SameSite=Lax; Max-Age=600",
-};
+pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
 /// The page that a link from `reeve console` leads to.
-pub(super) const DESTINATION: Kind = Kind {
-    name: "reeve_next",
-    attributes: "SameSite=Lax; Max-Age=600",
-};
+pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
 /// Why single sign-on failed. In a URL, another site could make the sign-in page show any text.
-pub(super) const FAILURE: Kind = Kind {
-    name: "reeve_failure",
-    attributes: "SameSite=Lax; Max-Age=60",
-};
+pub(super) const FAILURE: Kind = Kind { name: "reeve_failure", attributes: "SameSite=Lax; Max-Age=60" };
 /// For the cookies of unfinished sign-ins together. nginx refuses a request whose cookies exceed 8 kB.
 const FLOW_BYTES_MAX: usize = 3_000;
 
@@ -48,44 +36,24 @@ impl Cookie {
             true => ("__Host-", "; Secure"),
             false => ("", ""),
         };
-        Cookie {
-            name: format!("{prefix}{}", kind.name),
-            attributes: kind.attributes,
-            secure,
-        }
+        Cookie { name: format!("{prefix}{}", kind.name), attributes: kind.attributes, secure }
     }
 
     /// Each sign-in has a cookie of its own, named after its `state`, so that several tabs can sign in at once.
     pub(super) fn of_flow(self, state: &str) -> Cookie {
-        let id: String = state
-            .chars()
-            .filter(char::is_ascii_alphanumeric)
-            .take(12)
-            .collect();
-        Cookie {
-            name: format!("{}_{id}", self.name),
-            ..self
-        }
+        let id: String = state.chars().filter(char::is_ascii_alphanumeric).take(12).collect();
+        Cookie { name: format!("{}_{id}", self.name), ..self }
     }
 
     /// `Set-Cookie` values that delete the oldest sign-ins' cookies if there are too many. Browsers send those first.
     pub(super) fn clear_old_flows(&self, headers: &HeaderMap) -> Vec<String> {
-        let flows: Vec<_> = pairs(headers)
-            .filter(|(name, _)| name.starts_with(&self.name))
-            .collect();
+        let flows: Vec<_> = pairs(headers).filter(|(name, _)| name.starts_with(&self.name)).collect();
         let mut bytes = 0;
         let old = flows.into_iter().rev().skip_while(|(name, value)| {
             bytes += name.len() + value.len();
             bytes <= FLOW_BYTES_MAX
         });
-        old.map(|(name, _)| {
-            Cookie {
-                name: name.to_owned(),
-                ..*self
-            }
-            .clear()
-        })
-        .collect()
+        old.map(|(name, _)| Cookie { name: name.to_owned(), ..*self }.clear()).collect()
     }
 
     /// Like `set`, for any text.
@@ -95,9 +63,7 @@ impl Cookie {
 
     /// What `set_text` stored, or an empty text.
     pub(super) fn read_text(&self, headers: &HeaderMap) -> String {
-        let bytes = self
-            .read(headers)
-            .and_then(|value| URL_SAFE_NO_PAD.decode(value).ok());
+        let bytes = self.read(headers).and_then(|value| URL_SAFE_NO_PAD.decode(value).ok());
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
@@ -133,10 +99,7 @@ mod tests {
 
     #[test]
     fn abandoned_sign_ins_do_not_pile_up() {
-        let line = format!(
-            "reeve_session=s; reeve_sso_old={0}; reeve_sso_new={0}",
-            "a".repeat(2_000)
-        );
+        let line = format!("reeve_session=s; reeve_sso_old={0}; reeve_sso_new={0}", "a".repeat(2_000));
         let headers = HeaderMap::from_iter([(COOKIE, line.parse().unwrap())]);
         let cleared = Cookie::new(SSO, false).clear_old_flows(&headers);
         assert_eq!(cleared, [Cookie::new(SSO, false).of_flow("old").clear()]);

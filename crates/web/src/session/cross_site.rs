@@ -43,13 +43,7 @@ mod tests {
             (Method::POST, "", "", "null", false),
             (Method::POST, "", "", "https://reeve.example:8443", false),
             (Method::POST, "same-site", "document", OWN, false),
-            (
-                Method::DELETE,
-                "cross-site",
-                "empty",
-                "https://other.example",
-                false,
-            ),
+            (Method::DELETE, "cross-site", "empty", "https://other.example", false),
             (Method::GET, "none", "document", "", true),
             (Method::GET, "cross-site", "document", "", true),
             (Method::GET, "same-site", "iframe", "", false),
@@ -58,19 +52,11 @@ mod tests {
             (Method::HEAD, "", "", "", true),
         ] {
             let mut headers = HeaderMap::new();
-            let given = [
-                ("sec-fetch-site", site),
-                ("sec-fetch-dest", dest),
-                ("origin", origin),
-            ];
+            let given = [("sec-fetch-site", site), ("sec-fetch-dest", dest), ("origin", origin)];
             for (name, value) in given.into_iter().filter(|(_, value)| !value.is_empty()) {
                 headers.insert(name, value.parse().unwrap());
             }
-            assert_eq!(
-                is_allowed(&method, &headers, OWN),
-                expected,
-                "{method} {headers:?}"
-            );
+            assert_eq!(is_allowed(&method, &headers, OWN), expected, "{method} {headers:?}");
         }
     }
 }

@@ -20,9 +20,7 @@ impl Destination {
         let first = path.strip_prefix('/').and_then(|rest| rest.split('/').next());
         let is_page = first.is_some_and(|first| !matches!(first, "" | "session")) && path != SIGN_IN_PAGE;
         let has_dot_segment = path.contains("/.") || path.to_ascii_lowercase().contains("/%2e");
-        let is_plain = text
-            .bytes()
-            .all(|byte| byte.is_ascii_graphic() && !br#"\"<>#"#.contains(&byte));
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !br#"\"<>#"#.contains(&byte));
         Destination(
             (is_page && is_plain && !has_dot_segment && text.len() <= BYTES_MAX).then(|| text.to_owned()),
         )
@@ -65,10 +63,7 @@ mod tests {
     #[test]
     fn only_a_page_of_this_site_is_kept() {
         let page = "/audit?person=a%40b.example&since=2h";
-        let uri = Destination::parse(page)
-            .after("/sign-in?notice=ended")
-            .parse()
-            .unwrap();
+        let uri = Destination::parse(page).after("/sign-in?notice=ended").parse().unwrap();
         assert_eq!(Destination::from_query(&uri).as_str(), page);
         for text in [
             "",

@@ -57,11 +57,7 @@ impl Sessions {
     /// `url` is where browsers reach the listener, such as `https://reeve.example:7403`.
     pub fn new(gateway: Gateway, url: &str, offers_sso: bool) -> Sessions {
         let origin = url::Url::parse(url).map(|url| url.origin().ascii_serialization());
-        Sessions {
-            gateway,
-            origin: origin.unwrap_or_else(|_| url.to_owned()),
-            offers_sso,
-        }
+        Sessions { gateway, origin: origin.unwrap_or_else(|_| url.to_owned()), offers_sso }
     }
 
     /// Whether the sign-in page should link to [`SSO_PATH`].
@@ -131,9 +127,7 @@ where
         let Some(address) = address.filter(|_| credential != Credential::None) else {
             return Err(refuse(None));
         };
-        let request = v1::CheckSessionRequest {
-            active: is_page_load || parts.method != Method::GET,
-        };
+        let request = v1::CheckSessionRequest { active: is_page_load || parts.method != Method::GET };
         let mut client = sessions.client(credential.clone(), address);
         let checked = client.check_session(request).await;
         let checked = checked.map_err(|status| refuse(Some(Notice::of(&status, Notice::Ended))))?;

@@ -29,9 +29,7 @@ pub(crate) fn sign_in_page(
         }
         _ => String::new(),
     };
-    let cookie = sessions
-        .cookie(cookie::DESTINATION)
-        .set_text(destination.as_str());
+    let cookie = sessions.cookie(cookie::DESTINATION).set_text(destination.as_str());
     with_cookies(vec![cookie], draw(notice, &failure, &destination))
 }
 
@@ -47,9 +45,7 @@ pub(super) async fn open_link(
     if method == Method::HEAD {
         return Ok(StatusCode::OK.into_response());
     }
-    let request = v1::RedeemSignInLinkRequest {
-        token: parameter(uri.query(), "code"),
-    };
+    let request = v1::RedeemSignInLinkRequest { token: parameter(uri.query(), "code") };
     let mut client = sessions.client(Credential::None, address);
     let redeemed = client.redeem_sign_in_link(request).await;
     let remembered = sessions.cookie(cookie::DESTINATION);
@@ -69,9 +65,7 @@ pub(super) async fn start_sso(
 ) -> Result<Response, Rejection> {
     sessions.credential(&method, &headers)?;
     let mut client = sessions.client(Credential::None, address);
-    let started = client
-        .start_browser_sign_in(v1::StartBrowserSignInRequest {})
-        .await;
+    let started = client.start_browser_sign_in(v1::StartBrowserSignInRequest {}).await;
     let destination = Destination::from_query(&uri);
     let started = match started {
         Ok(started) => started.into_inner(),
@@ -80,11 +74,7 @@ pub(super) async fn start_sso(
     let state = parameter(started.url.split_once('?').map(|(_, query)| query), "state");
     let flows = sessions.cookie(cookie::SSO);
     let mut cookies = flows.clear_old_flows(&headers);
-    cookies.push(
-        flows
-            .of_flow(&state)
-            .set_text(&format!("{} {}", started.token, destination.as_str())),
-    );
+    cookies.push(flows.of_flow(&state).set_text(&format!("{} {}", started.token, destination.as_str())));
     Ok(with_cookies(cookies, Redirect::to(&started.url)))
 }
 
@@ -111,10 +101,7 @@ pub(super) async fn finish_sso(
         Ok(finished) => {
             let session = sessions.cookie(cookie::SESSION).set(&finished.get_ref().token);
             let remembered = sessions.cookie(cookie::DESTINATION);
-            with_cookies(
-                vec![session, flow.clear(), remembered.clear()],
-                destination.page(),
-            )
+            with_cookies(vec![session, flow.clear(), remembered.clear()], destination.page())
         }
         Err(status) => sso_failed(&sessions, &status, destination),
     }
@@ -126,9 +113,7 @@ pub(super) async fn back_channel_logout(
     ConnectInfo(address): ConnectInfo<SocketAddr>,
     form: String,
 ) -> Response {
-    let request = v1::BackChannelLogoutRequest {
-        token: parameter(Some(&form), "logout_token"),
-    };
+    let request = v1::BackChannelLogoutRequest { token: parameter(Some(&form), "logout_token") };
     let mut client = sessions.client(Credential::None, address);
     let (status, body) = match client.back_channel_logout(request).await {
         Ok(_) => (StatusCode::OK, serde_json::json!({})),

@@ -7,21 +7,12 @@ use serde_json::{Value, json};
 /// Keys that only explain.
 const PROSE: [&str; 5] = ["description", "summary", "example", "tags", "info"];
 /// Keys that narrow what a request may have.
-const CONSTRAINTS: [&str; 6] = [
-    "required",
-    "pattern",
-    "minimum",
-    "maximum",
-    "maxLength",
-    "maxItems",
-];
+const CONSTRAINTS: [&str; 6] = ["required", "pattern", "minimum", "maximum", "maxLength", "maxItems"];
 
 /// Whatever `new` has removed or changed, and each constraint that it adds to something that exists.
 pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
     let (old, new) = (facts(old), facts(new));
-    let removed = old
-        .difference(&new)
-        .map(|fact| format!("removed: {}", fact.join(" ")));
+    let removed = old.difference(&new).map(|fact| format!("removed: {}", fact.join(" ")));
     let exists = |start: &[String]| old.iter().any(|fact| fact.starts_with(start));
     let narrowed = new.difference(&old).filter(|fact| {
         let [owner @ .., key, _] = fact.as_slice() else {
@@ -29,16 +20,10 @@ pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
         };
         let is_field = owner.last().is_some_and(|last| last == "properties");
         // A new parameter must be optional if its operation, such as `paths /v1/me get`, exists.
-        let owner = if key == "required" && fact[0] == "paths" {
-            &fact[..3]
-        } else {
-            owner
-        };
+        let owner = if key == "required" && fact[0] == "paths" { &fact[..3] } else { owner };
         !is_field && CONSTRAINTS.contains(&key.as_str()) && exists(owner)
     });
-    removed
-        .chain(narrowed.map(|fact| format!("added: {}", fact.join(" "))))
-        .collect()
+    removed.chain(narrowed.map(|fact| format!("added: {}", fact.join(" ")))).collect()
 }
 
 /// The path of each value, with the value as its last step. The order of lists does not count.
@@ -53,9 +38,7 @@ fn collect(value: &Value, path: &[String], facts: &mut BTreeSet<Vec<String>>) {
     match value {
         Value::Object(object) => {
             let has_fields = path.last().is_some_and(|last| last == "properties");
-            for (key, value) in object
-                .iter()
-                .filter(|(key, _)| has_fields || !PROSE.contains(&key.as_str()))
+            for (key, value) in object.iter().filter(|(key, _)| has_fields || !PROSE.contains(&key.as_str()))
             {
                 collect(value, &below(key.clone()), facts);
             }
@@ -95,19 +78,10 @@ fn additions_are_compatible_and_removals_are_not() {
     assert!(is_breaking(slug, &set("type", json!("integer"))));
     assert!(is_breaking(slug, &set("maxLength", json!(5))));
     assert!(is_breaking(states, &|list: &mut Value| list[1] = json!("other")));
-    assert!(is_breaking(
-        parameters,
-        &push(json!({"name": "new", "in": "query", "required": true}))
-    ));
+    assert!(is_breaking(parameters, &push(json!({"name": "new", "in": "query", "required": true}))));
 
-    assert!(!is_breaking(
-        parameters,
-        &push(json!({"name": "new", "in": "query", "schema": {"minimum": 0}}))
-    ));
-    assert!(!is_breaking(
-        fields,
-        &set("new", json!({"type": "integer", "minimum": 0}))
-    ));
+    assert!(!is_breaking(parameters, &push(json!({"name": "new", "in": "query", "schema": {"minimum": 0}}))));
+    assert!(!is_breaking(fields, &set("new", json!({"type": "integer", "minimum": 0}))));
     assert!(!is_breaking(states, &push(json!("new"))));
     assert!(!is_breaking(slug, &set("description", json!("Other words."))));
 }

@@ -18,19 +18,14 @@ fn the_checked_in_openapi_document_is_current_and_nothing_in_it_breaks() -> Resu
     let current = openapi();
     reeve_local::docs::check("reference/openapi.json", |checked_in| {
         let broken = compatibility::breaking_changes(&serde_json::from_str(checked_in)?, &current);
-        ensure!(
-            broken.is_empty(),
-            "these changes would break REST clients: {broken:#?}"
-        );
+        ensure!(broken.is_empty(), "these changes would break REST clients: {broken:#?}");
         Ok(format!("{current:#}\n"))
     })
 }
 
 #[test]
 fn the_checked_in_postman_collection_is_current() -> Result<()> {
-    reeve_local::docs::check("reference/postman.json", |_| {
-        Ok(format!("{:#}\n", postman_collection()))
-    })
+    reeve_local::docs::check("reference/postman.json", |_| Ok(format!("{:#}\n", postman_collection())))
 }
 
 #[tokio::test]
@@ -39,10 +34,7 @@ async fn spectral_has_no_warning() -> Result<()> {
     let document = dir.path().join("openapi.json");
     std::fs::write(&document, format!("{:#}", openapi()))?;
     let mut spectral = Command::new(fixture::tools("node").await?.join("node_modules/.bin/spectral"));
-    spectral
-        .arg("lint")
-        .arg(&document)
-        .args(["--fail-severity", "hint", "--ruleset"]);
+    spectral.arg("lint").arg(&document).args(["--fail-severity", "hint", "--ruleset"]);
     spectral.arg(fixture::root().join("crates/web/tests/tools/spectral.yaml"));
     let printed = fixture::run(&mut spectral).await?;
     ensure!(printed.contains("No results"), "{printed}");
@@ -56,25 +48,16 @@ fn the_document_uses_plain_words() {
     document["components"]["schemas"]["ErrorReason"].take();
     let mut found = Vec::new();
     find_banned(&document, "", &mut found);
-    assert!(
-        found.is_empty(),
-        "reword the comment, or add a row to names.rs: {found:#?}"
-    );
+    assert!(found.is_empty(), "reword the comment, or add a row to names.rs: {found:#?}");
 
-    find_banned(
-        &serde_json::json!({"NodeVitals": {"enum": ["ends_all"]}}),
-        "",
-        &mut found,
-    );
+    find_banned(&serde_json::json!({"NodeVitals": {"enum": ["ends_all"]}}), "", &mut found);
     assert_eq!(found.len(), 2);
 }
 
 fn find_banned(value: &Value, at: &str, found: &mut Vec<String>) {
     let mut check = |text: &str, banned: &str| {
-        let spaced: String = text
-            .chars()
-            .flat_map(|c| c.is_uppercase().then_some(' ').into_iter().chain([c]))
-            .collect();
+        let spaced: String =
+            text.chars().flat_map(|c| c.is_uppercase().then_some(' ').into_iter().chain([c])).collect();
         let spaced = spaced.to_lowercase();
         let words = spaced.split(|c: char| !c.is_alphanumeric());
         let words = words.filter(|word| banned.split_whitespace().any(|known| known == *word));

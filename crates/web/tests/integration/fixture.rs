@@ -23,11 +23,7 @@ pub async fn tools(language: &str) -> Result<PathBuf> {
 
 /// Returns what a command printed, and fails with it if the command does.
 pub async fn run(command: &mut Command) -> Result<String> {
-    let output = command
-        .env("NO_PROXY", "127.0.0.1")
-        .kill_on_drop(true)
-        .output()
-        .await?;
+    let output = command.env("NO_PROXY", "127.0.0.1").kill_on_drop(true).output().await?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}\n{printed}\n{errors}", output.status);
@@ -68,13 +64,7 @@ impl Rest {
             tenants: tenants.iter().map(|tenant| (*tenant).to_owned()).collect(),
             ..Default::default()
         };
-        let token = fleet
-            .api()
-            .identities()
-            .create_api_token(request)
-            .await?
-            .into_inner()
-            .token;
+        let token = fleet.api().identities().create_api_token(request).await?.into_inner().token;
         Rest::new(&fleet.node(1)?.web_url(), Path::new(""), &token)
     }
 
@@ -89,24 +79,17 @@ impl Rest {
     }
 
     pub fn with_token(&self, token: &str) -> Rest {
-        Rest {
-            token: token.to_owned(),
-            ..self.clone()
-        }
+        Rest { token: token.to_owned(), ..self.clone() }
     }
 
     /// `line` is `METHOD PATH`. A null body is none.
     pub fn request(&self, line: &str, body: &Value) -> reqwest::RequestBuilder {
         let (method, path) = line.split_once(' ').unwrap();
-        let request = self
-            .http
-            .request(method.parse().unwrap(), format!("{}{path}", self.url));
+        let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url));
         let request = request.bearer_auth(&self.token);
         match body {
             Value::Null => request,
-            _ => request
-                .header("content-type", "application/json")
-                .body(body.to_string()),
+            _ => request.header("content-type", "application/json").body(body.to_string()),
         }
     }
 
@@ -122,10 +105,7 @@ impl Rest {
 
     /// Waits until the operation of a response is done.
     pub async fn finish(&self, started: &Value) -> Result<()> {
-        let path = format!(
-            "/v1/operations/{}/wait?timeout=5s",
-            text(&started["operation"]["id"])
-        );
+        let path = format!("/v1/operations/{}/wait?timeout=5s", text(&started["operation"]["id"]));
         until("the operation to be done", TIMEOUT, async || {
             let operation = &self.get(&path).await?["operation"];
             ensure!(operation["state"] == "done", "{operation}");
@@ -137,12 +117,7 @@ impl Rest {
 
 impl Answer {
     pub fn json(&self, status: u16) -> Result<Value> {
-        ensure!(
-            self.status == status,
-            "{} instead of {status}: {}",
-            self.status,
-            self.text
-        );
+        ensure!(self.status == status, "{} instead of {status}: {}", self.status, self.text);
         Ok(serde_json::from_str(&self.text)?)
     }
 }
@@ -157,9 +132,7 @@ pub async fn send(request: reqwest::RequestBuilder) -> Result<Answer> {
 }
 
 pub fn text(value: &Value) -> &str {
-    value
-        .as_str()
-        .unwrap_or_else(|| panic!("{value} is not a string"))
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
 /// The body that creates a tenant.

@@ -18,9 +18,7 @@ async fn schemathesis_finds_no_server_error() -> Result<()> {
     admin.finish(&created).await?;
 
     let bounds = std::env::var("REEVE_FUZZ_ARGS");
-    let bounds = bounds
-        .as_deref()
-        .unwrap_or("--phases examples,coverage,fuzzing --max-examples 25 --seed 1");
+    let bounds = bounds.as_deref().unwrap_or("--phases examples,coverage,fuzzing --max-examples 25 --seed 1");
     let dir = tempfile::tempdir()?;
     let mut python = Command::new(fixture::tools("python").await?.join("bin/python"));
     python.current_dir(dir.path()).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -38,9 +36,6 @@ async fn schemathesis_finds_no_server_error() -> Result<()> {
     ]);
     println!("{}", fixture::run(python.args(bounds.split(' '))).await?);
 
-    assert_eq!(
-        admin.get("/v1/tenants/cho-ray").await?["tenant"]["state"],
-        "active"
-    );
+    assert_eq!(admin.get("/v1/tenants/cho-ray").await?["tenant"]["state"], "active");
     fleet.shutdown().await
 }

@@ -23,20 +23,13 @@ pub fn configure(builder: Builder, dir: &Path) -> Result<Builder> {
         .node_env_of(3, "REEVE_REGISTRY_WEB__CERT", &path("web.crt"))
         .node_env_of(3, "REEVE_REGISTRY_WEB__KEY", &path("web.key"))
         .node_env_of(3, "REEVE_REGISTRY_WEB__REQUEST", "10m")
-        .node_env_of(
-            3,
-            "REEVE_REGISTRY_WEB__CONNECTIONS_PER_ADDRESS",
-            &CONNECTIONS.to_string(),
-        ))
+        .node_env_of(3, "REEVE_REGISTRY_WEB__CONNECTIONS_PER_ADDRESS", &CONNECTIONS.to_string()))
 }
 
 fn write_certificate(dir: &Path) -> Result<()> {
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(dir.join("web.crt"), issued.cert.pem())?;
-    Ok(std::fs::write(
-        dir.join("web.key"),
-        issued.signing_key.serialize_pem(),
-    )?)
+    Ok(std::fs::write(dir.join("web.key"), issued.signing_key.serialize_pem())?)
 }
 
 pub fn second_node(fleet: &Fleet, admin: &Rest) -> Result<Rest> {
@@ -57,9 +50,7 @@ async fn oversized_requests_are_refused(admin: &Rest) -> Result<()> {
     let large = Value::from("x".repeat(3 << 20));
     admin.expect(413, "POST /v1/tenants", large.clone()).await?;
     admin.expect(413, "POST /session/sign-out", large).await?;
-    let padded = admin
-        .request("GET /v1/me", &Value::Null)
-        .header("x-padding", "x".repeat(40_000));
+    let padded = admin.request("GET /v1/me", &Value::Null).header("x-padding", "x".repeat(40_000));
     assert_eq!(send(padded).await?.status, 431);
 
     // The refusal does not wait for the body.
@@ -75,10 +66,7 @@ async fn the_operators_certificate_is_reloaded(fleet: &Fleet, admin: &Rest, dir:
     let address = fleet.node(3)?.web();
     let client = || Rest::new(&format!("https://{address}"), &dir.join("web.crt"), &admin.token);
     let serves = async |client: &Rest| {
-        until("node 3 to answer", TIMEOUT, async || {
-            client.get("/v1/me").await.map(Some)
-        })
-        .await
+        until("node 3 to answer", TIMEOUT, async || client.get("/v1/me").await.map(Some)).await
     };
 
     let mut open = Vec::new();

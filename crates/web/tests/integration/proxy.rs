@@ -35,20 +35,12 @@ async fn a_stream_arrives_at_once_and_is_kept_alive(rest: &Rest) -> Result<()> {
     while !received.ends_with(b"\n ") {
         received.extend(stream.chunk().await?.context("the stream ended")?);
     }
-    rest.expect(
-        200,
-        "PATCH /v1/tenants/cho-ray",
-        json!({"display_name": "Chợ Rẫy"}),
-    )
-    .await?;
+    rest.expect(200, "PATCH /v1/tenants/cho-ray", json!({"display_name": "Chợ Rẫy"})).await?;
     while !received.ends_with(b"\n") {
         received.extend(stream.chunk().await?.context("the stream ended")?);
     }
     for line in String::from_utf8(received)?.lines() {
-        ensure!(
-            serde_json::from_str::<Value>(line)?["record"].is_object(),
-            "{line}"
-        );
+        ensure!(serde_json::from_str::<Value>(line)?["record"].is_object(), "{line}");
     }
     Ok(())
 }

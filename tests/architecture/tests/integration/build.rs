@@ -13,9 +13,7 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
     assert!(output.status.success(), "{output:?}");
     let tree = String::from_utf8(output.stdout).unwrap();
     let lines = tree.lines().filter(|line| !line.is_empty());
-    lines
-        .map(|line| line.trim_end_matches("(*)").trim().to_owned())
-        .collect()
+    lines.map(|line| line.trim_end_matches("(*)").trim().to_owned()).collect()
 }
 
 #[test]
@@ -24,22 +22,14 @@ fn one_crate_is_built_with_the_features_of_the_whole_workspace() {
     let selected = packages(&["-preeve-features", "-preeve-architecture", "-preeve-deploy"]);
     let whole = packages(&["--workspace"]);
     let missing: Vec<_> = whole.difference(&selected).collect();
-    assert!(
-        missing.is_empty(),
-        "add to tests/features/Cargo.toml: {missing:#?}"
-    );
+    assert!(missing.is_empty(), "add to tests/features/Cargo.toml: {missing:#?}");
 }
 
 #[test]
 fn shipped_programs_have_no_injected_bugs() {
     let has_bugs = |selection: &[&str]| packages(selection).iter().any(|line| line.contains("mutants"));
     assert!(has_bugs(&["--workspace"]));
-    assert!(!has_bugs(&[
-        "--edges=no-dev",
-        "-preeve-cli",
-        "-preeve-agent",
-        "-preeve-registry"
-    ]));
+    assert!(!has_bugs(&["--edges=no-dev", "-preeve-cli", "-preeve-agent", "-preeve-registry"]));
 }
 
 #[test]

@@ -4,14 +4,7 @@ use crate::workspace::files;
 
 const ALLOWED: &str = "crates/host/src/catalog_edits.rs";
 /// The words before the table that a statement writes.
-const WRITES: [&str; 6] = [
-    "update",
-    "update only",
-    "delete from",
-    "insert into",
-    "merge into",
-    "truncate",
-];
+const WRITES: [&str; 6] = ["update", "update only", "delete from", "insert into", "merge into", "truncate"];
 /// The words before the name of a new object, unless they are part of a statement in [`USES`].
 const KINDS: [&str; 12] = [
     "function",
@@ -32,11 +25,8 @@ const USES: [&str; 6] = ["execute", "alter", "drop", "add", "on", "lock"];
 /// The places in Rust or SQL source that break the rule. Comments and unit tests do not count.
 fn edits(text: &str) -> Vec<String> {
     let code = text.split("\nmod tests {").next().unwrap_or_default();
-    let lines = code.lines().filter(|line| {
-        !["//", "--"]
-            .iter()
-            .any(|start| line.trim_start().starts_with(start))
-    });
+    let lines =
+        code.lines().filter(|line| !["//", "--"].iter().any(|start| line.trim_start().starts_with(start)));
     let code = lines
         .collect::<Vec<_>>()
         .join(" ")

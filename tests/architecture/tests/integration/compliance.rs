@@ -19,22 +19,10 @@ fn every_control_names_tests_that_exist() {
 fn a_row_without_a_real_test_is_reported() {
     let source = "#[test]\nfn real() {}\nfn helper() {}\n#[tokio::test(flavor = \"multi_thread\")]\nasync fn slow() {}";
     let read = |path: &str| (path == "a.rs").then(|| source.to_owned());
-    let check = |cell: &str| {
-        problems(
-            &format!("| Control | Test |\n|---|---|\n| Audit | {cell} |\n"),
-            read,
-        )
-        .len()
-    };
+    let check =
+        |cell: &str| problems(&format!("| Control | Test |\n|---|---|\n| Audit | {cell} |\n"), read).len();
     assert_eq!(check("[`real`](a.rs), [`slow`](a.rs)"), 0);
-    for cell in [
-        "",
-        "real",
-        "[`gone`](a.rs)",
-        "[`rea`](a.rs)",
-        "[`helper`](a.rs)",
-        "[`real`](b.rs)",
-    ] {
+    for cell in ["", "real", "[`gone`](a.rs)", "[`rea`](a.rs)", "[`helper`](a.rs)", "[`real`](b.rs)"] {
         assert_eq!(check(cell), 1, "{cell}");
     }
 }
@@ -70,9 +58,6 @@ fn has_test(source: &str, name: &str) -> bool {
     let lines: Vec<_> = source.lines().map(str::trim).collect();
     lines.windows(2).any(|pair| {
         let is_test = pair[0] == "#[test]" || pair[0].starts_with("#[tokio::test");
-        is_test
-            && pair[1]
-                .trim_start_matches("async ")
-                .starts_with(&format!("fn {name}("))
+        is_test && pair[1].trim_start_matches("async ").starts_with(&format!("fn {name}("))
     })
 }

@@ -66,9 +66,7 @@ fn a_planted_circle_is_found() {
             ("c/inner.rs", last),
             ("d.rs", "// crate::a"),
         ];
-        problems(&graph(
-            &files.map(|(file, text)| (file.to_owned(), text.to_owned())),
-        ))
+        problems(&graph(&files.map(|(file, text)| (file.to_owned(), text.to_owned()))))
     };
     assert_eq!(check("use crate::d::D;"), Vec::<String>::new());
     for back in ["use crate::a::A;", "use super::super::a;"] {
@@ -86,10 +84,7 @@ fn the_agents_crates_have_no_circle_of_modules() {
             file.drain(..folder.len());
         }
         let graph = graph(&files);
-        assert!(
-            graph.values().any(|named| named.len() > 2),
-            "no imports are seen in {folder}"
-        );
+        assert!(graph.values().any(|named| named.len() > 2), "no imports are seen in {folder}");
         assert_eq!(problems(&graph), Vec::<String>::new(), "in {folder}");
     }
 }

@@ -28,21 +28,12 @@ const CRATES: [(&str, &str); 31] = [
     ),
     ("crates/database", "domain storage proto convert schema"),
     ("crates/host", "domain pki storage proto convert client database"),
-    (
-        "crates/agent",
-        "domain keys pki storage proto convert config client schema database host",
-    ),
+    ("crates/agent", "domain keys pki storage proto convert config client schema database host"),
     ("crates/load", "pki proto client"),
     ("crates/local", "pki storage proto convert client bootstrap"),
-    (
-        "crates/cli",
-        "domain keys pki storage proto convert audit client schema database bootstrap load local",
-    ),
+    ("crates/cli", "domain keys pki storage proto convert audit client schema database bootstrap load local"),
     // Not shipped. It writes copies of a tenant straight into a node's data directory.
-    (
-        "crates/bench",
-        "domain pki storage client load local consensus registry",
-    ),
+    ("crates/bench", "domain pki storage client load local consensus registry"),
     ("tests/architecture", ""),
     ("tests/deploy", ""),
     ("tests/features", ""),
@@ -69,9 +60,7 @@ fn manifest(folder: &str) -> toml::Table {
 /// The workspace crates among the dependencies that are not allowed.
 fn forbidden<'a>(dependencies: &'a BTreeSet<String>, allowed: &str) -> Vec<&'a str> {
     let crates = dependencies.iter().filter_map(|name| name.strip_prefix("reeve-"));
-    crates
-        .filter(|name| !allowed.split(' ').any(|one| one == *name))
-        .collect()
+    crates.filter(|name| !allowed.split(' ').any(|one| one == *name)).collect()
 }
 
 #[test]

@@ -34,21 +34,11 @@ fn planted(text: &str) -> Vec<(String, String)> {
 fn use_trees_are_written_out() {
     let found =
         paths("use std::{collections::BTreeMap, fs::{self, File}, io as other};\nfn f() { a::b(c::d) }");
-    let want = [
-        "std::collections::BTreeMap",
-        "std::fs::self",
-        "std::fs::File",
-        "std::io",
-        "a::b",
-        "c::d",
-    ];
+    let want = ["std::collections::BTreeMap", "std::fs::self", "std::fs::File", "std::io", "a::b", "c::d"];
     for path in want {
         assert!(found.contains(path), "{path} is missing in {found:?}");
     }
-    assert!(
-        touched(&found, &["std::net"]).is_empty(),
-        "a comment names nothing"
-    );
+    assert!(touched(&found, &["std::net"]).is_empty(), "a comment names nothing");
 }
 
 #[test]
@@ -86,8 +76,7 @@ fn the_registrys_folders_import_only_what_they_may() {
 #[test]
 fn only_the_archive_uses_sled() {
     let found = breaches(&sources("crates/registry/src"), &["sled"]);
-    let (inside, outside): (Vec<_>, Vec<_>) = found
-        .iter()
-        .partition(|breach| breach.starts_with("crates/registry/src/archive/"));
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        found.iter().partition(|breach| breach.starts_with("crates/registry/src/archive/"));
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:#?}");
 }

@@ -19,10 +19,7 @@ pub fn toml_of(path: &str) -> toml::Table {
 pub fn linked(manifest: &toml::Table) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let targets = manifest.get("target").and_then(toml::Value::as_table);
-    let tables = targets
-        .into_iter()
-        .flat_map(|t| t.values())
-        .filter_map(toml::Value::as_table);
+    let tables = targets.into_iter().flat_map(|t| t.values()).filter_map(toml::Value::as_table);
     for table in tables.chain([manifest]) {
         for kind in ["dependencies", "build-dependencies"] {
             let Some(some) = table.get(kind).and_then(toml::Value::as_table) else {
@@ -30,11 +27,7 @@ pub fn linked(manifest: &toml::Table) -> BTreeSet<String> {
             };
             // A renamed dependency counts under the name of its package.
             names.extend(some.iter().map(|(key, value)| {
-                value
-                    .get("package")
-                    .and_then(toml::Value::as_str)
-                    .unwrap_or(key)
-                    .to_owned()
+                value.get("package").and_then(toml::Value::as_str).unwrap_or(key).to_owned()
             }));
         }
     }
@@ -46,14 +39,8 @@ pub fn closure(lock: &toml::Table, start: &BTreeSet<String>) -> BTreeSet<String>
     let mut needs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for package in lock["package"].as_array().unwrap() {
         let listed = package.get("dependencies").and_then(toml::Value::as_array);
-        let names = listed
-            .into_iter()
-            .flatten()
-            .filter_map(|d| d.as_str()?.split(' ').next());
-        needs
-            .entry(package["name"].as_str().unwrap())
-            .or_default()
-            .extend(names);
+        let names = listed.into_iter().flatten().filter_map(|d| d.as_str()?.split(' ').next());
+        needs.entry(package["name"].as_str().unwrap()).or_default().extend(names);
     }
     let mut found = start.clone();
     let mut open: Vec<String> = start.iter().cloned().collect();
@@ -81,10 +68,7 @@ pub fn files(folder: &str, extensions: &[&str]) -> Vec<(String, String)> {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 open.push(path);
-            } else if path
-                .extension()
-                .is_some_and(|e| extensions.iter().any(|wanted| e == *wanted))
-            {
+            } else if path.extension().is_some_and(|e| extensions.iter().any(|wanted| e == *wanted)) {
                 let name = path.strip_prefix(root()).unwrap().display().to_string();
                 // Some dumps that tests load are not UTF-8.
                 let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
@@ -116,12 +100,7 @@ pub fn paths(text: &str) -> BTreeSet<String> {
 pub fn touched<'a>(paths: &BTreeSet<String>, banned: &[&'a str]) -> Vec<&'a str> {
     let hit = |ban: &str| {
         let ban: Vec<&str> = ban.split("::").collect();
-        paths.iter().any(|p| {
-            p.split("::")
-                .collect::<Vec<_>>()
-                .windows(ban.len())
-                .any(|w| w == ban)
-        })
+        paths.iter().any(|p| p.split("::").collect::<Vec<_>>().windows(ban.len()).any(|w| w == ban))
     };
     banned.iter().copied().filter(|ban| hit(ban)).collect()
 }
@@ -182,22 +161,14 @@ fn raw_string_end(text: &str) -> Option<usize> {
 }
 
 fn find_use(code: &str) -> Option<usize> {
-    let starts_word = |at: usize| {
-        code[..at]
-            .chars()
-            .next_back()
-            .is_none_or(|c| !(c.is_alphanumeric() || c == '_'))
-    };
-    code.match_indices("use ")
-        .map(|(at, _)| at)
-        .find(|at| starts_word(*at))
+    let starts_word =
+        |at: usize| code[..at].chars().next_back().is_none_or(|c| !(c.is_alphanumeric() || c == '_'));
+    code.match_indices("use ").map(|(at, _)| at).find(|at| starts_word(*at))
 }
 
 fn words(code: &str) -> impl Iterator<Item = String> + '_ {
     let parts = code.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
-    parts
-        .map(|w| w.trim_matches(':').to_owned())
-        .filter(|w| !w.is_empty())
+    parts.map(|w| w.trim_matches(':').to_owned()).filter(|w| !w.is_empty())
 }
 
 fn expand(prefix: &str, tree: &str, found: &mut BTreeSet<String>) {
@@ -208,10 +179,7 @@ fn expand(prefix: &str, tree: &str, found: &mut BTreeSet<String>) {
             found.insert(format!("{prefix}{path}").trim_matches(':').to_owned());
             continue;
         };
-        let inner = branch[open + 1..]
-            .trim_end()
-            .strip_suffix('}')
-            .unwrap_or(&branch[open + 1..]);
+        let inner = branch[open + 1..].trim_end().strip_suffix('}').unwrap_or(&branch[open + 1..]);
         expand(&format!("{prefix}{}", branch[..open].trim()), inner, found);
     }
 }

@@ -35,15 +35,10 @@ pub struct Clocks {
 impl Clocks {
     /// All clocks are right.
     pub fn new() -> Result<Clocks> {
-        let there = [LIBRARY, LIBRARY_ARM]
-            .into_iter()
-            .find(|path| std::path::Path::new(path).exists());
+        let there = [LIBRARY, LIBRARY_ARM].into_iter().find(|path| std::path::Path::new(path).exists());
         let library =
             there.context("libfaketime (a Debian package) is missing; scripts/setup.sh test installs it")?;
-        let clocks = Clocks {
-            folder: tempfile::tempdir()?,
-            library,
-        };
+        let clocks = Clocks { folder: tempfile::tempdir()?, library };
         (1..=NODES_MAX).try_for_each(|node| clocks.set(node, 0))?;
         Ok(clocks)
     }

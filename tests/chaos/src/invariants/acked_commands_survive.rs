@@ -47,9 +47,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             *state = State::Suspended;
         }
     }),
-    ("one node knows something else", |seen| {
-        seen.nodes[1].state_hash.push('0')
-    }),
+    ("one node knows something else", |seen| seen.nodes[1].state_hash.push('0')),
 ];
 
 /// Asks every node for everything, each at the freshest level.
@@ -72,44 +70,25 @@ pub fn verify(history: &History, seen: &Observation) -> Result<()> {
         verify_view(history, view).with_context(|| format!("as node {} sees it", n + 1))?;
     }
     let first = seen.nodes.first().context("no node was asked")?;
-    ensure!(
-        seen.nodes.iter().all(|view| view.state_hash == first.state_hash),
-        "the nodes' states differ"
-    );
+    ensure!(seen.nodes.iter().all(|view| view.state_hash == first.state_hash), "the nodes' states differ");
     Ok(())
 }
 
 fn verify_view(history: &History, view: &NodeView) -> Result<()> {
     for (call, tenant, operation) in history.acked() {
         if !operation.is_empty() {
-            ensure!(
-                view.operations.iter().any(|id| id == operation),
-                "{operation} of {} is gone",
-                call.slug
-            );
+            ensure!(view.operations.iter().any(|id| id == operation), "{operation} of {} is gone", call.slug);
         }
-        let found = view
-            .tenants
-            .get(&call.slug)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let found = view.tenants.get(&call.slug).map(Vec::as_slice).unwrap_or_default();
         let wish = history.last_wish(&call.slug);
         match (wish, found) {
             (Some(TenantAction::Delete), []) => {}
             (Some(TenantAction::Delete), _) => bail!("{} was deleted and is there", call.slug),
             (_, []) => bail!("{} was acknowledged and is gone", call.slug),
             (_, [(id, state)]) => {
-                ensure!(
-                    id == tenant,
-                    "{} is {id} and was acknowledged as {tenant}",
-                    call.slug
-                );
+                ensure!(id == tenant, "{} is {id} and was acknowledged as {tenant}", call.slug);
                 let is_suspended = *state == State::Suspended;
-                ensure!(
-                    is_suspended == (wish == Some(TenantAction::Suspend)),
-                    "{} is {state:?}",
-                    call.slug
-                );
+                ensure!(is_suspended == (wish == Some(TenantAction::Suspend)), "{} is {state:?}", call.slug);
             }
             (_, many) => bail!("{} is there {} times", call.slug, many.len()),
         }
@@ -122,9 +101,7 @@ async fn agreed(fleet: &Fleet) -> Result<Vec<String>> {
     until("all nodes at one revision", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {
-            let level = ReadLevel {
-                level: Some(Level::Stale(Default::default())),
-            };
+            let level = ReadLevel { level: Some(Level::Stale(Default::default())) };
             let cluster = node
                 .api()
                 .cluster()
@@ -147,11 +124,7 @@ async fn tenants(api: &Api) -> Result<BTreeMap<String, Vec<(String, State)>>> {
     let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
     let mut page_token = String::new();
     loop {
-        let request = ListTenantsRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
+        let request = ListTenantsRequest { page_size: 1000, page_token, ..Default::default() };
         let page = api.tenants().list_tenants(request).await?.into_inner();
         for tenant in page.tenants {
             let state = tenant.state();
@@ -168,11 +141,7 @@ async fn operations(api: &Api) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = ListOperationsRequest {
-            page_size: 1000,
-            page_token,
-            ..Default::default()
-        };
+        let request = ListOperationsRequest { page_size: 1000, page_token, ..Default::default() };
         let page = api.operations().list_operations(request).await?.into_inner();
         found.extend(page.operations.into_iter().map(|operation| operation.id));
         if page.next_page_token.is_empty() {
@@ -199,20 +168,14 @@ mod tests {
             wanted,
             slug: "a".into(),
             request_id: "r".into(),
-            outcome: Outcome::Acked {
-                tenant: tenant.clone(),
-                operation: operation.to_owned(),
-            },
+            outcome: Outcome::Acked { tenant: tenant.clone(), operation: operation.to_owned() },
         };
         let calls = vec![
             call(TenantAction::Create, &operation),
             call(TenantAction::Suspend, ""),
             call(TenantAction::Resume, ""),
         ];
-        let history = History {
-            calls,
-            ..History::default()
-        };
+        let history = History { calls, ..History::default() };
         let seen = Observation { nodes: vec![view; 3] };
         super::super::hold("acked_commands_survive", &history, &seen, verify, MUTANTS).unwrap();
     }

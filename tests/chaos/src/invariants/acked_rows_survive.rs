@@ -10,9 +10,7 @@ use crate::workloads::row_writers::AckedRow;
 
 /// The ids of the writers' rows on one member.
 pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<String>> {
-    let ids = member
-        .ask(database, "SELECT text FROM note WHERE hospital = 'writer'")
-        .await?;
+    let ids = member.ask(database, "SELECT text FROM note WHERE hospital = 'writer'").await?;
     Ok(ids.lines().map(str::to_owned).collect())
 }
 

@@ -64,10 +64,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
 ];
 
 fn longest(seen: &mut Observation) -> Option<&mut Vec<Record>> {
-    seen.nodes
-        .first_mut()?
-        .values_mut()
-        .max_by_key(|records| records.len())
+    seen.nodes.first_mut()?.values_mut().max_by_key(|records| records.len())
 }
 
 /// Until every node serves the same whole chains: what one of them lost is fetched from the others.
@@ -81,27 +78,11 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
 
 /// Learns the heads, then reads everything up to them from every node.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
-    let listed = fleet
-        .api()
-        .audit()
-        .list_shards(ListShardsRequest::default())
-        .await?
-        .into_inner()
-        .shards;
+    let listed = fleet.api().audit().list_shards(ListShardsRequest::default()).await?.into_inner().shards;
     let mut heads = BTreeMap::new();
     for shard in listed {
-        let chain = shard
-            .chain_hash
-            .as_slice()
-            .try_into()
-            .context("a head's hash has 32 bytes")?;
-        heads.insert(
-            shard.name,
-            Head {
-                sequence: shard.last_sequence,
-                chain,
-            },
-        );
+        let chain = shard.chain_hash.as_slice().try_into().context("a head's hash has 32 bytes")?;
+        heads.insert(shard.name, Head { sequence: shard.last_sequence, chain });
     }
     let mut nodes = Vec::new();
     for node in fleet.nodes() {
@@ -128,9 +109,7 @@ async fn read(api: &Api, shard: &str, last: u64) -> Result<Vec<Record>> {
     let mut stream = api.audit().tail_records(request).await?.into_inner();
     let mut records = Vec::new();
     while let Some(answer) = stream.message().await? {
-        records.push(convert::record_from_wire(
-            answer.record.context("an answer without a record")?,
-        )?);
+        records.push(convert::record_from_wire(answer.record.context("an answer without a record")?)?);
     }
     Ok(records)
 }
@@ -140,10 +119,7 @@ pub fn verify(history: &History, seen: &Observation) -> Result<()> {
         verify_node(history, &seen.heads, shards).with_context(|| format!("as node {} keeps it", n + 1))?;
     }
     let first = seen.nodes.first().context("no node was asked")?;
-    ensure!(
-        seen.nodes.iter().all(|shards| shards == first),
-        "two nodes keep different records"
-    );
+    ensure!(seen.nodes.iter().all(|shards| shards == first), "two nodes keep different records");
     Ok(())
 }
 
@@ -151,10 +127,7 @@ fn verify_node(history: &History, heads: &BTreeMap<String, Head>, shards: &Shard
     let mut written: BTreeMap<String, usize> = BTreeMap::new();
     for (name, head) in heads {
         let mut verifier = Verifier::new(name);
-        for record in shards
-            .get(name)
-            .with_context(|| format!("shard {name} is gone"))?
-        {
+        for record in shards.get(name).with_context(|| format!("shard {name} is gone"))? {
             let shown = verifier.check(record)?;
             *written.entry(shown.request_id).or_default() += 1;
         }
@@ -162,12 +135,7 @@ fn verify_node(history: &History, heads: &BTreeMap<String, Head>, shards: &Shard
     }
     for (call, ..) in history.acked() {
         let count = written.get(&call.request_id).copied().unwrap_or_default();
-        ensure!(
-            count == 1,
-            "{:?} of {} has {count} records",
-            call.wanted,
-            call.slug
-        );
+        ensure!(count == 1, "{:?} of {} has {count} records", call.wanted, call.slug);
     }
     Ok(())
 }

@@ -31,10 +31,7 @@ pub fn hold<T: Clone>(
     for (name, plant) in mutants {
         let mut mutant = seen.clone();
         plant(&mut mutant);
-        ensure!(
-            verify(history, &mutant).is_err(),
-            "{promise} does not notice that {name}"
-        );
+        ensure!(verify(history, &mutant).is_err(), "{promise} does not notice that {name}");
     }
     Ok(())
 }

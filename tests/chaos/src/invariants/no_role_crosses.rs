@@ -43,58 +43,36 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             tried.code.clear();
         }
     }),
-    (
-        "a tenant is locked out of its own database, so that nothing was tried",
-        |seen| {
-            if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from == tried.to) {
-                tried.code = REFUSED.to_owned();
-            }
-        },
-    ),
+    ("a tenant is locked out of its own database, so that nothing was tried", |seen| {
+        if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from == tried.to) {
+            tried.code = REFUSED.to_owned();
+        }
+    }),
     ("a refusal had another cause", |seen| {
         if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from != tried.to) {
             tried.code = "3D000".to_owned();
         }
     }),
-    ("a row of one tenant is in another's database", |seen| {
-        seen.strangers += 1
-    }),
-    ("a role was granted across", |seen| {
-        seen.rights.push("t_a may connect to t_b".to_owned())
-    }),
+    ("a row of one tenant is in another's database", |seen| seen.strangers += 1),
+    ("a role was granted across", |seen| seen.rights.push("t_a may connect to t_b".to_owned())),
     ("nobody tried", |seen| seen.tries.clear()),
 ];
 
 /// Lets every tenant try every other's door.
 pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
-    let service = fleet
-        .service_client(&format!("crossing-{:08x}", rand::random::<u32>()), &[])
-        .await?;
+    let service = fleet.service_client(&format!("crossing-{:08x}", rand::random::<u32>()), &[]).await?;
     let mut slugs: Vec<&str> = history.acked().map(|(call, ..)| call.slug.as_str()).collect();
     slugs.sort_unstable();
     slugs.dedup();
-    slugs.retain(|slug| {
-        matches!(
-            history.last_wish(slug),
-            Some(TenantAction::Create | TenantAction::Resume)
-        )
-    });
+    slugs.retain(|slug| matches!(history.last_wish(slug), Some(TenantAction::Create | TenantAction::Resume)));
     slugs.truncate(TENANTS_MAX);
 
     let mut held = Vec::new();
     let mut strangers = 0;
     for slug in slugs {
         let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
-        let request = GetCredentialRequest {
-            tenant_id: resolution.tenant.to_string(),
-            ..Default::default()
-        };
-        let credential = service
-            .api()
-            .resolver()
-            .get_credential(request)
-            .await?
-            .into_inner();
+        let request = GetCredentialRequest { tenant_id: resolution.tenant.to_string(), ..Default::default() };
+        let credential = service.api().resolver().get_credential(request).await?.into_inner();
         // A tenant that was just resumed resolves before its agent has lifted the block.
         until("a tenant's own login", TIMEOUT, async || {
             let code = knock(&resolution, &credential, &resolution).await?;
@@ -120,11 +98,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     for (from, own, credential) in &held {
         for (to, other, _) in &held {
             let code = knock(own, credential, other).await?;
-            tries.push(LoginAttempt {
-                from: from.clone(),
-                to: to.clone(),
-                code,
-            });
+            tries.push(LoginAttempt { from: from.clone(), to: to.clone(), code });
         }
     }
     let mut rights = Vec::new();
@@ -132,11 +106,7 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
         let found = agent.postgres().ask("postgres", RIGHTS).await?;
         rights.extend(found.lines().map(str::to_owned));
     }
-    Ok(Observation {
-        tries,
-        strangers,
-        rights,
-    })
+    Ok(Observation { tries, strangers, rights })
 }
 
 /// Memberships and connect rights that lead from one tenant to another, and rights of everybody.
@@ -173,31 +143,14 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
 }
 
 pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
-    ensure!(
-        seen.tries.iter().any(|tried| tried.from != tried.to),
-        "nobody tried to cross"
-    );
+    ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "nobody tried to cross");
     for tried in &seen.tries {
         // In another region's instance the role does not even exist, and the wall says the same.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
-        ensure!(
-            tried.code == expected,
-            "{} at {}: {:?}, not {expected:?}",
-            tried.from,
-            tried.to,
-            tried.code
-        );
+        ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);
     }
-    ensure!(
-        seen.strangers == 0,
-        "{} rows stand in another's database",
-        seen.strangers
-    );
-    ensure!(
-        seen.rights.is_empty(),
-        "rights between tenants: {:?}",
-        seen.rights
-    );
+    ensure!(seen.strangers == 0, "{} rows stand in another's database", seen.strangers);
+    ensure!(seen.rights.is_empty(), "rights between tenants: {:?}", seen.rights);
     Ok(())
 }
 
@@ -213,11 +166,7 @@ mod tests {
             code: code.into(),
         };
         let seen = Observation {
-            tries: vec![
-                tried("a", "a", ""),
-                tried("a", "b", REFUSED),
-                tried("b", "a", REFUSED),
-            ],
+            tries: vec![tried("a", "a", ""), tried("a", "b", REFUSED), tried("b", "a", REFUSED)],
             strangers: 0,
             rights: Vec::new(),
         };

@@ -20,24 +20,14 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
         let mut seen = Vec::new();
         for node in fleet.nodes() {
             let mut api = node.api().cluster();
-            let request = GetClusterRequest {
-                with_state_hash: true,
-                ..Default::default()
-            };
+            let request = GetClusterRequest { with_state_hash: true, ..Default::default() };
             let answer = api.get_cluster(request).await;
-            let cluster = answer
-                .with_context(|| format!("asking node {}", node.id()))?
-                .into_inner();
+            let cluster = answer.with_context(|| format!("asking node {}", node.id()))?.into_inner();
             seen.push((cluster.applied_index, cluster.state_hash));
         }
-        let apart = seen
-            .windows(2)
-            .any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1);
+        let apart = seen.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1);
         if apart {
-            return Ok(Some(Err(Violation(format!(
-                "one entry, and two States: {seen:?}"
-            ))
-            .into())));
+            return Ok(Some(Err(Violation(format!("one entry, and two States: {seen:?}")).into())));
         }
         Ok(seen.windows(2).all(|pair| pair[0] == pair[1]).then_some(Ok(())))
     })

@@ -61,15 +61,8 @@ mod tests {
             verify(&writes.iter().map(sample).collect::<Vec<_>>()).map_err(|error| is_broken(&error))
         };
         assert_eq!(verdict(&[("a", 1, 0, 1), ("b", 2, 2, 3), ("a", 3, 4, 5)]), Ok(()));
-        assert_eq!(
-            verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]),
-            Ok(()),
-            "a late response"
-        );
-        assert_eq!(
-            verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]),
-            Err(true)
-        );
+        assert_eq!(verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]), Ok(()), "a late response");
+        assert_eq!(verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]), Err(true));
         assert_eq!(verdict(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));
         assert_eq!(verdict(&[]), Err(false), "nothing was shown");
     }

@@ -32,44 +32,27 @@ pub struct OperationStatus {
 
 pub const MUTANTS: &[Mutant<Observation>] = &[
     ("an operation still runs", |seen| set_last(seen, State::Running)),
-    ("an operation is stuck and says nothing", |seen| {
-        set_last(seen, State::Stuck)
-    }),
+    ("an operation is stuck and says nothing", |seen| set_last(seen, State::Stuck)),
     ("a database or role was left behind", |seen| {
         seen.things.insert("t_ffffffffffff".to_owned());
     }),
     ("a tenant on the roll has no database", |seen| {
         seen.things.pop_first();
     }),
-    ("an acknowledged operation was never heard of again", |seen| {
-        seen.operations.clear()
-    }),
+    ("an acknowledged operation was never heard of again", |seen| seen.operations.clear()),
 ];
 
 fn set_last(seen: &mut Observation, state: State) {
     if let Some(last) = seen.operations.last_mut() {
-        *last = OperationStatus {
-            id: last.id.clone(),
-            state,
-            waits_for: String::new(),
-        };
+        *last = OperationStatus { id: last.id.clone(), state, waits_for: String::new() };
     }
 }
 
 /// Waits until nothing runs any more, then looks.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let operations = until("all operations to end", TIMEOUT, async || {
-        let request = ListOperationsRequest {
-            page_size: 1000,
-            ..Default::default()
-        };
-        let listed = fleet
-            .api()
-            .operations()
-            .list_operations(request)
-            .await?
-            .into_inner()
-            .operations;
+        let request = ListOperationsRequest { page_size: 1000, ..Default::default() };
+        let listed = fleet.api().operations().list_operations(request).await?.into_inner().operations;
         Ok(listed.iter().all(tenants::has_ended).then_some(listed))
     })
     .await?;
@@ -78,17 +61,8 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
         state: operation.state(),
         waits_for: format!("{}{}", operation.waits_for, operation.detail),
     };
-    let request = ListTenantsRequest {
-        page_size: 1000,
-        ..Default::default()
-    };
-    let listed = fleet
-        .api()
-        .tenants()
-        .list_tenants(request)
-        .await?
-        .into_inner()
-        .tenants;
+    let request = ListTenantsRequest { page_size: 1000, ..Default::default() };
+    let listed = fleet.api().tenants().list_tenants(request).await?.into_inner().tenants;
     let mut things = BTreeSet::new();
     for agent in fleet.agents() {
         let found = agent.postgres().ask("postgres", THINGS).await?;
@@ -112,30 +86,16 @@ pub fn verify(history: &History, seen: &Observation) -> Result<()> {
         let ended = found.with_context(|| format!("{operation} of {} is not known", call.slug))?;
         let is_over = matches!(ended.state, State::Done | State::Undone);
         let waits = ended.state == State::Stuck && !ended.waits_for.is_empty();
-        ensure!(
-            is_over || waits,
-            "{operation} of {} is {:?}",
-            call.slug,
-            ended.state
-        );
+        ensure!(is_over || waits, "{operation} of {} is {:?}", call.slug, ended.state);
     }
     for ended in &seen.operations {
         let says_why = ended.state != State::Stuck || !ended.waits_for.is_empty();
-        ensure!(
-            ended.state != State::Running && ended.state != State::Undoing && says_why,
-            "{ended:?}"
-        );
+        ensure!(ended.state != State::Running && ended.state != State::Undoing && says_why, "{ended:?}");
     }
     let orphans: Vec<_> = seen.things.difference(&seen.tenants).collect();
-    ensure!(
-        orphans.is_empty(),
-        "PostgreSQL holds {orphans:?}, and the roll does not"
-    );
+    ensure!(orphans.is_empty(), "PostgreSQL holds {orphans:?}, and the roll does not");
     let missing: Vec<_> = seen.tenants.difference(&seen.things).collect();
-    ensure!(
-        missing.is_empty(),
-        "the roll names {missing:?}, and PostgreSQL has nothing of them"
-    );
+    ensure!(missing.is_empty(), "the roll names {missing:?}, and PostgreSQL has nothing of them");
     Ok(())
 }
 
@@ -162,10 +122,7 @@ mod tests {
             request_id: "r".into(),
             outcome: Outcome::Acked { tenant, operation },
         };
-        let history = History {
-            calls: vec![call],
-            ..History::default()
-        };
+        let history = History { calls: vec![call], ..History::default() };
         super::super::hold("operations_end", &history, &seen, verify, MUTANTS).unwrap();
     }
 }

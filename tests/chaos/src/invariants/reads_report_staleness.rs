@@ -17,10 +17,7 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
     }
     for glance in glances {
         let Some(age_ns) = glance.age_ns else {
-            ensure!(
-                glance.is_flagged,
-                "an unknown age is no answer within bounds: {glance:?}"
-            );
+            ensure!(glance.is_flagged, "an unknown age is no answer within bounds: {glance:?}");
             continue;
         };
         // The node speaks of a moment after it was asked, less the age.
@@ -32,10 +29,7 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
             "revision {least} had been told before the moment that this speaks of: {glance:?}"
         );
         let is_within = u128::from(age_ns) <= GLANCE_MAX.as_nanos();
-        ensure!(
-            is_within || glance.is_flagged,
-            "it is older than asked for: {glance:?}"
-        );
+        ensure!(is_within || glance.is_flagged, "it is older than asked for: {glance:?}");
     }
     Ok(())
 }
@@ -43,11 +37,7 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
 fn acked_write(seen: &RegisterEvent) -> Option<(u64, u64)> {
     match &seen.answer {
         Completion::Known {
-            said:
-                OpResult::Done { revision }
-                | OpResult::Value {
-                    changed: revision, ..
-                },
+            said: OpResult::Done { revision } | OpResult::Value { changed: revision, .. },
             at_ns,
         } => Some((*at_ns, *revision)),
         _ => None,
@@ -67,10 +57,7 @@ mod tests {
             key: "a".to_owned(),
             op: Op::Write(String::new()),
             asked_ns: 0,
-            answer: Completion::Known {
-                said: response,
-                at_ns: 100,
-            },
+            answer: Completion::Known { said: response, at_ns: 100 },
         }];
         let glance = |age_ns, revision, is_flagged| LocalRead {
             node: 1,
@@ -81,18 +68,9 @@ mod tests {
         };
         verify(&seen, &[glance(Some(0), 7, false), glance(Some(950), 3, false)]).unwrap();
         verify(&seen, &[glance(None, 3, true)]).unwrap();
-        assert!(
-            verify(&seen, &[glance(Some(800), 6, false)]).is_err(),
-            "older than it says"
-        );
-        assert!(
-            verify(&seen, &[glance(None, 7, false)]).is_err(),
-            "unknown, and not flagged"
-        );
+        assert!(verify(&seen, &[glance(Some(800), 6, false)]).is_err(), "older than it says");
+        assert!(verify(&seen, &[glance(None, 7, false)]).is_err(), "unknown, and not flagged");
         let old = GLANCE_MAX.as_nanos() as u64 + 1;
-        assert!(
-            verify(&seen, &[glance(Some(old), 7, false)]).is_err(),
-            "too old, and not flagged"
-        );
+        assert!(verify(&seen, &[glance(Some(old), 7, false)]).is_err(), "too old, and not flagged");
     }
 }

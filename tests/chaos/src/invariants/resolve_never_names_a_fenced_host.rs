@@ -7,23 +7,17 @@ use crate::history::{Fence, History, Level, ResolveRecord};
 
 /// What is read is the history itself.
 pub const MUTANTS: &[Mutant<History>] = &[
-    (
-        "an answer at the fence's own revision names the host",
-        |history| {
-            if let Some(fence) = history.fences.first().cloned() {
-                plant(history, Level::Stale, 0, fence.raised_at_revision, &fence);
-            }
-        },
-    ),
-    (
-        "a linearizable answer from before the fence came after it",
-        |history| {
-            if let Some(fence) = history.fences.first().cloned() {
-                let before = fence.raised_at_revision.saturating_sub(1);
-                plant(history, Level::Linearizable, fence.raised + 1, before, &fence);
-            }
-        },
-    ),
+    ("an answer at the fence's own revision names the host", |history| {
+        if let Some(fence) = history.fences.first().cloned() {
+            plant(history, Level::Stale, 0, fence.raised_at_revision, &fence);
+        }
+    }),
+    ("a linearizable answer from before the fence came after it", |history| {
+        if let Some(fence) = history.fences.first().cloned() {
+            let before = fence.raised_at_revision.saturating_sub(1);
+            plant(history, Level::Linearizable, fence.raised + 1, before, &fence);
+        }
+    }),
     ("nobody asked while a fence was up", |history| {
         history.answers.retain(|answer| !answer.hosts.is_empty());
     }),
@@ -45,29 +39,18 @@ fn plant(history: &mut History, level: Level, requested_at: u64, revision: u64, 
 
 pub fn verify(history: &History) -> Result<()> {
     for fence in &history.fences {
-        let about = history
-            .answers
-            .iter()
-            .filter(|answer| answer.group == fence.group);
+        let about = history.answers.iter().filter(|answer| answer.group == fence.group);
         let mut silent = 0;
         for answer in about {
             let (from, to) = (fence.raised_at_revision, fence.lowered_at_revision);
-            let includes = answer
-                .revision
-                .is_some_and(|revision| is_within(revision, from, to));
+            let includes = answer.revision.is_some_and(|revision| is_within(revision, from, to));
             silent += usize::from(answer.hosts.is_empty());
-            ensure!(
-                !includes || answer.hosts.is_empty(),
-                "its own revision includes the fence: {answer:?}"
-            );
+            ensure!(!includes || answer.hosts.is_empty(), "its own revision includes the fence: {answer:?}");
             // Between the fence's acknowledgement and the wish to lower it, from first to last.
             let came_after =
                 answer.requested_at > fence.raised && fence.lowered.is_none_or(|to| answer.answered < to);
             let must_know = answer.level == Level::Linearizable && came_after;
-            ensure!(
-                !must_know || answer.hosts.is_empty(),
-                "asked after the fence: {answer:?}"
-            );
+            ensure!(!must_know || answer.hosts.is_empty(), "asked after the fence: {answer:?}");
         }
         ensure!(silent > 0, "nobody asked behind the fence of {}", fence.group);
     }

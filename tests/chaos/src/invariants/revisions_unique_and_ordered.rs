@@ -49,15 +49,9 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
 /// A change that was asked for by a client and acknowledged; what was there at the beginning is nobody's.
 fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
     match &seen.answer {
-        Completion::Known {
-            said: OpResult::Done { revision },
-            at_ns,
-        } if seen.client != NOBODY => Some(Change {
-            seen,
-            asked_ns: seen.asked_ns,
-            acked_ns: *at_ns,
-            revision: *revision,
-        }),
+        Completion::Known { said: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {
+            Some(Change { seen, asked_ns: seen.asked_ns, acked_ns: *at_ns, revision: *revision })
+        }
         _ => None,
     }
 }
@@ -74,10 +68,7 @@ mod tests {
             key: key.to_owned(),
             op: Op::Write(String::new()),
             asked_ns,
-            answer: Completion::Known {
-                said: response,
-                at_ns,
-            },
+            answer: Completion::Known { said: response, at_ns },
         }
     }
 

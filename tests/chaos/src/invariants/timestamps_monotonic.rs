@@ -24,7 +24,5 @@ pub fn verify(seen: &Observation) -> Result<u64> {
             newest = newest.max(last);
         }
     }
-    (newest > 0)
-        .then_some(newest)
-        .context("nobody wrote anything down")
+    (newest > 0).then_some(newest).context("nobody wrote anything down")
 }

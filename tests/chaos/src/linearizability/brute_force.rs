@@ -4,10 +4,7 @@ use super::{Completion, EventOf, Model};
 
 /// Whether some order explains the answers of one key.
 pub fn is_linearizable<M: Model>(events: &[EventOf<M>]) -> bool {
-    let open: Vec<_> = events
-        .iter()
-        .filter(|event| !matches!(event.answer, Completion::Failed))
-        .collect();
+    let open: Vec<_> = events.iter().filter(|event| !matches!(event.answer, Completion::Failed)).collect();
     some_order::<M>(&M::State::default(), &open)
 }
 
@@ -22,12 +19,8 @@ fn some_order<M: Model>(state: &M::State, open: &[&EventOf<M>]) -> bool {
         let Some(after) = M::step(state, &next.op, next.response()).filter(|_| is_first) else {
             return false;
         };
-        let rest: Vec<_> = open
-            .iter()
-            .enumerate()
-            .filter(|(i, _)| *i != at)
-            .map(|(_, event)| *event)
-            .collect();
+        let rest: Vec<_> =
+            open.iter().enumerate().filter(|(i, _)| *i != at).map(|(_, event)| *event).collect();
         some_order::<M>(&after, &rest)
     })
 }

@@ -44,9 +44,6 @@ impl<Op, Said> Event<Op, Said> {
 
 /// One event a line, to be kept and judged again later.
 pub fn to_lines<Op: Serialize, Said: Serialize>(events: &[Event<Op, Said>]) -> serde_json::Result<String> {
-    let lines: Vec<String> = events
-        .iter()
-        .map(serde_json::to_string)
-        .collect::<Result<_, _>>()?;
+    let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
     Ok(lines.join("\n"))
 }

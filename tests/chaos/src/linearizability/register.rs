@@ -43,10 +43,7 @@ pub enum OpResult {
 impl RegisterState {
     /// What a read would have said had it changed last at this revision.
     fn read_at(&self, changed: u64) -> OpResult {
-        OpResult::Value {
-            value: self.value.clone(),
-            changed,
-        }
+        OpResult::Value { value: self.value.clone(), changed }
     }
 
     fn written(&self, value: &str, revision: Option<u64>) -> Option<RegisterState> {

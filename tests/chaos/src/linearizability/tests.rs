@@ -10,44 +10,20 @@ use super::{Completion, Event, Verdict, brute_force, check};
 type RegisterEvent = Event<Op, OpResult>;
 
 fn event(client: usize, op: Op, asked_ns: u64, response: OpResult, at_ns: u64) -> RegisterEvent {
-    Event {
-        client,
-        key: "cho-ray".into(),
-        op,
-        asked_ns,
-        answer: Completion::Known {
-            said: response,
-            at_ns,
-        },
-    }
+    Event { client, key: "cho-ray".into(), op, asked_ns, answer: Completion::Known { said: response, at_ns } }
 }
 
 fn write(client: usize, value: &str, asked_ns: u64, revision: u64, at_ns: u64) -> RegisterEvent {
-    event(
-        client,
-        Op::Write(value.into()),
-        asked_ns,
-        OpResult::Done { revision },
-        at_ns,
-    )
+    event(client, Op::Write(value.into()), asked_ns, OpResult::Done { revision }, at_ns)
 }
 
 fn read(client: usize, value: &str, changed: u64, asked_ns: u64, at_ns: u64) -> RegisterEvent {
     let value = value.into();
-    event(
-        client,
-        Op::Read,
-        asked_ns,
-        OpResult::Value { value, changed },
-        at_ns,
-    )
+    event(client, Op::Read, asked_ns, OpResult::Value { value, changed }, at_ns)
 }
 
 fn unheard(client: usize, op: Op, asked_ns: u64) -> RegisterEvent {
-    Event {
-        answer: Completion::Unknown,
-        ..event(client, op, asked_ns, OpResult::Stale, 0)
-    }
+    Event { answer: Completion::Unknown, ..event(client, op, asked_ns, OpResult::Stale, 0) }
 }
 
 fn holds(events: &[RegisterEvent]) -> bool {
@@ -61,98 +37,39 @@ fn holds(events: &[RegisterEvent]) -> bool {
 fn the_classic_cases_are_told_apart() {
     let w1 = write(1, "a", 0, 5, 10);
     assert!(holds(&[w1.clone(), read(2, "a", 5, 11, 12)]));
-    assert!(holds(&[
-        w1.clone(),
-        write(2, "b", 5, 6, 20),
-        read(3, "b", 6, 12, 30)
-    ]));
+    assert!(holds(&[w1.clone(), write(2, "b", 5, 6, 20), read(3, "b", 6, 12, 30)]));
     let stale = [w1.clone(), write(1, "b", 11, 6, 12), read(2, "a", 5, 13, 14)];
     assert!(!holds(&stale), "a stale read");
-    let lost = [
-        w1.clone(),
-        write(2, "b", 11, 6, 12),
-        read(1, "a", 5, 13, 14),
-        read(2, "b", 6, 15, 16),
-    ];
+    let lost = [w1.clone(), write(2, "b", 11, 6, 12), read(1, "a", 5, 13, 14), read(2, "b", 6, 15, 16)];
     assert!(!holds(&lost), "a lost update that comes back");
-    let back = [
-        w1.clone(),
-        write(2, "b", 11, 6, 40),
-        read(3, "b", 6, 12, 13),
-        read(4, "a", 5, 14, 15),
-    ];
+    let back = [w1.clone(), write(2, "b", 11, 6, 40), read(3, "b", 6, 12, 13), read(4, "a", 5, 14, 15)];
     assert!(!holds(&back), "reads of two clients that go back");
-    assert!(
-        !holds(&[w1.clone(), write(2, "b", 11, 5, 12)]),
-        "a revision that is used again"
-    );
-    assert!(
-        !holds(&[w1.clone(), read(2, "a", 4, 11, 12)]),
-        "a change that nobody made there"
-    );
+    assert!(!holds(&[w1.clone(), write(2, "b", 11, 5, 12)]), "a revision that is used again");
+    assert!(!holds(&[w1.clone(), read(2, "a", 4, 11, 12)]), "a change that nobody made there");
 
     let never = unheard(2, Op::Write("b".into()), 11);
     assert!(
-        holds(&[
-            w1.clone(),
-            never.clone(),
-            read(3, "a", 5, 20, 21),
-            read(3, "b", 9, 22, 23)
-        ]),
+        holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21), read(3, "b", 9, 22, 23)]),
         "it came late"
     );
+    assert!(holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21)]), "it never came");
     assert!(
-        holds(&[w1.clone(), never.clone(), read(3, "a", 5, 20, 21)]),
-        "it never came"
-    );
-    assert!(
-        !holds(&[
-            w1.clone(),
-            never,
-            read(3, "b", 9, 20, 21),
-            read(3, "a", 5, 22, 23)
-        ]),
+        !holds(&[w1.clone(), never, read(3, "b", 9, 20, 21), read(3, "a", 5, 22, 23)]),
         "it went away again"
     );
-    let failed = Event {
-        answer: Completion::Failed,
-        ..unheard(2, Op::Write("b".into()), 11)
-    };
-    assert!(
-        !holds(&[w1.clone(), failed, read(3, "b", 9, 20, 21)]),
-        "what was not done is read"
-    );
+    let failed = Event { answer: Completion::Failed, ..unheard(2, Op::Write("b".into()), 11) };
+    assert!(!holds(&[w1.clone(), failed, read(3, "b", 9, 20, 21)]), "what was not done is read");
 
     let set = |changed, started, response, at| {
-        event(
-            3,
-            Op::CompareAndSet {
-                changed,
-                value: "c".into(),
-            },
-            started,
-            response,
-            at,
-        )
+        event(3, Op::CompareAndSet { changed, value: "c".into() }, started, response, at)
     };
-    assert!(holds(&[
-        w1.clone(),
-        set(5, 11, OpResult::Done { revision: 6 }, 12),
-        read(1, "c", 6, 13, 14)
-    ]));
-    assert!(holds(&[
-        w1.clone(),
-        set(4, 11, OpResult::Stale, 12),
-        read(1, "a", 5, 13, 14)
-    ]));
+    assert!(holds(&[w1.clone(), set(5, 11, OpResult::Done { revision: 6 }, 12), read(1, "c", 6, 13, 14)]));
+    assert!(holds(&[w1.clone(), set(4, 11, OpResult::Stale, 12), read(1, "a", 5, 13, 14)]));
     assert!(
         !holds(&[w1.clone(), set(4, 11, OpResult::Done { revision: 6 }, 12)]),
         "set over a change that it did not know"
     );
-    assert!(
-        !holds(&[w1.clone(), set(5, 11, OpResult::Stale, 12)]),
-        "refused although nothing had changed"
-    );
+    assert!(!holds(&[w1.clone(), set(5, 11, OpResult::Stale, 12)]), "refused although nothing had changed");
 }
 
 /// Clients on a store that does one thing at a time; one answer in so many is not heard.
@@ -162,52 +79,29 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
     let mut free = vec![0u64; clients];
     let mut done_ns = 0;
     for number in 0..ops {
-        let client = (0..clients)
-            .min_by_key(|client| (free[*client], *client))
-            .unwrap();
+        let client = (0..clients).min_by_key(|client| (free[*client], *client)).unwrap();
         let asked_ns = free[client] + chance.random_range(1..20);
         // The moment at which it is done lies between question and answer, and behind all those before it.
         done_ns = asked_ns.max(done_ns + 1) + chance.random_range(0..5);
         let at_ns = done_ns + chance.random_range(0..30);
         free[client] = at_ns;
         let (op, response, written) = match chance.random_range(0..4) {
-            0 | 1 => (
-                Op::Read,
-                OpResult::Value {
-                    value: value.clone(),
-                    changed,
-                },
-                None,
-            ),
+            0 | 1 => (Op::Read, OpResult::Value { value: value.clone(), changed }, None),
             2 => {
                 revision += chance.random_range(1..3);
                 let new = format!("v{number}");
                 (Op::Write(new.clone()), OpResult::Done { revision }, Some(new))
             }
             _ => {
-                let expected = if chance.random_bool(0.6) {
-                    changed
-                } else {
-                    changed.saturating_sub(1)
-                };
+                let expected = if chance.random_bool(0.6) { changed } else { changed.saturating_sub(1) };
                 let new = format!("c{number}");
-                let op = Op::CompareAndSet {
-                    changed: expected,
-                    value: new.clone(),
-                };
+                let op = Op::CompareAndSet { changed: expected, value: new.clone() };
                 if expected == changed && changed > 0 {
                     revision += 1;
                     (op, OpResult::Done { revision }, Some(new))
                 } else if expected == changed {
                     // Before the first change everything is unknown.
-                    (
-                        Op::Read,
-                        OpResult::Value {
-                            value: value.clone(),
-                            changed,
-                        },
-                        None,
-                    )
+                    (Op::Read, OpResult::Value { value: value.clone(), changed }, None)
                 } else {
                     (op, OpResult::Stale, None)
                 }
@@ -227,10 +121,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
 
 /// One thing about it is changed: a time, or an answer.
 fn lie(chance: &mut StdRng, events: &mut [RegisterEvent]) {
-    let responses: Vec<OpResult> = events
-        .iter()
-        .filter_map(|event| event.response().cloned())
-        .collect();
+    let responses: Vec<OpResult> = events.iter().filter_map(|event| event.response().cloned()).collect();
     let at = chance.random_range(0..events.len());
     let event = &mut events[at];
     let Completion::Known { said: now, at_ns } = &mut event.answer else {
@@ -274,20 +165,11 @@ fn a_long_history_is_judged_and_its_contradiction_named() {
     let mut chance = StdRng::seed_from_u64(1);
     let mut events = truthful(&mut chance, 10_000, 10, 2_000);
     assert_eq!(check::<Register>(&events), Verdict::Linearizable);
-    let lied = events
-        .iter()
-        .rposition(|event| matches!(event.response(), Some(OpResult::Value { .. })))
-        .unwrap();
-    let Completion::Known { said: response, .. } = &mut events[lied].answer else {
-        unreachable!()
-    };
-    *response = OpResult::Value {
-        value: "never written".into(),
-        changed: 3,
-    };
-    let Verdict::Not(found) = check::<Register>(&events) else {
-        panic!("it was believed")
-    };
+    let lied =
+        events.iter().rposition(|event| matches!(event.response(), Some(OpResult::Value { .. }))).unwrap();
+    let Completion::Known { said: response, .. } = &mut events[lied].answer else { unreachable!() };
+    *response = OpResult::Value { value: "never written".into(), changed: 3 };
+    let Verdict::Not(found) = check::<Register>(&events) else { panic!("it was believed") };
     assert!(found.to_string().contains("never written"), "{found}");
 }
 
@@ -298,9 +180,6 @@ fn keys_are_judged_each_by_itself_and_a_history_is_kept_line_by_line() {
     let events = [write(1, "a", 0, 5, 10), other];
     assert_eq!(check::<Register>(&events), Verdict::Linearizable);
     let lines = super::history::to_lines(&events).unwrap();
-    let again: Vec<RegisterEvent> = lines
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let again: Vec<RegisterEvent> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(again, events);
 }

@@ -32,11 +32,7 @@ pub struct Contradiction {
 
 impl fmt::Display for Contradiction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "{}: no order explains these answers; the longest one that was found:",
-            self.key
-        )?;
+        writeln!(f, "{}: no order explains these answers; the longest one that was found:", self.key)?;
         let skipped = self.order.len().saturating_sub(8);
         if skipped > 0 {
             writeln!(f, "    … {skipped} before")?;
@@ -54,10 +50,7 @@ impl fmt::Display for Contradiction {
 /// Judges each key by itself.
 pub fn check<M: Model>(events: &[EventOf<M>]) -> Verdict {
     let mut keys: BTreeMap<&str, Vec<&EventOf<M>>> = BTreeMap::new();
-    for event in events
-        .iter()
-        .filter(|event| !matches!(event.answer, Completion::Failed))
-    {
+    for event in events.iter().filter(|event| !matches!(event.answer, Completion::Failed)) {
         keys.entry(&event.key).or_default().push(event);
     }
     for (key, events) in keys {
@@ -102,12 +95,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
         moments.sort_unstable();
         let mut answers = vec![None; events.len()];
-        let head = Node {
-            op: END,
-            is_answer: false,
-            previous: END,
-            next: if moments.is_empty() { END } else { 1 },
-        };
+        let head =
+            Node { op: END, is_answer: false, previous: END, next: if moments.is_empty() { END } else { 1 } };
         let mut nodes = vec![head];
         for (at, (_, is_answer, op)) in moments.iter().enumerate() {
             if *is_answer {
@@ -121,13 +110,7 @@ impl<'a, M: Model> Search<'a, M> {
             });
         }
         let answers_left = answers.iter().flatten().count();
-        Search {
-            key,
-            events,
-            nodes,
-            answers,
-            answers_left,
-        }
+        Search { key, events, nodes, answers, answers_left }
     }
 
     fn run(mut self) -> Verdict {
@@ -141,9 +124,7 @@ impl<'a, M: Model> Search<'a, M> {
         while self.answers_left > 0 {
             steps += 1;
             if steps > STEPS_MAX {
-                return Verdict::Undecided {
-                    key: self.key.to_owned(),
-                };
+                return Verdict::Undecided { key: self.key.to_owned() };
             }
             let node = &self.nodes[at];
             if node.is_answer {
@@ -218,14 +199,8 @@ impl<'a, M: Model> Search<'a, M> {
             let ms = |ns: u64| ns as f64 / 1e6;
             let (started, op, client) = (ms(event.asked_ns), &event.op, event.client);
             match &event.answer {
-                Completion::Known {
-                    said: response,
-                    at_ns,
-                } => {
-                    format!(
-                        "{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}",
-                        ms(*at_ns)
-                    )
+                Completion::Known { said: response, at_ns } => {
+                    format!("{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}", ms(*at_ns))
                 }
                 _ => format!("{started:9.3} ms on  client {client}: {op:?} → never heard of"),
             }
@@ -233,11 +208,7 @@ impl<'a, M: Model> Search<'a, M> {
         let is_placed = |op: &usize| longest.contains(op);
         let open = (0..self.events.len()).filter(|op| !is_placed(op));
         // What had to come next: the one that was over first, and all that ran beside it.
-        let first_over = open
-            .clone()
-            .map(|op| self.events[op].over_ns())
-            .min()
-            .unwrap_or_default();
+        let first_over = open.clone().map(|op| self.events[op].over_ns()).min().unwrap_or_default();
         let stuck = open.filter(|op| self.events[*op].asked_ns <= first_over);
         Contradiction {
             key: self.key.to_owned(),

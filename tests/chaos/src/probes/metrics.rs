@@ -8,8 +8,5 @@ pub async fn metric(node: &Node, name: &str) -> Result<String> {
     let page = http::get(node.http(), "/metrics").await?;
     let line = page.lines().find(|line| line.starts_with(name));
     let value = line.and_then(|line| line.rsplit_once(' '));
-    Ok(value
-        .with_context(|| format!("node {} shows no {name}", node.id()))?
-        .1
-        .to_owned())
+    Ok(value.with_context(|| format!("node {} shows no {name}", node.id()))?.1.to_owned())
 }

@@ -41,16 +41,7 @@ impl Trace {
         let folder = tempfile::tempdir()?;
         let out = folder.path().join("trace");
         let mut strace = Command::new("strace")
-            .args([
-                "-f",
-                "-ttt",
-                "-T",
-                "-y",
-                "-s",
-                "0",
-                "-e",
-                &format!("trace={calls}"),
-            ])
+            .args(["-f", "-ttt", "-T", "-y", "-s", "0", "-e", &format!("trace={calls}")])
             .args(options)
             .arg("-o")
             .arg(&out)
@@ -65,11 +56,7 @@ impl Trace {
         ensure!(output.contains("attached"), "strace did not attach: {output}");
         // It names each thread that begins later. If nobody read on, it would end there and let go of the process.
         std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
-        Ok(Trace {
-            strace,
-            out,
-            _folder: folder,
-        })
+        Ok(Trace { strace, out, _folder: folder })
     }
 
     /// Lets go of the process, which goes on.
@@ -77,10 +64,7 @@ impl Trace {
         interrupt(&self.strace);
         let ended = self.strace.wait()?;
         let is_whole = ended.success() || ended.signal() == Some(Signal::INT.as_raw());
-        ensure!(
-            is_whole,
-            "strace ended before it was told to, with {ended}: calls are missing"
-        );
+        ensure!(is_whole, "strace ended before it was told to, with {ended}: calls are missing");
         Ok(parse(&std::fs::read_to_string(&self.out)?))
     }
 }
@@ -154,10 +138,7 @@ mod tests {
                     12 100.000009 +++ exited with 0 +++\n";
         let calls = parse(text);
         assert_eq!(calls.len(), 2);
-        assert_eq!(
-            (calls[0].name.as_str(), calls[0].ended, calls[0].is_ok),
-            ("writev", 100_000_006, true)
-        );
+        assert_eq!((calls[0].name.as_str(), calls[0].ended, calls[0].is_ok), ("writev", 100_000_006, true));
         assert_eq!((calls[1].path.as_str(), calls[1].is_ok), ("/d/wal/a.wal", false));
         assert_eq!(calls[1].ended - calls[1].began, 10);
     }

@@ -26,9 +26,6 @@ pub async fn play() -> Result<()> {
     // All nodes were two hours ahead of this process for a while; otherwise no clock was moved.
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     let ahead_ms = newest_ms.saturating_sub(now_ms);
-    ensure!(
-        ahead_ms > 1_900 * HOUR_S as u64,
-        "the roll's clock is only {ahead_ms} ms ahead"
-    );
+    ensure!(ahead_ms > 1_900 * HOUR_S as u64, "the roll's clock is only {ahead_ms} ms ahead");
     world.shutdown().await
 }

@@ -26,15 +26,8 @@ pub async fn play() -> Result<()> {
     let known = region("asked-before");
     create(world.fleet.api(), &known).await?;
     let played = play_while(&mut world, &mut registers, 25, async |world, _| {
-        for (who, jump) in [
-            (Leader, Ahead),
-            (Leader, Back),
-            (Follower, Ahead),
-            (Follower, Back),
-        ] {
-            odd(world, who, jump, &known)
-                .await
-                .with_context(|| format!("{who:?} {jump:?}"))?;
+        for (who, jump) in [(Leader, Ahead), (Leader, Back), (Follower, Ahead), (Follower, Back)] {
+            odd(world, who, jump, &known).await.with_context(|| format!("{who:?} {jump:?}"))?;
         }
         Ok(())
     })
@@ -70,9 +63,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
         for node in world.fleet.nodes() {
             let api = Api::connect(&[node.address().to_owned()], &service)?;
             until("an answer to a new identity", TIMEOUT, async || {
-                Ok(Some(
-                    api.cluster().get_cluster(GetClusterRequest::default()).await?,
-                ))
+                Ok(Some(api.cluster().get_cluster(GetClusterRequest::default()).await?))
             })
             .await?;
             create(&node.api(), known).await?;
@@ -93,24 +84,19 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
 fn region(name: &str) -> CreateRegionRequest {
     CreateRegionRequest {
         request_id: request_id(),
-        region: Some(Region {
-            name: name.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(Region { name: name.to_owned(), ..Default::default() }),
         ..Default::default()
     }
 }
 
 /// However often it is asked for, the answer is the first one.
 async fn create(api: &Api, order: &CreateRegionRequest) -> Result<()> {
-    until("the first answer again", TIMEOUT, async || {
-        match api.groups().create_region(order.clone()).await {
-            Ok(_) => Ok(Some(Ok(()))),
-            Err(status) if status.code() == tonic::Code::AlreadyExists => Ok(Some(Err(anyhow::anyhow!(
-                "its own request is not known any more: {status}"
-            )))),
-            Err(status) => Err(status.into()),
+    until("the first answer again", TIMEOUT, async || match api.groups().create_region(order.clone()).await {
+        Ok(_) => Ok(Some(Ok(()))),
+        Err(status) if status.code() == tonic::Code::AlreadyExists => {
+            Ok(Some(Err(anyhow::anyhow!("its own request is not known any more: {status}"))))
         }
+        Err(status) => Err(status.into()),
     })
     .await?
 }

@@ -85,20 +85,12 @@ impl ChangeWorkload {
             2 => self.come().await,
             3 => self.go().await,
             4..7 => {
-                let order = SuspendTenantRequest {
-                    request_id: request_id(),
-                    tenant,
-                    ..Default::default()
-                };
+                let order = SuspendTenantRequest { request_id: request_id(), tenant, ..Default::default() };
                 let answer = api.suspend_tenant(patiently(order)).await?.into_inner();
                 Ok(answer.tenant.map(|tenant| tenant.mod_revision))
             }
             _ => {
-                let order = ResumeTenantRequest {
-                    request_id: request_id(),
-                    tenant,
-                    ..Default::default()
-                };
+                let order = ResumeTenantRequest { request_id: request_id(), tenant, ..Default::default() };
                 let answer = api.resume_tenant(patiently(order)).await?.into_inner();
                 Ok(answer.tenant.map(|tenant| tenant.mod_revision))
             }

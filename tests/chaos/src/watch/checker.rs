@@ -56,15 +56,11 @@ fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
     for received in &stream.messages {
         ensure!(!is_over, "something came after the last word: {received:?}");
         match received {
-            StreamMessage::Initial(_) => ensure!(
-                position.upto.is_none(),
-                "unique: a tenant was listed outside of a listing"
-            ),
+            StreamMessage::Initial(_) => {
+                ensure!(position.upto.is_none(), "unique: a tenant was listed outside of a listing")
+            }
             StreamMessage::InitialDone(revision) => {
-                ensure!(
-                    position.upto.is_none(),
-                    "unique: a listing ended twice, or without being asked for"
-                );
+                ensure!(position.upto.is_none(), "unique: a listing ended twice, or without being asked for");
                 (position.upto, position.last) = (Some(*revision), *revision);
             }
             StreamMessage::Delta(revision, _) => delta(&mut position, *revision, truth)?,
@@ -90,24 +86,14 @@ fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Cha
         "resumable: revision {revision} came, and what comes after {} was asked for",
         position.after
     );
-    ensure!(
-        revision != position.last,
-        "unique: revision {revision} came twice"
-    );
+    ensure!(revision != position.last, "unique: revision {revision} came twice");
     ensure!(
         revision > position.bookmark,
         "bookmarkable: revision {revision} came after a bookmark at {}",
         position.bookmark
     );
-    ensure!(
-        revision > position.last,
-        "ordered: revision {revision} came after {}",
-        position.last
-    );
-    ensure!(
-        revision > upto,
-        "resumable: revision {revision} came, and {upto} was there already"
-    );
+    ensure!(revision > position.last, "ordered: revision {revision} came after {}", position.last);
+    ensure!(revision > upto, "resumable: revision {revision} came, and {upto} was there already");
     delivered(position, revision - 1, truth, "reliable")?;
     (position.upto, position.last) = (Some(revision), revision);
     Ok(())
@@ -115,17 +101,10 @@ fn delta(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Cha
 
 fn bookmark(position: &mut StreamPosition, revision: u64, truth: &BTreeMap<u64, Change>) -> Result<()> {
     if position.upto.is_none() {
-        ensure!(
-            revision == 0,
-            "bookmarkable: a bookmark at {revision} before the listing was whole"
-        );
+        ensure!(revision == 0, "bookmarkable: a bookmark at {revision} before the listing was whole");
         return Ok(());
     }
-    ensure!(
-        revision >= position.bookmark,
-        "bookmarkable: {revision} came after {}",
-        position.bookmark
-    );
+    ensure!(revision >= position.bookmark, "bookmarkable: {revision} came after {}", position.bookmark);
     position.bookmark = revision;
     delivered(position, revision, truth, "bookmarkable")
 }
@@ -156,9 +135,7 @@ fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64
             from < revision && revision <= to
         })
     };
-    let missing = acked
-        .iter()
-        .find(|revision| !truth.contains_key(revision) && covered(**revision));
+    let missing = acked.iter().find(|revision| !truth.contains_key(revision) && covered(**revision));
     match missing {
         Some(missing) => bail!("reliable: nobody heard of revision {missing}, which was acknowledged"),
         None => Ok(()),
@@ -191,10 +168,7 @@ fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
             );
         }
         let odd = after.keys().find(|tenant| !expected.contains_key(*tenant));
-        ensure!(
-            odd.is_none(),
-            "reliable: {stream} was listed {odd:?} at revision {to}, which is nobody's"
-        );
+        ensure!(odd.is_none(), "reliable: {stream} was listed {odd:?} at revision {to}, which is nobody's");
     }
     Ok(())
 }
@@ -246,11 +220,7 @@ impl Stream {
 
 impl std::fmt::Display for Stream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "watcher {} at node {} after {}",
-            self.watcher, self.node, self.after
-        )
+        write!(f, "watcher {} at node {} after {}", self.watcher, self.node, self.after)
     }
 }
 
@@ -267,12 +237,7 @@ mod tests {
     }
 
     fn stream(after: u64, messages: Vec<StreamMessage>) -> Stream {
-        Stream {
-            watcher: 0,
-            node: 1,
-            after,
-            messages,
-        }
+        Stream { watcher: 0, node: 1, after, messages }
     }
 
     fn verdict(streams: &[Stream], acked: &[u64]) -> String {
@@ -290,10 +255,7 @@ mod tests {
             ("reliable", stream(1, vec![delta(2), delta(6)])),
             ("atomic", stream(1, vec![other(2)])),
             ("resumable", stream(2, vec![delta(1)])),
-            (
-                "bookmarkable",
-                stream(1, vec![delta(2), StreamMessage::Bookmark(3), delta(3)]),
-            ),
+            ("bookmarkable", stream(1, vec![delta(2), StreamMessage::Bookmark(3), delta(3)])),
             ("bookmarkable", stream(1, vec![StreamMessage::Bookmark(9)])),
             ("bookmarkable", stream(0, vec![StreamMessage::Bookmark(9)])),
             ("reliable", stream(1, vec![delta(2), StreamMessage::Lagged(6)])),
@@ -319,10 +281,7 @@ mod tests {
         };
         let moved = StreamMessage::Delta(7, Change::from([("t".to_owned(), Some(tenant("b")))]));
         let follows = stream(4, vec![moved, StreamMessage::Bookmark(8)]);
-        assert_eq!(
-            verdict(&[lists("a", 5), lists("b", 8), follows.clone()], &[]),
-            "whole"
-        );
+        assert_eq!(verdict(&[lists("a", 5), lists("b", 8), follows.clone()], &[]), "whole");
         assert!(verdict(&[lists("a", 5), lists("a", 8), follows.clone()], &[]).contains("reliable"));
         let both = [lists("a", 5), lists("b", 8)];
         assert_eq!(verdict(&both, &[]), "whole", "nobody listened in between");

@@ -36,13 +36,8 @@ pub enum Behaviour {
     Lister,
 }
 
-const TEMPERS: [Behaviour; 5] = [
-    Behaviour::Steady,
-    Behaviour::Slow,
-    Behaviour::Restless,
-    Behaviour::Forgetful,
-    Behaviour::Lister,
-];
+const TEMPERS: [Behaviour; 5] =
+    [Behaviour::Steady, Behaviour::Slow, Behaviour::Restless, Behaviour::Forgetful, Behaviour::Lister];
 
 /// Everybody who watches, and what they heard so far.
 pub struct Watchers {
@@ -65,11 +60,7 @@ impl Watchers {
     /// So many of each temper at each node.
     pub fn begin(fleet: &Fleet, each: usize, seed: u64) -> Watchers {
         let (goal, waited_for) = watch::channel(None);
-        let mut watchers = Watchers {
-            tasks: JoinSet::new(),
-            streams: Arc::default(),
-            goal,
-        };
+        let mut watchers = Watchers { tasks: JoinSet::new(), streams: Arc::default(), goal };
         let count = fleet.nodes().len() * TEMPERS.len() * each;
         for number in 0..count {
             let mut nodes: Vec<_> = fleet.nodes().iter().map(|node| (node.id(), node.api())).collect();
@@ -105,12 +96,7 @@ impl Watcher {
         let mut after = 0;
         for attempt in 0.. {
             let (node, api) = self.nodes[attempt / 2 % self.nodes.len()].clone();
-            let stream = Stream {
-                watcher: self.number,
-                node,
-                after,
-                messages: Vec::new(),
-            };
+            let stream = Stream { watcher: self.number, node, after, messages: Vec::new() };
             let index = {
                 let mut streams = self.streams.lock();
                 streams.push(stream);

@@ -45,28 +45,17 @@ impl AvailabilityWorkload {
             working.spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let next = written.load(Ordering::Relaxed) + 1;
-                    write(&api, &tenant, next)
-                        .await
-                        .with_context(|| format!("{slug} could not write"))?;
+                    write(&api, &tenant, next).await.with_context(|| format!("{slug} could not write"))?;
                     written.store(next, Ordering::Relaxed);
-                    let found = read(&api, &tenant)
-                        .await
-                        .with_context(|| format!("{slug} could not read"))?;
-                    ensure!(
-                        found == next.to_string(),
-                        "{slug} wrote {next} and reads {found:?}"
-                    );
+                    let found =
+                        read(&api, &tenant).await.with_context(|| format!("{slug} could not read"))?;
+                    ensure!(found == next.to_string(), "{slug} wrote {next} and reads {found:?}");
                     tokio::time::sleep(PAUSE).await;
                 }
                 Ok(())
             });
         }
-        Ok(AvailabilityWorkload {
-            working,
-            stop,
-            done,
-            _hands: hands,
-        })
+        Ok(AvailabilityWorkload { working, stop, done, _hands: hands })
     }
 
     /// Until each has gone on by some calls since now.
@@ -100,11 +89,7 @@ impl AvailabilityWorkload {
 async fn write(api: &Api, tenant: &str, value: u64) -> Result<()> {
     let mut request = Request::new(UpdateTenantRequest {
         request_id: reeve_client::request_id(),
-        tenant: Some(Tenant {
-            id: tenant.to_owned(),
-            display_name: value.to_string(),
-            ..Default::default()
-        }),
+        tenant: Some(Tenant { id: tenant.to_owned(), display_name: value.to_string(), ..Default::default() }),
         update_mask: vec!["display_name".to_owned()],
         ..Default::default()
     });
@@ -116,9 +101,7 @@ async fn write(api: &Api, tenant: &str, value: u64) -> Result<()> {
 async fn read(api: &Api, tenant: &str) -> Result<String> {
     let mut request = Request::new(GetTenantRequest {
         tenant: tenant.to_owned(),
-        read: Some(ReadLevel {
-            level: Some(Level::Linearizable(Linearizable {})),
-        }),
+        read: Some(ReadLevel { level: Some(Level::Linearizable(Linearizable {})) }),
     });
     request.set_timeout(DEADLINE);
     let answer = api.tenants().get_tenant(request).await?.into_inner();

@@ -74,11 +74,7 @@ impl Bank {
                 }
             });
         }
-        Ok(Bank {
-            record,
-            _services: services,
-            fixed: JoinSet::new(),
-        })
+        Ok(Bank { record, _services: services, fixed: JoinSet::new() })
     }
 
     /// Replaces the writers that ignore the registry with one for each login. They reconnect for as long as they run, so a

@@ -49,11 +49,8 @@ pub struct Flood {
 impl Flood {
     /// So many connections to one node, each with so many calls under way; and half-open ones beside them.
     pub fn begin(node: &Node, who: &Credentials, connections: usize, calls: usize) -> Result<Flood> {
-        let mut flood = Flood {
-            tasks: JoinSet::new(),
-            goes_on: Arc::new(AtomicBool::new(true)),
-            counts: Arc::default(),
-        };
+        let mut flood =
+            Flood { tasks: JoinSet::new(), goes_on: Arc::new(AtomicBool::new(true)), counts: Arc::default() };
         for _ in 0..connections {
             let dial = connector(who, ExpectedNode::AnyNode)?;
             let channel = channel(node.address(), dial, &Tuning::default())?;
@@ -109,29 +106,15 @@ impl Counts {
 
 /// One call of a kind that goes by its number.
 async fn call(channel: Channel, number: usize) -> Result<(), Status> {
-    let linearizable = || {
-        Some(ReadLevel {
-            level: Some(read_level::Level::Linearizable(Default::default())),
-        })
-    };
-    let claim = |key: String| {
-        Some(Claim {
-            kind: claim::Kind::Slug.into(),
-            key,
-        })
-    };
+    let linearizable =
+        || Some(ReadLevel { level: Some(read_level::Level::Linearizable(Default::default())) });
+    let claim = |key: String| Some(Claim { kind: claim::Kind::Slug.into(), key });
     let resolve = |request: ResolveRequest| {
         let mut resolver = ResolverServiceClient::new(channel.clone());
         async move { resolver.resolve(request).await.map(drop) }
     };
     match number % 5 {
-        0 => {
-            resolve(ResolveRequest {
-                claim: claim("nobody".to_owned()),
-                ..Default::default()
-            })
-            .await
-        }
+        0 => resolve(ResolveRequest { claim: claim("nobody".to_owned()), ..Default::default() }).await,
         1 => {
             resolve(ResolveRequest {
                 claim: claim("nobody".to_owned()),
@@ -140,27 +123,15 @@ async fn call(channel: Channel, number: usize) -> Result<(), Status> {
             })
             .await
         }
-        2 => {
-            resolve(ResolveRequest {
-                claim: claim("x".repeat(LARGE_BYTES)),
-                ..Default::default()
-            })
-            .await
-        }
+        2 => resolve(ResolveRequest { claim: claim("x".repeat(LARGE_BYTES)), ..Default::default() }).await,
         3 => {
             let mut tenants = TenantServiceClient::new(channel);
-            tenants
-                .list_tenants(ListTenantsRequest::default())
-                .await
-                .map(drop)
+            tenants.list_tenants(ListTenantsRequest::default()).await.map(drop)
         }
         _ => {
             let mut cluster = ClusterServiceClient::new(channel);
             // The dearest answer there is: all that the node knows is read for it.
-            let query = GetClusterRequest {
-                with_state_hash: true,
-                ..Default::default()
-            };
+            let query = GetClusterRequest { with_state_hash: true, ..Default::default() };
             cluster.get_cluster(query).await.map(drop)
         }
     }

@@ -79,24 +79,13 @@ impl Client {
         if let Ok(tenant) = read(api, &self.ids[at]).await {
             self.known[at] = tenant.etag.clone();
             let response = Some(value(&tenant));
-            note(
-                &self.seen,
-                self.began,
-                self.number,
-                &self.ids[at],
-                Op::Read,
-                asked_ns,
-                response,
-            );
+            note(&self.seen, self.began, self.number, &self.ids[at], Op::Read, asked_ns, response);
         }
     }
 
     async fn change(&mut self, api: &Api, at: usize, asked_ns: u64, new: String, etag: Option<String>) {
         let op = match &etag {
-            Some(etag) => Op::CompareAndSet {
-                changed: revision(etag),
-                value: new.clone(),
-            },
+            Some(etag) => Op::CompareAndSet { changed: revision(etag), value: new.clone() },
             None => Op::Write(new.clone()),
         };
         let mut request = Request::new(UpdateTenantRequest {
@@ -116,22 +105,12 @@ impl Client {
             Ok(answer) => {
                 let changed = answer.into_inner();
                 self.known[at] = changed.tenant.unwrap_or_default().etag;
-                Some(OpResult::Done {
-                    revision: changed.revision,
-                })
+                Some(OpResult::Done { revision: changed.revision })
             }
             Err(Error::Conflict(_)) => Some(OpResult::Stale),
             Err(_) => None,
         };
-        note(
-            &self.seen,
-            self.began,
-            self.number,
-            &self.ids[at],
-            op,
-            asked_ns,
-            response,
-        );
+        note(&self.seen, self.began, self.number, &self.ids[at], op, asked_ns, response);
     }
 }
 
@@ -149,26 +128,15 @@ pub(crate) fn note(
     response: Option<OpResult>,
 ) {
     let answer = match response {
-        Some(response) => Completion::Known {
-            said: response,
-            at_ns: now(began),
-        },
+        Some(response) => Completion::Known { said: response, at_ns: now(began) },
         None => Completion::Unknown,
     };
-    seen.lock().push(Event {
-        client,
-        key: key.to_owned(),
-        op,
-        asked_ns,
-        answer,
-    });
+    seen.lock().push(Event { client, key: key.to_owned(), op, asked_ns, answer });
 }
 
 pub(crate) async fn read(api: &Api, id: &str) -> Result<Tenant, tonic::Status> {
     let answer = ask(api, id, Level::Linearizable(Linearizable {})).await?;
-    answer
-        .tenant
-        .ok_or_else(|| tonic::Status::internal("no tenant came"))
+    answer.tenant.ok_or_else(|| tonic::Status::internal("no tenant came"))
 }
 
 async fn ask(api: &Api, id: &str, level: Level) -> Result<GetTenantResponse, tonic::Status> {
@@ -181,10 +149,7 @@ async fn ask(api: &Api, id: &str, level: Level) -> Result<GetTenantResponse, ton
 }
 
 pub(crate) fn value(tenant: &Tenant) -> OpResult {
-    OpResult::Value {
-        value: tenant.display_name.clone(),
-        changed: tenant.mod_revision,
-    }
+    OpResult::Value { value: tenant.display_name.clone(), changed: tenant.mod_revision }
 }
 
 /// An etag ends with the revision of the last change.

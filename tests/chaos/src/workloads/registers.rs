@@ -80,18 +80,8 @@ impl Registers {
         self.meet(fleet);
         for id in &self.ids {
             let tenant = with_retries(fleet, id).await?.1;
-            let response = Some(OpResult::Done {
-                revision: tenant.mod_revision,
-            });
-            note(
-                &self.seen,
-                self.began,
-                NOBODY,
-                id,
-                Op::Write(tenant.display_name),
-                0,
-                response,
-            );
+            let response = Some(OpResult::Done { revision: tenant.mod_revision });
+            note(&self.seen, self.began, NOBODY, id, Op::Write(tenant.display_name), 0, response);
         }
         Ok(())
     }
@@ -160,15 +150,7 @@ impl Registers {
         for id in &self.ids {
             let (started, tenant) = with_retries(fleet, id).await?;
             let asked_ns = (started - self.began).as_nanos() as u64;
-            note(
-                &self.seen,
-                self.began,
-                NOBODY,
-                id,
-                Op::Read,
-                asked_ns,
-                Some(value(&tenant)),
-            );
+            note(&self.seen, self.began, NOBODY, id, Op::Read, asked_ns, Some(value(&tenant)));
         }
         Ok(self.seen.lock().clone())
     }

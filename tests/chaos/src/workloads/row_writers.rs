@@ -76,12 +76,7 @@ async fn run(service: Fleet, tenant: Selector, record: Arc<Mutex<Record>>) {
     loop {
         let (id, began) = (uuid::Uuid::new_v4().to_string(), Instant::now());
         match write(&service, &tenant, &id).await {
-            Ok(timeline) => record.lock().acked.push(AckedRow {
-                id,
-                timeline,
-                began,
-                ended: Instant::now(),
-            }),
+            Ok(timeline) => record.lock().acked.push(AckedRow { id, timeline, began, ended: Instant::now() }),
             Err(error) => record.lock().errors.push(format!("{error:#}")),
         }
         tokio::time::sleep(PAUSE).await;
@@ -95,10 +90,7 @@ async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
         let pool = service.pool(&resolution, Access::Write).await?;
         let sql = format!("INSERT INTO note (hospital, text) VALUES ('writer', $1) RETURNING {TIMELINE}");
         // All rows, because the commit follows the last one.
-        let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
-            .bind(id)
-            .fetch_all(&pool)
-            .await?;
+        let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(id).fetch_all(&pool).await?;
         rows.first().copied().context("no row was inserted")
     };
     tokio::select! {
@@ -110,11 +102,7 @@ async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
 async fn moved(service: &Fleet, tenant: &Selector, from: &Resolution) {
     loop {
         tokio::time::sleep(PAUSE).await;
-        if service
-            .resolve(tenant)
-            .await
-            .is_ok_and(|now| now.write() != from.write())
-        {
+        if service.resolve(tenant).await.is_ok_and(|now| now.write() != from.write()) {
             return;
         }
     }

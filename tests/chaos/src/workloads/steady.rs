@@ -63,12 +63,7 @@ impl SteadyWorkload {
                 ended
             });
         }
-        Ok(SteadyWorkload {
-            acked,
-            is_over,
-            has_failed,
-            tasks,
-        })
+        Ok(SteadyWorkload { acked, is_over, has_failed, tasks })
     }
 
     /// Whether one of them has seen what must not be; `end` says what.
@@ -103,9 +98,7 @@ async fn write(api: &Api, number: usize, acked: &AckedWrites, is_over: &AtomicBo
             break;
         }
         let name = format!("w{number}-{count}");
-        create_region(api, &name)
-            .await
-            .with_context(|| format!("making {name}"))?;
+        create_region(api, &name).await.with_context(|| format!("making {name}"))?;
         acked.lock().insert(name);
     }
     Ok(())
@@ -126,27 +119,16 @@ async fn read(api: &Api, acked: &AckedWrites, is_over: &AtomicBool) -> Result<()
 pub async fn create_region(api: &Api, name: &str) -> Result<(), Status> {
     let order = CreateRegionRequest {
         request_id: request_id(),
-        region: Some(Region {
-            name: name.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(Region { name: name.to_owned(), ..Default::default() }),
         ..Default::default()
     };
-    with_retries(async || {
-        api.groups()
-            .create_region(patiently(order.clone()))
-            .await
-            .map(drop)
-    })
-    .await
+    with_retries(async || api.groups().create_region(patiently(order.clone())).await.map(drop)).await
 }
 
 /// The names of all regions, of now.
 async fn regions(api: &Api) -> Result<BTreeSet<String>, Status> {
     let level = Some(Level::Linearizable(Linearizable {}));
-    let order = ListRegionsRequest {
-        read: Some(ReadLevel { level }),
-    };
+    let order = ListRegionsRequest { read: Some(ReadLevel { level }) };
     let listed = with_retries(|| async { api.groups().list_regions(patiently(order)).await }).await?;
     let regions = listed.into_inner().regions.into_iter();
     Ok(regions.map(|region| region.name).collect())

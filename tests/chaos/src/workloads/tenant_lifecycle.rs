@@ -36,12 +36,7 @@ pub struct TenantLifecycle<'a> {
 impl<'a> TenantLifecycle<'a> {
     /// The n-th tenant of a teller; regions take turns.
     pub fn new(api: &'a Api, recorder: &'a Recorder, teller: &str, n: usize) -> TenantLifecycle<'a> {
-        TenantLifecycle {
-            api,
-            recorder,
-            slug: format!("{teller}-{n}"),
-            region: REGIONS[n % REGIONS.len()],
-        }
+        TenantLifecycle { api, recorder, slug: format!("{teller}-{n}"), region: REGIONS[n % REGIONS.len()] }
     }
 
     pub fn domain(&self) -> String {
@@ -52,63 +47,34 @@ impl<'a> TenantLifecycle<'a> {
     pub async fn create(&self) -> Result<()> {
         let order = tenants::order(&self.slug, &self.domain(), self.region, CHANNEL);
         let send = || async {
-            let answer = self
-                .api
-                .tenants()
-                .create_tenant(patiently(order.clone()))
-                .await?
-                .into_inner();
+            let answer = self.api.tenants().create_tenant(patiently(order.clone())).await?.into_inner();
             Ok(answer.operation.unwrap_or_default())
         };
         let answered = with_retries(send).await;
-        let outcome = self.note(
-            TenantAction::Create,
-            &order.request_id,
-            answered.map(|op| (op.tenant_id, op.id)),
-        );
+        let outcome =
+            self.note(TenantAction::Create, &order.request_id, answered.map(|op| (op.tenant_id, op.id)));
         let Outcome::Acked { operation, .. } = outcome else {
             return Ok(());
         };
         let again = with_retries(send).await.context("the same request once more")?;
-        ensure!(
-            again.id == operation,
-            "one request made operations {operation} and {}",
-            again.id
-        );
+        ensure!(again.id == operation, "one request made operations {operation} and {}", again.id);
         self.end(&operation).await
     }
 
     /// Is suspended and comes back.
     pub async fn pause(&self) -> Result<()> {
         let tenant = self.slug.clone();
-        let order = SuspendTenantRequest {
-            request_id: new_id(),
-            tenant,
-            ..Default::default()
-        };
+        let order = SuspendTenantRequest { request_id: new_id(), tenant, ..Default::default() };
         let send = || async {
-            let answer = self
-                .api
-                .tenants()
-                .suspend_tenant(patiently(order.clone()))
-                .await?
-                .into_inner();
+            let answer = self.api.tenants().suspend_tenant(patiently(order.clone())).await?.into_inner();
             Ok((answer.tenant.unwrap_or_default().id, String::new()))
         };
         self.note(TenantAction::Suspend, &order.request_id, with_retries(send).await);
 
-        let order = ResumeTenantRequest {
-            request_id: new_id(),
-            tenant: self.slug.clone(),
-            ..Default::default()
-        };
+        let order =
+            ResumeTenantRequest { request_id: new_id(), tenant: self.slug.clone(), ..Default::default() };
         let send = || async {
-            let answer = self
-                .api
-                .tenants()
-                .resume_tenant(patiently(order.clone()))
-                .await?
-                .into_inner();
+            let answer = self.api.tenants().resume_tenant(patiently(order.clone())).await?.into_inner();
             Ok((answer.tenant.unwrap_or_default().id, String::new()))
         };
         self.note(TenantAction::Resume, &order.request_id, with_retries(send).await);
@@ -124,12 +90,7 @@ impl<'a> TenantLifecycle<'a> {
             ..Default::default()
         };
         let send = || async {
-            let answer = self
-                .api
-                .tenants()
-                .delete_tenant(patiently(order.clone()))
-                .await?
-                .into_inner();
+            let answer = self.api.tenants().delete_tenant(patiently(order.clone())).await?.into_inner();
             Ok(answer.operation.unwrap_or_default())
         };
         let answered = with_retries(send).await.map(|op| (op.tenant_id, op.id));
@@ -142,14 +103,7 @@ impl<'a> TenantLifecycle<'a> {
     async fn end(&self, operation: &str) -> Result<()> {
         let ended = tenants::ended(self.api, operation, OPERATION_TIMEOUT).await?;
         let is_done = ended.state() == operation::State::Done;
-        ensure!(
-            is_done,
-            "{} of {} ended {:?}: {}",
-            operation,
-            self.slug,
-            ended.state(),
-            ended.detail
-        );
+        ensure!(is_done, "{} of {} ended {:?}: {}", operation, self.slug, ended.state(), ended.detail);
         Ok(())
     }
 
@@ -251,32 +205,18 @@ pub async fn ask(
         if !goes_on.load(Ordering::Relaxed) {
             break;
         }
-        let claim = Claim {
-            kind: claim::Kind::Domain.into(),
-            key: domain(slug),
-        };
+        let claim = Claim { kind: claim::Kind::Domain.into(), key: domain(slug) };
         let requested_at = recorder.now();
         let read = Some(ReadLevel { level: wire(*level) });
-        let request = ResolveRequest {
-            claim: Some(claim),
-            read,
-            ..Default::default()
-        };
+        let request = ResolveRequest { claim: Some(claim), read, ..Default::default() };
         let reply = node.api().resolver().resolve(request).await;
         let answered = recorder.now();
         let (revision, hosts, found) = match reply.map(|answer| answer.into_inner()) {
             Ok(answer) => {
                 let resolution = answer.resolution.context("an answer without a resolution")?;
-                let hosts = resolution
-                    .write
-                    .iter()
-                    .map(|host| format!("{}:{}", host.host, host.port))
-                    .collect();
-                (
-                    answer.freshness.map(|freshness| freshness.revision),
-                    hosts,
-                    resolution.group,
-                )
+                let hosts =
+                    resolution.write.iter().map(|host| format!("{}:{}", host.host, host.port)).collect();
+                (answer.freshness.map(|freshness| freshness.revision), hosts, resolution.group)
             }
             // It says that nothing serves, and names nobody; the fence is the only cause there is here.
             Err(status) if reason(&status) == Some(ErrorReason::TenantNotServing) => {
@@ -314,14 +254,7 @@ pub async fn fence_for_a_while(
         confirm: group.to_owned(),
         ..Default::default()
     };
-    let fenced = fleet
-        .api()
-        .groups()
-        .fence_group(order)
-        .await?
-        .into_inner()
-        .group
-        .context("no group")?;
+    let fenced = fleet.api().groups().fence_group(order).await?.into_inner().group.context("no group")?;
     let raised = recorder.now();
     recorder.with(|history| {
         history.fences.push(Fence {
@@ -333,15 +266,13 @@ pub async fn fence_for_a_while(
         });
     });
     answers_after(recorder, group, |answer| answer.hosts.is_empty()).await?;
-    until(
-        "PostgreSQL to refuse a login",
-        OPERATION_TIMEOUT,
-        async || match PgConnection::connect_with(login).await {
+    until("PostgreSQL to refuse a login", OPERATION_TIMEOUT, async || {
+        match PgConnection::connect_with(login).await {
             Ok(_) => Ok(None),
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("28000") => Ok(Some(())),
             Err(error) => Err(error.into()),
-        },
-    )
+        }
+    })
     .await?;
     let lowering = recorder.now();
     let order = UnfenceGroupRequest {
@@ -350,14 +281,7 @@ pub async fn fence_for_a_while(
         reason: "a test".into(),
         ..Default::default()
     };
-    let open = fleet
-        .api()
-        .groups()
-        .unfence_group(order)
-        .await?
-        .into_inner()
-        .group
-        .context("no group")?;
+    let open = fleet.api().groups().unfence_group(order).await?.into_inner().group.context("no group")?;
     recorder.with(|history| {
         if let Some(fence) = history.fences.last_mut() {
             (fence.lowered, fence.lowered_at_revision) = (Some(lowering), Some(open.mod_revision));
@@ -377,11 +301,8 @@ async fn answers_after(
     let from = recorder.with(|history| history.answers.len());
     until("answers of every node", OPERATION_TIMEOUT, async || {
         let counts = recorder.with(|history| {
-            let new = history
-                .answers
-                .iter()
-                .skip(from)
-                .filter(|answer| answer.group == group && wanted(answer));
+            let new =
+                history.answers.iter().skip(from).filter(|answer| answer.group == group && wanted(answer));
             new.fold([0usize; 8], |mut counts, answer| {
                 counts[usize::try_from(answer.node).unwrap_or_default() % 8] += 1;
                 counts

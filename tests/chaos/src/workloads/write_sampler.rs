@@ -46,16 +46,8 @@ pub struct WriteSampler {
 /// A tenant's current login, with the server's certificate verified. The caller sets the port.
 pub async fn login(service: &reeve_client::Fleet, domain: &str) -> Result<PgConnectOptions> {
     let resolution = tenants::wait_resolved(service, domain).await?;
-    let request = GetCredentialRequest {
-        tenant_id: resolution.tenant.to_string(),
-        ..Default::default()
-    };
-    let credential = service
-        .api()
-        .resolver()
-        .get_credential(request)
-        .await?
-        .into_inner();
+    let request = GetCredentialRequest { tenant_id: resolution.tenant.to_string(), ..Default::default() };
+    let credential = service.api().resolver().get_credential(request).await?.into_inner();
     Ok(PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")
         .database(resolution.database())
@@ -67,11 +59,7 @@ pub async fn login(service: &reeve_client::Fleet, domain: &str) -> Result<PgConn
 
 impl WriteSampler {
     pub fn new(login: PgConnectOptions) -> WriteSampler {
-        WriteSampler {
-            login,
-            shared: Arc::default(),
-            tasks: JoinSet::new(),
-        }
+        WriteSampler { login, shared: Arc::default(), tasks: JoinSet::new() }
     }
 
     /// Starts sampling one more member.
@@ -118,15 +106,12 @@ async fn sample(member: &str, login: &PgConnectOptions, shared: &Shared) -> Resu
         });
         let began = Instant::now();
         match insert.fetch_all(&mut session).await {
-            Ok(timelines) => shared
-                .samples
-                .lock()
-                .extend(timelines.into_iter().map(|timeline| Sample {
-                    member: member.to_owned(),
-                    timeline,
-                    began,
-                    ended: Instant::now(),
-                })),
+            Ok(timelines) => shared.samples.lock().extend(timelines.into_iter().map(|timeline| Sample {
+                member: member.to_owned(),
+                timeline,
+                began,
+                ended: Instant::now(),
+            })),
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(READ_ONLY_TRANSACTION) => {}
             Err(error) => return Err(error),
         }

@@ -21,21 +21,11 @@ async fn a_panic_fails_a_step_or_ends_the_agent() -> Result<()> {
     ensure!(operation.steps[0].attempt == 2, "{operation:?}");
     ensure!(agent.is_running() && agent.pid() == pid);
     let log = fs::read_to_string(agent.log())?;
-    let failure = log
-        .lines()
-        .find(|line| line.contains("the agent panicked in this step"));
-    ensure!(
-        failure
-            .context("the panic is not logged")?
-            .contains(&operation.id),
-        "{log}"
-    );
+    let failure = log.lines().find(|line| line.contains("the agent panicked in this step"));
+    ensure!(failure.context("the panic is not logged")?.contains(&operation.id), "{log}");
 
     agent.kill9()?;
-    until("the agent to end", TIMEOUT, async || {
-        Ok((!agent.is_running()).then_some(()))
-    })
-    .await?;
+    until("the agent to end", TIMEOUT, async || Ok((!agent.is_running()).then_some(()))).await?;
     agent.set_env("REEVE_MUTANT", "panic_in_renewal");
     agent.start()?;
     until("the agent to exit by itself", TIMEOUT, async || {

@@ -49,11 +49,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
         .stdin(Stdio::null())
         .output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    ensure!(
-        output.status.success(),
-        "{text}\n{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    ensure!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
     ensure!(text.trim_end().ends_with("demo: ok"), "{text}");
     ensure!(text.contains("visits through the web service"), "{text}");
     ensure!(text.contains("patients are back"), "{text}");
@@ -61,26 +57,15 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
     ensure!(text.contains("requests, 0 failed, 0 rows lost"), "{text}");
     ensure!(text.contains("paused, 0 hospitals changed"), "{text}");
     ensure!(text.contains(" migrated, 0 failed"), "{text}");
-    ensure!(
-        text.contains("write downtime") && text.contains(": 0 acknowledged rows lost"),
-        "{text}"
-    );
+    ensure!(text.contains("write downtime") && text.contains(": 0 acknowledged rows lost"), "{text}");
     let mut shown = output.stdout.iter().chain(&output.stderr);
-    ensure!(
-        !shown.any(|byte| b"\x1b\r".contains(byte)),
-        "a spinner or a colour off a terminal: {text:?}"
-    );
+    ensure!(!shown.any(|byte| b"\x1b\r".contains(byte)), "a spinner or a colour off a terminal: {text:?}");
     let left = left_running_in(&home.path().display().to_string())?;
     ensure!(left.is_empty(), "still running: {left:?}");
 
-    let output = Command::new(program("reeve")?)
-        .args(["demo", "--examples", "/nowhere"])
-        .output()?;
+    let output = Command::new(program("reeve")?).args(["demo", "--examples", "/nowhere"]).output()?;
     let text = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        !output.status.success() && text.contains("/nowhere"),
-        "no clear reason: {text}"
-    );
+    ensure!(!output.status.success() && text.contains("/nowhere"), "no clear reason: {text}");
     Ok(())
 }
 
@@ -88,10 +73,7 @@ fn the_demonstration_ends_by_itself_and_well() -> Result<()> {
 fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     let home = tempfile::tempdir()?;
     let (_, tenants) = run_dev(reachable(&home)?, &[], &["tenant", "ls"])?;
-    ensure!(
-        tenants.contains("cho-ray"),
-        "the context leads nowhere: {tenants}"
-    );
+    ensure!(tenants.contains("cho-ray"), "the context leads nowhere: {tenants}");
     Ok(())
 }
 
@@ -126,16 +108,10 @@ fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, S
         banner.push('\n');
     }
     let running = running_in(&home.display().to_string())?;
-    let output = Command::new(program("reeve")?)
-        .args(command)
-        .env("REEVE_CONFIG", &context)
-        .output()?;
+    let output = Command::new(program("reeve")?).args(command).env("REEVE_CONFIG", &context).output()?;
 
     let pid = dev.id().to_string();
-    ensure!(
-        Command::new("kill").args(["-INT", &pid]).status()?.success(),
-        "no interrupt"
-    );
+    ensure!(Command::new("kill").args(["-INT", &pid]).status()?.success(), "no interrupt");
     let rest: Vec<String> = lines.collect::<Result<_, _>>()?;
     ensure!(dev.wait()?.success(), "{rest:?}");
     ensure!(banner.contains("WARNING"), "{banner}");

@@ -14,25 +14,16 @@ const FATAL: i32 = 70;
 
 /// A fleet where this node strays, and has ended for it.
 async fn without(odd: u64) -> Result<Fleet> {
-    let fleet = registry()
-        .node_env_of(odd, "REEVE_MUTANT", "stray_state")
-        .start()
-        .await?;
+    let fleet = registry().node_env_of(odd, "REEVE_MUTANT", "stray_state").start().await?;
     let strayed = fleet.node(odd)?;
     let mut written = 0;
     until("the end of the node that strayed", TIMEOUT, async || {
         written += 1;
-        fleet
-            .token(Role::Service, &format!("w-{written}"), "", &[])
-            .await?;
+        fleet.token(Role::Service, &format!("w-{written}"), "", &[]).await?;
         Ok((!strayed.is_running()).then_some(()))
     })
     .await?;
-    ensure!(
-        strayed.exit_code() == Some(FATAL),
-        "it ended with {:?}",
-        strayed.exit_code()
-    );
+    ensure!(strayed.exit_code() == Some(FATAL), "it ended with {:?}", strayed.exit_code());
     Ok(fleet)
 }
 
@@ -58,20 +49,14 @@ async fn a_node_that_strays_is_stopped_and_stays_away() -> Result<()> {
     let fleet = without(3).await?;
     let strayed = fleet.node(3)?;
     strayed.start()?;
-    until("its second end", TIMEOUT, async || {
-        Ok((!strayed.is_running()).then_some(()))
-    })
-    .await?;
+    until("its second end", TIMEOUT, async || Ok((!strayed.is_running()).then_some(()))).await?;
     let log = std::fs::read_to_string(strayed.log())?;
     ensure!(
         log.contains("diverged.json prevents this node from starting"),
         "its log does not say why it stays away"
     );
     let others = fleet.nodes().iter().filter(|node| node.id() != 3);
-    ensure!(
-        others.into_iter().all(|node| node.is_running()),
-        "an innocent node ended"
-    );
+    ensure!(others.into_iter().all(|node| node.is_running()), "an innocent node ended");
     fleet.token(Role::Service, "without-it", "", &[]).await?;
     is_reported(&fleet, 3).await?;
     until("the leader to miss its voter", TIMEOUT, async || {

@@ -34,9 +34,7 @@ async fn onboard(api: &Api, slug: &str, region: &str) -> Result<String> {
 }
 
 fn stale() -> Option<ReadLevel> {
-    Some(ReadLevel {
-        level: Some(Level::Stale(Default::default())),
-    })
+    Some(ReadLevel { level: Some(Level::Stale(Default::default())) })
 }
 
 /// One fleet for all stories: starting one is most of their time.
@@ -44,24 +42,12 @@ fn stale() -> Option<ReadLevel> {
 async fn the_first_tenants() -> Result<()> {
     let small_snapshots = "[raft]\nsnapshot_entries = 60\ntrailing_entries = 10".parse()?;
     let fleet = cluster::builder().node_settings(small_snapshots).start().await?;
-    every_node_takes_orders_and_postgres_obeys(&fleet)
-        .await
-        .context("every node takes orders")?;
-    a_request_happens_once(&fleet)
-        .await
-        .context("a request happens once, whoever dies")?;
-    a_watch_goes_on_where_it_was(&fleet)
-        .await
-        .context("a watch goes on where it was")?;
-    services_notice_nothing(&fleet)
-        .await
-        .context("services notice nothing")?;
-    a_node_that_was_away_catches_up(&fleet)
-        .await
-        .context("a node that was away catches up")?;
-    a_tenant_leaves_without_a_trace(&fleet)
-        .await
-        .context("a tenant leaves without a trace")?;
+    every_node_takes_orders_and_postgres_obeys(&fleet).await.context("every node takes orders")?;
+    a_request_happens_once(&fleet).await.context("a request happens once, whoever dies")?;
+    a_watch_goes_on_where_it_was(&fleet).await.context("a watch goes on where it was")?;
+    services_notice_nothing(&fleet).await.context("services notice nothing")?;
+    a_node_that_was_away_catches_up(&fleet).await.context("a node that was away catches up")?;
+    a_tenant_leaves_without_a_trace(&fleet).await.context("a tenant leaves without a trace")?;
     fleet.shutdown().await
 }
 
@@ -74,49 +60,23 @@ async fn every_node_takes_orders_and_postgres_obeys(fleet: &Fleet) -> Result<()>
     let service = fleet.service_client("first", &[]).await?;
     for (slug, id) in &made {
         let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
-        ensure!(
-            resolution.tenant.as_str() == id,
-            "{slug} resolves to {}",
-            resolution.tenant
-        );
+        ensure!(resolution.tenant.as_str() == id, "{slug} resolves to {}", resolution.tenant);
         let pool = service.pool(&resolution, Access::Write).await?;
         let (database, kinds): (String, i64) =
             sqlx::query_as("SELECT current_database()::text, (SELECT count(*) FROM kind)")
                 .fetch_one(&pool)
                 .await?;
-        ensure!(
-            &database == id && kinds == 2,
-            "{slug}: {database} with {kinds} kinds"
-        );
+        ensure!(&database == id && kinds == 2, "{slug}: {database} with {kinds} kinds");
     }
     service.close().await;
     // A node that did not decide knows it too, when asked for the freshest.
     for node in fleet.nodes() {
         for (slug, id) in &made {
-            let claim = Claim {
-                kind: claim::Kind::Slug.into(),
-                key: slug.clone(),
-            };
-            let read = Some(ReadLevel {
-                level: Some(Level::Linearizable(Default::default())),
-            });
-            let request = ResolveRequest {
-                claim: Some(claim),
-                read,
-                ..Default::default()
-            };
-            let found = node
-                .api()
-                .resolver()
-                .resolve(request)
-                .await?
-                .into_inner()
-                .resolution;
-            ensure!(
-                found.is_some_and(|r| &r.tenant_id == id),
-                "node {} does not know {slug}",
-                node.id()
-            );
+            let claim = Claim { kind: claim::Kind::Slug.into(), key: slug.clone() };
+            let read = Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) });
+            let request = ResolveRequest { claim: Some(claim), read, ..Default::default() };
+            let found = node.api().resolver().resolve(request).await?.into_inner().resolution;
+            ensure!(found.is_some_and(|r| &r.tenant_id == id), "node {} does not know {slug}", node.id());
         }
     }
     Ok(())
@@ -131,41 +91,16 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
             Ok(Some(tenants::create(&node.api(), order.clone()).await?))
         });
         let again = again.await?;
-        ensure!(
-            again.id == before.id && again.tenant_id == before.tenant_id,
-            "another answer: {}",
-            again.id
-        );
+        ensure!(again.id == before.id && again.tenant_id == before.tenant_id, "another answer: {}", again.id);
     }
-    let other = CreateTenantRequest {
-        slug: "another".into(),
-        ..order
-    };
-    let status = fleet
-        .api()
-        .tenants()
-        .create_tenant(other)
-        .await
-        .err()
-        .context("another request passed")?;
+    let other = CreateTenantRequest { slug: "another".into(), ..order };
+    let status = fleet.api().tenants().create_tenant(other).await.err().context("another request passed")?;
     let reason = reeve_client::grpc::reason(&status);
-    ensure!(
-        reason == Some(reeve_client::v1::ErrorReason::RequestIdReused),
-        "{status}"
-    );
+    ensure!(reason == Some(reeve_client::v1::ErrorReason::RequestIdReused), "{status}");
     let ended = tenants::ended(fleet.api(), &before.id, TIMEOUT).await?;
     ensure!(ended.state() == State::Done, "{:?}", ended.state());
-    let request = ListTenantsRequest {
-        page_size: 1000,
-        ..Default::default()
-    };
-    let listed = fleet
-        .api()
-        .tenants()
-        .list_tenants(request)
-        .await?
-        .into_inner()
-        .tenants;
+    let request = ListTenantsRequest { page_size: 1000, ..Default::default() };
+    let listed = fleet.api().tenants().list_tenants(request).await?.into_inner().tenants;
     let count = listed.iter().filter(|tenant| tenant.slug == "only-one").count();
     ensure!(count == 1, "{count} tenants of one request");
     leader_killed::mend(fleet, dead).await
@@ -173,16 +108,11 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
 
 /// Deltas of one stream and of the next one, resumed after the leader's death, make every change once.
 async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
-    let api = Api::connect(
-        &fleet.addresses(),
-        &fleet.enroll(Role::Service, "watcher", &[]).await?,
-    )?;
+    let api = Api::connect(&fleet.addresses(), &fleet.enroll(Role::Service, "watcher", &[]).await?)?;
     let (mut after, mut seen) = (0, Vec::new());
     // Whichever node answers may hear of the watcher itself a moment later.
     until("a first listing", TIMEOUT, async || {
-        Ok(listen(&api, &mut after, &mut seen, async |_| Ok(true))
-            .await?
-            .then_some(()))
+        Ok(listen(&api, &mut after, &mut seen, async |_| Ok(true)).await?.then_some(()))
     })
     .await?;
     seen.clear();
@@ -190,11 +120,7 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
     let suspend = async |slug: &str| {
         let tenant = slug.to_owned();
         let request_id = uuid::Uuid::new_v4().to_string();
-        let order = SuspendTenantRequest {
-            request_id,
-            tenant,
-            ..Default::default()
-        };
+        let order = SuspendTenantRequest { request_id, tenant, ..Default::default() };
         let mut request = tonic::Request::new(order);
         request.set_timeout(TIMEOUT);
         anyhow::Ok(fleet.api().tenants().suspend_tenant(request).await.map(drop)?)
@@ -219,14 +145,8 @@ async fn a_watch_goes_on_where_it_was(fleet: &Fleet) -> Result<()> {
     .context("the suspensions never came")?;
     let mut slugs: Vec<&str> = seen.iter().map(|(_, slug, _)| slug.as_str()).collect();
     slugs.sort_unstable();
-    ensure!(
-        slugs == ["by-n1", "by-n2", "by-n3"],
-        "changes were lost or came twice: {seen:?}"
-    );
-    ensure!(
-        seen.windows(2).all(|pair| pair[0].0 < pair[1].0),
-        "out of order: {seen:?}"
-    );
+    ensure!(slugs == ["by-n1", "by-n2", "by-n3"], "changes were lost or came twice: {seen:?}");
+    ensure!(seen.windows(2).all(|pair| pair[0].0 < pair[1].0), "out of order: {seen:?}");
     leader_killed::mend(fleet, dead).await
 }
 
@@ -237,10 +157,7 @@ async fn listen(
     seen: &mut Vec<(u64, String, i32)>,
     is_enough: impl AsyncFn(&[(u64, String, i32)]) -> Result<bool>,
 ) -> Result<bool> {
-    let request = WatchRequest {
-        after_revision: *after,
-        ..Default::default()
-    };
+    let request = WatchRequest { after_revision: *after, ..Default::default() };
     let mut stream = api.resolver().watch(request).await?.into_inner();
     while let Some(message) = tokio::time::timeout(Duration::from_secs(5), stream.message()).await?? {
         match message.event.context("a message without an event")? {
@@ -249,12 +166,7 @@ async fn listen(
             Event::Delta(delta) => {
                 ensure!(delta.revision > *after, "revision {} came again", delta.revision);
                 *after = delta.revision;
-                seen.extend(
-                    delta
-                        .changed
-                        .into_iter()
-                        .map(|r| (delta.revision, r.slug, r.state)),
-                );
+                seen.extend(delta.changed.into_iter().map(|r| (delta.revision, r.slug, r.state)));
             }
             Event::Bookmark(bookmark) => {
                 *after = (*after).max(bookmark.freshness.unwrap_or_default().revision);
@@ -270,13 +182,7 @@ async fn listen(
 
 async fn services_notice_nothing(fleet: &Fleet) -> Result<()> {
     let slugs = ["busy-0", "busy-1"];
-    try_join_all(
-        slugs
-            .iter()
-            .zip(REGIONS)
-            .map(|(slug, region)| onboard(fleet.api(), slug, region)),
-    )
-    .await?;
+    try_join_all(slugs.iter().zip(REGIONS).map(|(slug, region)| onboard(fleet.api(), slug, region))).await?;
     let service = fleet.service_client("busy", &[]).await?;
     let (is_over, served) = (AtomicBool::new(false), AtomicU64::new(0));
     let serving = try_join_all(slugs.iter().map(|slug| serve(&service, slug, &is_over, &served)));
@@ -308,27 +214,17 @@ async fn more(served: &AtomicU64) -> Result<()> {
 async fn a_node_that_was_away_catches_up(fleet: &Fleet) -> Result<()> {
     const CHANGES: usize = 100;
     let leader = fleet.leader().await?.id();
-    let away = fleet
-        .nodes()
-        .iter()
-        .find(|node| node.id() != leader)
-        .context("no follower")?;
+    let away = fleet.nodes().iter().find(|node| node.id() != leader).context("no follower")?;
     away.stop().await?;
     for n in 0..CHANGES {
-        fleet
-            .token(Role::Service, &format!("nobody-{n}"), "", &[])
-            .await?;
+        fleet.token(Role::Service, &format!("nobody-{n}"), "", &[]).await?;
     }
     away.start()?;
     fleet.wait_whole().await?;
     until("one state on every node", TIMEOUT, async || {
         let mut views = Vec::new();
         for node in fleet.nodes() {
-            let request = GetClusterRequest {
-                read: stale(),
-                with_state_hash: true,
-                content_only: false,
-            };
+            let request = GetClusterRequest { read: stale(), with_state_hash: true, content_only: false };
             let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
             views.push((cluster.freshness.unwrap_or_default().revision, cluster.state_hash));
         }
@@ -348,12 +244,7 @@ async fn a_tenant_leaves_without_a_trace(fleet: &Fleet) -> Result<()> {
     let answer = fleet.api().tenants().delete_tenant(order).await?.into_inner();
     let operation = answer.operation.context("a deletion without an operation")?;
     let ended = tenants::ended(fleet.api(), &operation.id, TIMEOUT).await?;
-    ensure!(
-        ended.state() == State::Done,
-        "{:?} {}",
-        ended.state(),
-        ended.detail
-    );
+    ensure!(ended.state() == State::Done, "{:?} {}", ended.state(), ended.detail);
     let id = &ended.tenant_id;
     let sql = format!(
         "SELECT datname FROM pg_database WHERE datname = '{id}'

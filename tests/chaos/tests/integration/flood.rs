@@ -47,10 +47,7 @@ fn registry() -> Builder {
         request_bytes_total = 33554432
     };
     let no_regions: [&str; 0] = [];
-    Fleet::builder()
-        .regions(no_regions)
-        .node_settings(settings)
-        .direct()
+    Fleet::builder().regions(no_regions).node_settings(settings).direct()
 }
 
 async fn play(fleet: &Fleet) -> Result<()> {
@@ -83,23 +80,10 @@ async fn play(fleet: &Fleet) -> Result<()> {
         bail!(Violation(format!("(term, leader) was {was:?} and became {is:?}")));
     }
     in_time.context("the writer waits without end")??;
-    ensure!(
-        resident < RESIDENT_MAX,
-        "node {} holds {resident} bytes",
-        leader.id()
-    );
-    ensure!(
-        counts.rude.load(Relaxed) == 0,
-        "refusals that do not say when to come back"
-    );
-    ensure!(
-        counts.answered.load(Relaxed) > 0,
-        "the flooder itself was never served"
-    );
-    ensure!(
-        counts.half_open.load(Relaxed) > 0,
-        "no half-open connection was closed"
-    );
+    ensure!(resident < RESIDENT_MAX, "node {} holds {resident} bytes", leader.id());
+    ensure!(counts.rude.load(Relaxed) == 0, "refusals that do not say when to come back");
+    ensure!(counts.answered.load(Relaxed) > 0, "the flooder itself was never served");
+    ensure!(counts.half_open.load(Relaxed) > 0, "no half-open connection was closed");
     for node in fleet.nodes() {
         ensure!(node.is_running(), "node {} has ended", node.id());
     }
@@ -110,10 +94,7 @@ async fn play(fleet: &Fleet) -> Result<()> {
 async fn the_leader_leads_on_and_others_are_served_while_one_caller_floods_it() -> Result<()> {
     let _lock = SERIAL.lock().await;
     // Other tests may want the same cores: a heartbeat may be a little late here.
-    let fleet = registry()
-        .node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
-        .start()
-        .await?;
+    let fleet = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan").start().await?;
     play(&fleet).await?;
     fleet.shutdown().await
 }
@@ -121,16 +102,12 @@ async fn the_leader_leads_on_and_others_are_served_while_one_caller_floods_it() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> Result<()> {
     let _lock = SERIAL.lock().await;
-    let fleet = registry()
-        .node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan")
-        .start()
-        .await?;
+    let fleet = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan").start().await?;
     let flooder = fleet.enroll(Role::Operator, "flooder", &[]).await?;
     let dead = fleet.leader().await?.id();
     let left = fleet.nodes().iter().filter(|node| node.id() != dead);
-    let floods = left
-        .map(|node| Flood::begin(node, &flooder, CONNECTIONS / 2, CALLS))
-        .collect::<Result<Vec<_>>>()?;
+    let floods =
+        left.map(|node| Flood::begin(node, &flooder, CONNECTIONS / 2, CALLS)).collect::<Result<Vec<_>>>()?;
     until("the bounds to be reached", TIMEOUT, async || {
         let enough = |flood: &Flood| flood.counts.refused.load(Relaxed) >= REFUSED_MIN;
         Ok(floods.iter().all(enough).then_some(()))
@@ -140,19 +117,13 @@ async fn a_leader_is_elected_while_one_caller_floods_everybody_who_is_left() -> 
     let new_leader = fleet.leader().await?.id();
     ensure!(new_leader != dead, "node {new_leader} leads although it is dead");
     until("a change under the new leader", TIMEOUT, async || {
-        fleet
-            .token(Role::Service, "under-the-heir", "", &[])
-            .await
-            .map(Some)
+        fleet.token(Role::Service, "under-the-heir", "", &[]).await.map(Some)
     })
     .await?;
     for flood in floods {
         let counts = flood.end().await;
         println!("{counts:?}");
-        ensure!(
-            counts.rude.load(Relaxed) == 0,
-            "refusals that do not say when to come back"
-        );
+        ensure!(counts.rude.load(Relaxed) == 0, "refusals that do not say when to come back");
     }
     fleet.node(dead)?.start()?;
     fleet.wait_whole().await?;

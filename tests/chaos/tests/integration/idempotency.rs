@@ -12,11 +12,8 @@ use tonic::{Code, Request};
 
 const SEED: u64 = 5;
 const REGIONS: usize = 60;
-const FAULTS: [Fault; 3] = [
-    Fault::Kill(KillTarget::Leader),
-    Fault::Pause(NodeRole::Leader),
-    Fault::Isolate(NodeRole::Leader),
-];
+const FAULTS: [Fault; 3] =
+    [Fault::Kill(KillTarget::Leader), Fault::Pause(NodeRole::Leader), Fault::Isolate(NodeRole::Leader)];
 const HURT: Duration = Duration::from_millis(900);
 /// So short that many an answer is not waited for; each try waits a little longer, so that a slow machine ends as well.
 const IMTIMEOUT: Duration = Duration::from_millis(40);
@@ -27,10 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn create(apis: &[Api], name: &str) -> Result<()> {
     let order = CreateRegionRequest {
         request_id: request_id(),
-        region: Some(Region {
-            name: name.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(Region { name: name.to_owned(), ..Default::default() }),
         ..Default::default()
     };
     let mut yes = 0;
@@ -53,9 +47,7 @@ async fn create(apis: &[Api], name: &str) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(TIMEOUT, asking)
-        .await
-        .with_context(|| format!("{name} was never made"))?
+    tokio::time::timeout(TIMEOUT, asking).await.with_context(|| format!("{name} was never made"))?
 }
 
 /// Makes regions while the leader is hurt, and counts what there is.
@@ -75,12 +67,7 @@ async fn play(world: &mut ChaosFleet) -> Result<()> {
     };
     let (made, hurt): (Result<()>, Result<()>) = tokio::join!(making, hurting);
     made.and(hurt)?;
-    let listed = world
-        .fleet
-        .api()
-        .groups()
-        .list_regions(ListRegionsRequest::default())
-        .await?;
+    let listed = world.fleet.api().groups().list_regions(ListRegionsRequest::default()).await?;
     let there = listed.into_inner().regions.len();
     ensure!(there == REGIONS, "{there} regions of {REGIONS} are there");
     Ok(())

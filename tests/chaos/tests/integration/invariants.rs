@@ -37,16 +37,8 @@ async fn promises_hold_while_things_break() -> Result<()> {
     let service = fleet.service_client("ehr", &[]).await?;
 
     let load = Load::default();
-    let serving = try_join_all(
-        anchors
-            .iter()
-            .map(|slug| serve(&service, slug, &load.is_over, &load.served)),
-    );
-    let telling = try_join_all(
-        TELLERS
-            .iter()
-            .map(|teller| tell(&fleet, &recorder, teller, &load)),
-    );
+    let serving = try_join_all(anchors.iter().map(|slug| serve(&service, slug, &load.is_over, &load.served)));
+    let telling = try_join_all(TELLERS.iter().map(|teller| tell(&fleet, &recorder, teller, &load)));
     let breaking = async {
         let broken = break_things(&fleet, &load).await;
         load.is_over.store(true, Ordering::Relaxed);
@@ -56,56 +48,22 @@ async fn promises_hold_while_things_break() -> Result<()> {
     let login = write_sampler::login(&service, &domain(&anchors[0])).await?;
     service.close().await;
     fleet.wait_whole().await?;
-    fence(&fleet, &recorder, &anchors, login)
-        .await
-        .context("fencing")?;
+    fence(&fleet, &recorder, &anchors, login).await.context("fencing")?;
 
     let history = recorder.history();
     use acked_commands_survive as survive;
     let seen = operations_end::observe(&fleet).await?;
-    hold(
-        "operations_end",
-        &history,
-        &seen,
-        operations_end::verify,
-        operations_end::MUTANTS,
-    )?;
+    hold("operations_end", &history, &seen, operations_end::verify, operations_end::MUTANTS)?;
     let seen = survive::observe(&fleet).await?;
-    hold(
-        "acked_commands_survive",
-        &history,
-        &seen,
-        survive::verify,
-        survive::MUTANTS,
-    )?;
+    hold("acked_commands_survive", &history, &seen, survive::verify, survive::MUTANTS)?;
     let seen = no_role_crosses::observe(&fleet, &history).await?;
-    hold(
-        "no_role_crosses",
-        &history,
-        &seen,
-        no_role_crosses::verify,
-        no_role_crosses::MUTANTS,
-    )?;
+    hold("no_role_crosses", &history, &seen, no_role_crosses::verify, no_role_crosses::MUTANTS)?;
     let seen = audit_chain_whole::observe(&fleet).await?;
-    hold(
-        "audit_chain_whole",
-        &history,
-        &seen,
-        audit_chain_whole::verify,
-        audit_chain_whole::MUTANTS,
-    )?;
+    hold("audit_chain_whole", &history, &seen, audit_chain_whole::verify, audit_chain_whole::MUTANTS)?;
     let verify = |_: &_, seen: &_| resolve_never_names_a_fenced_host::verify(seen);
     let mutants = resolve_never_names_a_fenced_host::MUTANTS;
-    hold(
-        "resolve_never_names_a_fenced_host",
-        &history,
-        &history,
-        verify,
-        mutants,
-    )?;
-    planted(&fleet, &history)
-        .await
-        .context("damage done to PostgreSQL by hand")?;
+    hold("resolve_never_names_a_fenced_host", &history, &history, verify, mutants)?;
+    planted(&fleet, &history).await.context("damage done to PostgreSQL by hand")?;
     fleet.shutdown().await
 }
 
@@ -118,26 +76,17 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     END $$";
     postgres.ask("postgres", grant).await?;
     let seen = no_role_crosses::observe(fleet, history).await?;
-    ensure!(
-        no_role_crosses::verify(history, &seen).is_err(),
-        "a role granted across is not noticed"
-    );
-    postgres
-        .ask("postgres", "CREATE ROLE t_ffffffffffff NOLOGIN")
-        .await?;
+    ensure!(no_role_crosses::verify(history, &seen).is_err(), "a role granted across is not noticed");
+    postgres.ask("postgres", "CREATE ROLE t_ffffffffffff NOLOGIN").await?;
     let seen = operations_end::observe(fleet).await?;
-    ensure!(
-        operations_end::verify(history, &seen).is_err(),
-        "an orphan role is not noticed"
-    );
+    ensure!(operations_end::verify(history, &seen).is_err(), "an orphan role is not noticed");
     Ok(())
 }
 
 /// Tenants that are there all along, whose services may never fail.
 async fn anchors(fleet: &Fleet, recorder: &Recorder) -> Result<Vec<String>> {
-    let stories: Vec<_> = (0..ANCHORS)
-        .map(|n| TenantLifecycle::new(fleet.api(), recorder, "anchor", n))
-        .collect();
+    let stories: Vec<_> =
+        (0..ANCHORS).map(|n| TenantLifecycle::new(fleet.api(), recorder, "anchor", n)).collect();
     try_join_all(stories.iter().map(TenantLifecycle::create)).await?;
     Ok(stories.into_iter().map(|story| story.slug).collect())
 }
@@ -186,11 +135,7 @@ async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
         let operation = tenants::create(fleet.api(), order).await?;
         if let Some(ended) = agent_killed::inject(fleet, agent, &operation.id, step).await? {
             let state = ended.state();
-            ensure!(
-                state == reeve_client::v1::operation::State::Done,
-                "{step}: {state:?} {}",
-                ended.detail
-            );
+            ensure!(state == reeve_client::v1::operation::State::Done, "{step}: {state:?} {}", ended.detail);
             return Ok(());
         }
     }
@@ -199,10 +144,7 @@ async fn die_at(fleet: &Fleet, step: &str) -> Result<()> {
 
 /// Until services and tellers have both gone on.
 async fn progress(load: &Load) -> Result<()> {
-    let (served, stories) = (
-        load.served.load(Ordering::Relaxed),
-        load.stories.load(Ordering::Relaxed),
-    );
+    let (served, stories) = (load.served.load(Ordering::Relaxed), load.stories.load(Ordering::Relaxed));
     until("services and stories to go on", TIMEOUT, async || {
         let has_served = load.served.load(Ordering::Relaxed) > served + 5;
         let has_progressed = load.stories.load(Ordering::Relaxed) > stories;
@@ -221,10 +163,8 @@ async fn fence(
     let group = "vn-1".to_owned();
     let login = login.port(fleet.postgres(&group)?.port());
     let asking = AtomicBool::new(true);
-    let askers = fleet
-        .nodes()
-        .iter()
-        .map(|node| tenant_lifecycle::ask(node, recorder, anchors, &group, &asking));
+    let askers =
+        fleet.nodes().iter().map(|node| tenant_lifecycle::ask(node, recorder, anchors, &group, &asking));
     let fencing = async {
         let fenced = tenant_lifecycle::fence_for_a_while(fleet, recorder, &group, &login).await;
         asking.store(false, Ordering::Relaxed);

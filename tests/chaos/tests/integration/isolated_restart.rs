@@ -34,10 +34,7 @@ fn timeout_for(level: Level) -> Duration {
 
 async fn resolve(node: &Node, level: Level) -> Result<Freshness, Status> {
     let mut request = Request::new(ResolveRequest {
-        claim: Some(Claim {
-            kind: claim::Kind::Slug.into(),
-            key: "kept".into(),
-        }),
+        claim: Some(Claim { kind: claim::Kind::Slug.into(), key: "kept".into() }),
         read: Some(ReadLevel { level: Some(level) }),
         ..Default::default()
     });
@@ -58,10 +55,7 @@ async fn read_freshness(node: &Node, level: Level) -> Result<Freshness, Status> 
 
 /// What a new watcher is told before it is refused: nothing that it could take for news.
 async fn watch(node: &Node, after_revision: u64) -> Result<()> {
-    let request = WatchRequest {
-        after_revision,
-        ..Default::default()
-    };
+    let request = WatchRequest { after_revision, ..Default::default() };
     let began = node.api().resolver().watch(request).await;
     let refused = match began {
         Ok(stream) => {
@@ -128,25 +122,17 @@ async fn what_a_node_says_before_it_has_recovered_is_flagged() -> Result<()> {
     }
     node.start()?;
     let first = until("an answer", TIMEOUT, async || {
-        Ok(Some(
-            read_freshness(node, Level::Stale(Default::default())).await?,
-        ))
+        Ok(Some(read_freshness(node, Level::Stale(Default::default())).await?))
     })
     .await?;
-    ensure!(
-        first.stale && first.staleness.is_none(),
-        "its first answer: {first:?}"
-    );
+    ensure!(first.stale && first.staleness.is_none(), "its first answer: {first:?}");
     let mut answered = 0;
     for level in levels(first.revision) {
         for response in [read_freshness(node, level).await, resolve(node, level).await] {
             match response {
                 Ok(response) => {
                     answered += 1;
-                    ensure!(
-                        response.stale && response.staleness.is_none(),
-                        "{level:?}: {response:?}"
-                    );
+                    ensure!(response.stale && response.staleness.is_none(), "{level:?}: {response:?}");
                 }
                 Err(status) => {
                     let info = reeve_proto::error::info(&status);

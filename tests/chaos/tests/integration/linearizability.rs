@@ -30,10 +30,7 @@ async fn registers_are_as_one_copy_while_the_nodes_are_hurt() -> Result<()> {
     let mut registers = registers(&world).await?;
     let played = play(&mut world, &mut registers, &faults, SEED).await?;
     let completed = played.completed();
-    println!(
-        "{completed} of {} operations answered, {faults:?}",
-        played.seen.len()
-    );
+    println!("{completed} of {} operations answered, {faults:?}", played.seen.len());
     played.verify()?;
     world.shutdown().await
 }

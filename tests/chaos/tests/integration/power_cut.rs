@@ -19,18 +19,13 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
     let start = || cluster::builder().dir(folder.path().join("fleet")).start();
     let recorder = Recorder::default();
     let fleet = start().await?;
-    let stories: Vec<_> = (0..REGIONS.len())
-        .map(|n| TenantLifecycle::new(fleet.api(), &recorder, "cut", n))
-        .collect();
+    let stories: Vec<_> =
+        (0..REGIONS.len()).map(|n| TenantLifecycle::new(fleet.api(), &recorder, "cut", n)).collect();
     try_join_all(stories.iter().map(TenantLifecycle::create)).await?;
     let slugs: Vec<String> = stories.iter().map(|story| story.slug.clone()).collect();
     for slug in &slugs {
         let sql = "INSERT INTO note (hospital, text) VALUES ($1, $2)";
-        sqlx::query(sql)
-            .bind(slug)
-            .bind(ROW)
-            .execute(&pool(&fleet, slug).await?)
-            .await?;
+        sqlx::query(sql).bind(slug).bind(ROW).execute(&pool(&fleet, slug).await?).await?;
     }
     // In the middle of one more onboarding, which must end all the same.
     let order = reeve_local::tenants::order("late", &domain("late"), REGIONS[0], cluster::CHANNEL);
@@ -43,11 +38,8 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() -> Result<()> {
     ensure!(reeve_local::tenants::has_ended(&ended), "{:?}", ended.state());
     for slug in &slugs {
         let sql = "SELECT count(*) FROM note WHERE hospital = $1 AND text = $2";
-        let found: i64 = sqlx::query_scalar(sql)
-            .bind(slug)
-            .bind(ROW)
-            .fetch_one(&pool(&fleet, slug).await?)
-            .await?;
+        let found: i64 =
+            sqlx::query_scalar(sql).bind(slug).bind(ROW).fetch_one(&pool(&fleet, slug).await?).await?;
         ensure!(found == 1, "{slug} holds its row {found} times");
     }
     let history = recorder.history();

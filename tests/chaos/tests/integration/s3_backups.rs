@@ -44,11 +44,7 @@ impl BackupFixture {
         s3.insert("access_key_file".into(), path(server.access_key_file()));
         s3.insert("secret_key_file".into(), path(server.secret_key_file()));
         let no_regions: [&str; 0] = [];
-        let fleet = Fleet::builder()
-            .regions(no_regions)
-            .node_settings(settings)
-            .start()
-            .await?;
+        let fleet = Fleet::builder().regions(no_regions).node_settings(settings).start().await?;
         Ok(BackupFixture { server, fleet })
     }
 
@@ -78,9 +74,7 @@ impl BackupFixture {
 
     /// The newest backup below the URL, read whole with the settings of a node.
     async fn verify(&self) -> Result<serde_json::Value> {
-        let output = self
-            .registry(&["snapshot", "verify", "--file", "s3://backups/reeve"])
-            .await?;
+        let output = self.registry(&["snapshot", "verify", "--file", "s3://backups/reeve"]).await?;
         ensure!(output.status.success(), "{}", output_text(&output));
         Ok(serde_json::from_slice(&output.stdout)?)
     }
@@ -88,9 +82,7 @@ impl BackupFixture {
     async fn registry(&self, args: &[&str]) -> Result<Output> {
         let mut command = Command::new(registry_program()?);
         command.args(args);
-        command
-            .arg("--settings")
-            .arg(self.fleet.dir().join("n1/registry.toml"));
+        command.arg("--settings").arg(self.fleet.dir().join("n1/registry.toml"));
         command.arg("--root-key").arg(self.fleet.dir().join("root.key"));
         Ok(tokio::task::spawn_blocking(move || command.output()).await??)
     }
@@ -113,11 +105,7 @@ fn output_text(output: &Output) -> String {
 }
 
 async fn node_stats(node: &Node) -> Result<Vitals> {
-    let response = node
-        .api()
-        .cluster()
-        .get_cluster(GetClusterRequest::default())
-        .await?;
+    let response = node.api().cluster().get_cluster(GetClusterRequest::default()).await?;
     response.into_inner().vitals.context("no vitals")
 }
 
@@ -129,10 +117,8 @@ async fn the_next_leader_keeps_the_backup_that_a_dead_one_had_begun() -> Result<
 
     let rule = Rule::each("PUT", ".snapshot", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until("an upload that has begun", TIMEOUT, async || {
-        Ok((ground.server.failed() > 0).then_some(()))
-    })
-    .await?;
+    until("an upload that has begun", TIMEOUT, async || Ok((ground.server.failed() > 0).then_some(())))
+        .await?;
     let dead = ground.fleet.leader().await?.id();
     ground.fleet.node(dead)?.kill9()?;
     ground.server.heal();
@@ -155,19 +141,14 @@ async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<
     fill(&ground.fleet).await?;
     let rule = Rule::each("PUT", "partNumber=2", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until(
-        "an upload that has come to its second part",
-        TIMEOUT,
-        async || Ok((ground.server.failed() > 0).then_some(())),
-    )
+    until("an upload that has come to its second part", TIMEOUT, async || {
+        Ok((ground.server.failed() > 0).then_some(()))
+    })
     .await?;
     let dead = ground.fleet.leader().await?.id();
     ground.fleet.node(dead)?.kill9()?;
     ground.server.heal();
-    ensure!(
-        !ground.server.uploads().is_empty(),
-        "the upload was given up in time"
-    );
+    ensure!(!ground.server.uploads().is_empty(), "the upload was given up in time");
     ground.one_more(&ground.named(".kept")?).await?;
     let text = ground.verify().await?;
     ensure!(text["inside"]["node"].as_u64() != Some(dead), "{text}");
@@ -185,9 +166,7 @@ async fn fill(fleet: &Fleet) -> Result<()> {
     let orders = (0..MANY).map(|number| {
         let slug = format!("t-{number}");
         let mut order = tenants::order(&slug, &format!("{slug}.example"), "vn", "ehr");
-        order.labels = (0..64)
-            .map(|label| (format!("l{label}"), "x".repeat(255)))
-            .collect();
+        order.labels = (0..64).map(|label| (format!("l{label}"), "x".repeat(255))).collect();
         tenants::create(fleet.api(), order)
     });
     let made = futures::stream::iter(orders).buffer_unordered(32);
@@ -200,10 +179,8 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     ground.one_more(&BTreeSet::new()).await?;
     let rule = Rule::first(1, "PUT", ".snapshot", Fault::Stall { after: 1_000 });
     ground.server.fail(rule);
-    until("an upload that has begun", TIMEOUT, async || {
-        Ok((ground.server.failed() > 0).then_some(()))
-    })
-    .await?;
+    until("an upload that has begun", TIMEOUT, async || Ok((ground.server.failed() > 0).then_some(())))
+        .await?;
     let old = ground.fleet.leader().await?;
     old.pause();
     // The next one keeps the backup of the same time, and the old one goes on with its own.
@@ -211,18 +188,13 @@ async fn a_leader_that_comes_back_in_the_middle_of_its_upload_takes_nobodys_plac
     old.resume();
     until("an old leader that knows it was too late", TIMEOUT, async || {
         let log = std::fs::read_to_string(old.log())?;
-        Ok(log
-            .contains("another node has already stored this backup")
-            .then_some(()))
+        Ok(log.contains("another node has already stored this backup").then_some(()))
     })
     .await?;
     ground.one_more(&ground.named(".kept")?).await?;
     let written = ground.server.written();
     let mut marks = written.iter().filter(|(key, _)| key.ends_with(".kept"));
-    ensure!(
-        marks.all(|(_, times)| *times == 1),
-        "a mark was written over: {written:?}"
-    );
+    ensure!(marks.all(|(_, times)| *times == 1), "a mark was written over: {written:?}");
     ground.tidy().await?;
     ground.verify().await?;
     ground.hush()
@@ -234,19 +206,16 @@ async fn a_wrong_key_is_told_by_every_node_and_needs_no_restart() -> Result<()> 
     ground.one_more(&BTreeSet::new()).await?;
     std::fs::write(ground.server.secret_key_file(), WRONG)?;
     for node in ground.fleet.nodes() {
-        let trouble = until("a node that says why", TIMEOUT, async || {
-            Ok(node_stats(node).await?.backup_trouble)
-        })
-        .await?;
+        let trouble =
+            until("a node that says why", TIMEOUT, async || Ok(node_stats(node).await?.backup_trouble))
+                .await?;
         ensure!(trouble.reason == "wrong_key", "{trouble:?}");
         ensure!(trouble.fix.contains("secret_key_file"), "{trouble:?}");
         let row = "reeve_registry_backup_failing{reason=\"wrong_key\"}";
         let value = reeve_chaos::probes::metrics::metric(node, row).await?;
         ensure!(value == "1", "{row} {value}");
     }
-    let refused = ground
-        .registry(&["snapshot", "verify", "--file", "s3://backups/reeve"])
-        .await?;
+    let refused = ground.registry(&["snapshot", "verify", "--file", "s3://backups/reeve"]).await?;
     let text = output_text(&refused);
     ensure!(!refused.status.success() && text.contains("wrong_key"), "{text}");
     ensure!(!text.contains(WRONG), "{text}");

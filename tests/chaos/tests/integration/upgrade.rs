@@ -50,10 +50,8 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
         change(&fleet, id, NEW).await?;
         if id < 3 {
             refuses_new(&fleet.node(id)?.api(), "next-too-early", 3).await?;
-            until("more writes", TIMEOUT, async || {
-                Ok((steady.acknowledged() > before).then_some(()))
-            })
-            .await?;
+            until("more writes", TIMEOUT, async || Ok((steady.acknowledged() > before).then_some(())))
+                .await?;
             tokio::time::sleep(BETWEEN).await;
         }
     }
@@ -70,10 +68,7 @@ async fn an_upgrade_node_by_node_costs_nothing_and_what_is_new_waits_for_the_las
     while let Some(rose_early) = watching.join_next().await {
         ensure!(!rose_early?, "the version rose while an old node was left");
     }
-    let played = RunHistory {
-        seen: registers.end(&fleet).await?,
-        glances: registers.glances(),
-    };
+    let played = RunHistory { seen: registers.end(&fleet).await?, glances: registers.glances() };
     played.verify()?;
     same_everywhere(&fleet).await?;
     let raises = raises(fleet.api()).await?;
@@ -122,10 +117,7 @@ async fn once_the_version_rose_an_old_program_stays_out() -> Result<()> {
     let joined =
         reeve_client::join::join_node(&addresses, &token, &own, "127.0.0.1:1", "127.0.0.1:2", too_old);
     let refused: Error = joined.await.err().context("an old program was let in")?;
-    ensure!(
-        refused.reason() == Some(ErrorReason::ProgramVersionUnfit),
-        "{refused}"
-    );
+    ensure!(refused.reason() == Some(ErrorReason::ProgramVersionUnfit), "{refused}");
 
     change(&fleet, 2, NEW).await?;
     same_everywhere(&fleet).await?;
@@ -140,11 +132,7 @@ async fn an_old_program_is_told_by_a_snapshot_too() -> Result<()> {
         snapshot_entries = 20
         trailing_entries = 5
     };
-    let fleet = registry()
-        .node_env(RELEASE, &NEW.to_string())
-        .node_settings(settings)
-        .start()
-        .await?;
+    let fleet = registry().node_env(RELEASE, &NEW.to_string()).node_settings(settings).start().await?;
     raised(&fleet).await?;
     let node = fleet.node(3)?;
     let snapshots = node.data_dir().join("snapshots");
@@ -262,10 +250,7 @@ async fn a_read_that_misses_what_was_acknowledged_is_found() -> Result<()> {
     .await?;
     fleet.hops().heal();
     let found = steady.end(&fleet).await.err().context("it was not noticed")?;
-    ensure!(
-        found.to_string().contains("a linearizable read missed"),
-        "{found:#}"
-    );
+    ensure!(found.to_string().contains("a linearizable read missed"), "{found:#}");
     fleet.shutdown().await
 }
 
@@ -276,10 +261,7 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
     let (is_over, old_left) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(2)));
     let mut watching = watch(&fleet, &old_left, &is_over);
     change(&fleet, 1, NEW).await?;
-    let order = TransferLeaderRequest {
-        to_node_id: 1,
-        ..Default::default()
-    };
+    let order = TransferLeaderRequest { to_node_id: 1, ..Default::default() };
     // It may lead already.
     let leader = fleet.leader().await?;
     if leader.id() != 1 {
@@ -305,38 +287,21 @@ async fn a_version_that_rises_before_all_can_follow_is_found() -> Result<()> {
 /// What the gate prevents: two nodes of the new release write what the third cannot read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_meets_an_unknown_command_stops_and_goes_on_once_it_is_upgraded() -> Result<()> {
-    let fleet = old()
-        .node_env("REEVE_MUTANT", "skip_version_gate")
-        .start()
-        .await?;
+    let fleet = old().node_env("REEVE_MUTANT", "skip_version_gate").start().await?;
     for id in [1, 2] {
         change(&fleet, id, NEW).await?;
     }
     let (new, old) = (fleet.node(1)?, fleet.node(3)?);
     if fleet.leader().await?.id() == 3 {
-        let order = TransferLeaderRequest {
-            to_node_id: 1,
-            ..Default::default()
-        };
+        let order = TransferLeaderRequest { to_node_id: 1, ..Default::default() };
         old.api().cluster().transfer_leader(order).await?;
-        until("another leader", TIMEOUT, async || {
-            Ok((fleet.leader().await?.id() != 3).then_some(()))
-        })
-        .await?;
+        until("another leader", TIMEOUT, async || Ok((fleet.leader().await?.id() != 3).then_some(())))
+            .await?;
     }
     // Those who can read it refuse it all the same: it came too early.
     let refused = create_region(&new.api(), "next-too-early").await.err();
-    ensure!(
-        refused.as_ref().and_then(reason) == Some(ErrorReason::ClusterVersionTooLow),
-        "{refused:?}"
-    );
-    let why = [
-        "log entry ",
-        "command Rehearse",
-        PROGRAM,
-        "does not know",
-        "install the program",
-    ];
+    ensure!(refused.as_ref().and_then(reason) == Some(ErrorReason::ClusterVersionTooLow), "{refused:?}");
+    let why = ["log entry ", "command Rehearse", PROGRAM, "does not know", "install the program"];
     gives_up(old, &why).await?;
     create_region(&new.api(), "the-others-go-on").await?;
     old.start()?;

@@ -18,9 +18,7 @@ pub const MEMBERS: [&str; 3] = ["db-1", "db-2", "db-3"];
 pub fn config(compose: &Path) -> Result<Value> {
     let mut command = Command::new(compose);
     command.arg("--file").arg(repo("deploy/compose/compose.yaml"));
-    Ok(serde_json::from_str(&run(
-        command.args(["config", "--format", "json"])
-    )?)?)
+    Ok(serde_json::from_str(&run(command.args(["config", "--format", "json"]))?)?)
 }
 
 /// Runs `test` after the equivalent of `docker compose up --wait`. `edit` may change the containers first.
@@ -42,9 +40,7 @@ pub fn with_stack(
                 "grafana" => continue,
                 "s3" => container.options.extend(bind(&weed, "/usr/local/bin/weed", true)),
                 "prometheus" => {
-                    container
-                        .options
-                        .extend(bind(&prometheus, "/usr/local/bin/prometheus", true))
+                    container.options.extend(bind(&prometheus, "/usr/local/bin/prometheus", true))
                 }
                 _ => container = Container::of_reeve_image()?,
             }
@@ -59,19 +55,12 @@ pub fn with_stack(
 
 fn define(container: &mut Container, name: &str, service: &Value, stack: &Containers<'_>) -> Result<()> {
     // Without `hostname`, Docker makes one up.
-    let hostname = service["hostname"]
-        .as_str()
-        .map_or(format!("{name}-3f9a"), str::to_owned);
+    let hostname = service["hostname"].as_str().map_or(format!("{name}-3f9a"), str::to_owned);
     container.names = vec![hostname, name.to_owned()];
     container.command = [strings(&service["entrypoint"]), strings(&service["command"])].concat();
-    container.probe = strings(&service["healthcheck"]["test"])
-        .into_iter()
-        .skip(1)
-        .collect();
+    container.probe = strings(&service["healthcheck"]["test"]).into_iter().skip(1).collect();
     // Others fill this disk too.
-    container
-        .env
-        .push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
+    container.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
     for (key, value) in service["environment"].as_object().into_iter().flatten() {
         container.env.push(format!("{key}={}", text(value)));
     }
@@ -80,9 +69,7 @@ fn define(container: &mut Container, name: &str, service: &Value, stack: &Contai
             "bind" => text(&volume["source"]).into(),
             _ => stack.volume(text(&volume["source"]))?,
         };
-        container
-            .options
-            .extend(bind(source, text(&volume["target"]), volume["read_only"] == true));
+        container.options.extend(bind(source, text(&volume["target"]), volume["read_only"] == true));
     }
     for target in strings(&service["tmpfs"]) {
         container.options.extend(["--tmpfs".into(), target.into()]);
@@ -103,12 +90,7 @@ fn up(stack: &mut Containers<'_>) -> Result<()> {
         stack.start("s3-bucket")?;
         stack.wait_success("s3-bucket")
     })?;
-    for name in stack
-        .defined
-        .clone()
-        .keys()
-        .filter(|name| !name.starts_with("s3"))
-    {
+    for name in stack.defined.clone().keys().filter(|name| !name.starts_with("s3")) {
         stack.start(name)?;
     }
     stack.wait_ready()?;

@@ -63,10 +63,8 @@ fn the_guide_works_through_a_killed_primary_and_a_full_restart() -> Result<()> {
 /// Runs the guide's commands in the admin container, and returns the one that reads the row.
 fn follow_guide(stack: &Engine) -> Result<String> {
     let guide = fs::read_to_string(repo("docs/guides/containers.md"))?.replace("\\\n", "");
-    let commands: Vec<&str> = guide
-        .lines()
-        .filter_map(|line| line.strip_prefix("docker compose exec admin "))
-        .collect();
+    let commands: Vec<&str> =
+        guide.lines().filter_map(|line| line.strip_prefix("docker compose exec admin ")).collect();
     for command in &commands {
         stack.sh("admin", command)?;
     }
@@ -101,10 +99,7 @@ fn crash_agent(stack: &Engine, member: &str) -> Result<()> {
         ensure!(stack.sh(member, agent)? != crashed, "it still runs");
         stack.sh(member, "curl -fsS 127.0.0.1:7413/readyz")
     })?;
-    ensure!(
-        stack.sh(member, &postmaster)? == before,
-        "PostgreSQL was restarted"
-    );
+    ensure!(stack.sh(member, &postmaster)? == before, "PostgreSQL was restarted");
     Ok(())
 }
 
@@ -124,15 +119,9 @@ fn down(stack: &Engine) -> Result<()> {
     for line in stack.compose("ps --all --format json")?.lines() {
         let container: Value = serde_json::from_str(line)?;
         // The compose file lets SeaweedFS be killed.
-        ensure!(
-            container["ExitCode"] == 0 || container["Service"] == "s3",
-            "{container}"
-        );
+        ensure!(container["ExitCode"] == 0 || container["Service"] == "s3", "{container}");
     }
     let logs = stack.save_logs()?;
-    ensure!(
-        !logs.contains("no_bucket"),
-        "a node started before its bucket existed"
-    );
+    ensure!(!logs.contains("no_bucket"), "a node started before its bucket existed");
     stack.compose("down").map(drop)
 }

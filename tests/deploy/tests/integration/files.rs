@@ -11,16 +11,9 @@ use crate::fixture::{list, repo, run, text, tool};
 use crate::{compose, kubernetes};
 
 pub fn dashboards() -> Result<Vec<Value>> {
-    let read = |name| {
-        Ok(serde_json::from_slice(&fs::read(repo(&format!(
-            "deploy/grafana/{name}.json"
-        )))?)?)
-    };
+    let read = |name| Ok(serde_json::from_slice(&fs::read(repo(&format!("deploy/grafana/{name}.json")))?)?);
     let names = ["fleet", "tenant", "replication", "backups", "registry"];
-    ensure!(
-        fs::read_dir(repo("deploy/grafana"))?.count() == names.len(),
-        "a dashboard is not tested"
-    );
+    ensure!(fs::read_dir(repo("deploy/grafana"))?.count() == names.len(), "a dashboard is not tested");
     names.into_iter().map(read).collect()
 }
 
@@ -30,23 +23,13 @@ fn dashboards_use_only_documented_metrics() -> Result<()> {
     for dashboard in dashboards()? {
         ensure!(list(&dashboard["panels"]).count() >= 6, "{}", dashboard["title"]);
         for panel in list(&dashboard["panels"]) {
-            ensure!(
-                list(&panel["targets"]).count() > 0,
-                "{} has no query",
-                panel["title"]
-            );
+            ensure!(list(&panel["targets"]).count() > 0, "{} has no query", panel["title"]);
             let words = list(&panel["targets"])
                 .flat_map(|target| text(&target["expr"]).split(|c: char| !c.is_alphanumeric() && c != '_'));
             for metric in words.filter(|word| word.starts_with("reeve_")) {
-                let family = metric
-                    .trim_end_matches("_bucket")
-                    .trim_end_matches("_count")
-                    .trim_end_matches("_sum");
-                ensure!(
-                    documented.contains(&format!("| `{family}` |")),
-                    "{metric} in {}",
-                    panel["title"]
-                );
+                let family =
+                    metric.trim_end_matches("_bucket").trim_end_matches("_count").trim_end_matches("_sum");
+                ensure!(documented.contains(&format!("| `{family}` |")), "{metric} in {}", panel["title"]);
             }
         }
     }
@@ -57,31 +40,17 @@ fn dashboards_use_only_documented_metrics() -> Result<()> {
 fn the_units_are_valid_and_hardened() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = reeve_local::program("reeve-agent")?.with_file_name("");
-    let units = [
-        "reeve-registry",
-        "reeve-agent",
-        "reeve-agent-external",
-        "reeve-postgres-shutdown",
-    ]
-    .map(|name| format!("{name}.service"));
+    let units = ["reeve-registry", "reeve-agent", "reeve-agent-external", "reeve-postgres-shutdown"]
+        .map(|name| format!("{name}.service"));
     for unit in &units {
         let shipped = fs::read_to_string(repo("deploy/systemd").join(unit))?;
-        fs::write(
-            dir.path().join(unit),
-            shipped.replace("=/usr/bin/", &format!("={}", programs.display())),
-        )?;
+        fs::write(dir.path().join(unit), shipped.replace("=/usr/bin/", &format!("={}", programs.display())))?;
     }
     for unit in units.iter().map(|unit| dir.path().join(unit)) {
         // It reports an unknown setting, and still succeeds.
-        let verified = Command::new("systemd-analyze")
-            .args(["verify", "--man=no"])
-            .arg(&unit)
-            .output()?;
+        let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
         let warnings = String::from_utf8_lossy(&verified.stderr);
-        ensure!(
-            verified.status.success() && !warnings.contains("reeve"),
-            "{warnings}"
-        );
+        ensure!(verified.status.success() && !warnings.contains("reeve"), "{warnings}");
         // An exposure below 3.0 of 10.
         run(Command::new("systemd-analyze")
             .args(["security", "--offline=yes", "--threshold=29"])
@@ -92,15 +61,9 @@ fn the_units_are_valid_and_hardened() -> Result<()> {
 
 #[test]
 fn the_sample_configurations_are_valid() -> Result<()> {
-    for (program, name) in [
-        ("registry", "registry"),
-        ("agent", "agent"),
-        ("agent", "agent-external"),
-    ] {
+    for (program, name) in [("registry", "registry"), ("agent", "agent"), ("agent", "agent-external")] {
         let mut program = Command::new(reeve_local::program(&format!("reeve-{program}"))?);
-        program
-            .arg("--config")
-            .arg(repo(&format!("deploy/config/{name}.toml")));
+        program.arg("--config").arg(repo(&format!("deploy/config/{name}.toml")));
         run(program.args(["config", "check"]))?;
     }
     Ok(())
@@ -121,12 +84,7 @@ fn the_compose_file_is_valid_and_publishes_ports_only_on_loopback() -> Result<()
         }
     }
     let build = &config["services"]["s3-keys"]["build"];
-    ensure!(
-        Path::new(text(&build["context"]))
-            .join(text(&build["dockerfile"]))
-            .is_file(),
-        "{build}"
-    );
+    ensure!(Path::new(text(&build["context"])).join(text(&build["dockerfile"])).is_file(), "{build}");
     Ok(())
 }
 
@@ -137,23 +95,18 @@ fn every_replicated_stateful_set_has_a_service_a_budget_and_anti_affinity() -> R
     };
     for folder in ["base", "overlays/production"] {
         let objects = kubernetes::build(&kustomize, folder)?;
-        let sets: Vec<_> = kubernetes::of_kind(&objects, "StatefulSet")
-            .filter(|set| set["spec"]["replicas"] == 3)
-            .collect();
+        let sets: Vec<_> =
+            kubernetes::of_kind(&objects, "StatefulSet").filter(|set| set["spec"]["replicas"] == 3).collect();
         ensure!(sets.len() == 2, "{folder}");
         let image = |at: usize| &sets[at]["spec"]["template"]["spec"]["containers"][0]["image"];
         ensure!((image(0) == image(1)) == (folder != "base"), "{folder}");
         for spec in sets.iter().map(|set| &set["spec"]) {
             let (name, selector) = (&spec["serviceName"], &spec["selector"]);
             let mut services = kubernetes::of_kind(&objects, "Service");
-            let service = &services
-                .find(|one| one["metadata"]["name"] == *name)
-                .context("no Service")?["spec"];
+            let service =
+                &services.find(|one| one["metadata"]["name"] == *name).context("no Service")?["spec"];
             ensure!(service["selector"] == selector["matchLabels"], "{name}");
-            ensure!(
-                service["clusterIP"] == "None" && service["publishNotReadyAddresses"] == true,
-                "{name}"
-            );
+            ensure!(service["clusterIP"] == "None" && service["publishNotReadyAddresses"] == true, "{name}");
             let mut budgets = kubernetes::of_kind(&objects, "PodDisruptionBudget");
             ensure!(
                 budgets.any(|one| one["spec"]["selector"] == *selector && one["spec"]["maxUnavailable"] == 1)
@@ -210,12 +163,6 @@ fn only_results_that_got_clearly_worse_are_reported() -> Result<()> {
     let table = compare("benchmark", before, after)?;
     let mut rows: Vec<&str> = table.lines().collect();
     rows.sort_unstable();
-    ensure!(
-        rows == [
-            "| `latency`, ms | 10 | 13 |",
-            "| `writes`, ratio to its peer | 2 | 1.5 |"
-        ],
-        "{table}"
-    );
+    ensure!(rows == ["| `latency`, ms | 10 | 13 |", "| `writes`, ratio to its peer | 2 | 1.5 |"], "{table}");
     Ok(())
 }

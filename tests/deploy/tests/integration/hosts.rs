@@ -24,16 +24,8 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
         "cluster init --dir hospital --name hospital --regions vn --api 127.0.0.1:{api} --peer 127.0.0.1:{peer}"
     ))?;
 
-    admin.fails(
-        "host invite node 127.0.0.1 --dir nowhere",
-        2,
-        "root key was not found",
-    )?;
-    admin.fails(
-        "host invite node n2.example --dir hospital",
-        6,
-        "invite 127.0.0.1 first",
-    )?;
+    admin.fails("host invite node 127.0.0.1 --dir nowhere", 2, "root key was not found")?;
+    admin.fails("host invite node n2.example --dir hospital", 6, "invite 127.0.0.1 first")?;
     admin.fails(
         "host invite node 127.0.0.1 --dir hospital --out hospital/root.key",
         1,
@@ -56,37 +48,19 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     );
     wait("the first node", || {
         let printed = admin.ok(&format!("{second} --dry-run"))?;
-        ensure!(
-            printed.contains("usable once") && printed.contains("nothing was changed"),
-            "{printed}"
-        );
+        ensure!(printed.contains("usable once") && printed.contains("nothing was changed"), "{printed}");
         Ok(())
     })?;
     ensure!(dir.path().join("hospital/n1").join(bootstrap).exists());
     admin.ok(&format!("{second} --out second"))?;
-    ensure!(
-        !dir.path().join("hospital/n1").join(bootstrap).exists(),
-        "the cluster could be created again"
-    );
+    ensure!(!dir.path().join("hospital/n1").join(bootstrap).exists(), "the cluster could be created again");
     admin.fails("host join second --dir n1", 4, "`advertise.api` differs")?;
     fs::write(dir.path().join("other.key"), "another key")?;
-    admin.fails(
-        "host join second --dir n2 --root-key other.key",
-        4,
-        "holds another key",
-    )?;
-    ensure!(
-        admin
-            .ok("host join second --dir n2")?
-            .contains("joined as node 2")
-    );
+    admin.fails("host join second --dir n2 --root-key other.key", 4, "holds another key")?;
+    ensure!(admin.ok("host join second --dir n2")?.contains("joined as node 2"));
     admin.fails("host join second --dir n3", 1, "has not joined")?;
     let _n2 = Service::start("reeve-registry", &dir.path().join("n2/registry.toml"))?;
-    ensure!(
-        admin
-            .ok(&format!("{second} --dry-run"))?
-            .contains("remove-node 2")
-    );
+    ensure!(admin.ok(&format!("{second} --dry-run"))?.contains("remove-node 2"));
 
     let (port, http) = (ports[6], ports[7]);
     let agent = format!(
@@ -96,22 +70,10 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     admin.ok(&format!("{agent} --name db1 --port {api} --out agent"))?;
     admin.fails("host join agent --dir db1", 4, "another program listens")?;
     admin.ok(&format!("{agent} --name DB1 --port {port} --out agent"))?;
-    ensure!(
-        admin
-            .ok("host join agent --dir db1")?
-            .contains("db1 in group vn-1")
-    );
-    admin.fails(
-        &format!("{agent} --name db2 --timeout 2s"),
-        4,
-        "has never started",
-    )?;
+    ensure!(admin.ok("host join agent --dir db1")?.contains("db1 in group vn-1"));
+    admin.fails(&format!("{agent} --name db2 --timeout 2s"), 4, "has never started")?;
     let mut db1 = Service::start("reeve-agent", &dir.path().join("db1/agent.toml"))?;
-    ensure!(
-        admin
-            .ok(&format!("{agent} --name db2 --dry-run"))?
-            .contains("standby of db1")
-    );
+    ensure!(admin.ok(&format!("{agent} --name db2 --dry-run"))?.contains("standby of db1"));
     admin.ok(&format!("{agent} --name db1 --port {port} --out again"))?;
     admin.fails("host join again --dir empty", 4, "holds no data")?;
     ensure!(!dir.path().join("empty").exists());
@@ -150,10 +112,7 @@ impl Admin<'_> {
 
     fn fails(&self, words: &str, expected: i32, why: &str) -> Result<()> {
         let (code, messages) = self.run(words)?;
-        ensure!(
-            code == Some(expected) && messages.contains(why),
-            "reeve {words}: {code:?} {messages}"
-        );
+        ensure!(code == Some(expected) && messages.contains(why), "reeve {words}: {code:?} {messages}");
         Ok(())
     }
 }

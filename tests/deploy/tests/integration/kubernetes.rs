@@ -20,9 +20,7 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub fn build(kustomize: &Path, folder: &str) -> Result<Vec<Value>> {
     let mut command = Command::new(kustomize);
     let yaml = run(command.arg("build").arg(repo("deploy/kubernetes").join(folder)))?;
-    yaml.split("\n---\n")
-        .map(|object| Ok(serde_saphyr::from_str(object)?))
-        .collect()
+    yaml.split("\n---\n").map(|object| Ok(serde_saphyr::from_str(object)?)).collect()
 }
 
 pub fn of_kind<'a>(objects: &'a [Value], kind: &'a str) -> impl Iterator<Item = &'a Value> {
@@ -108,17 +106,11 @@ fn replace_with_empty_volume(pods: &mut Containers<'_>, name: &str) -> Result<()
 }
 
 fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
-    let (namespace, spec) = (
-        text(&set["metadata"]["namespace"]),
-        &set["spec"]["template"]["spec"],
-    );
+    let (namespace, spec) = (text(&set["metadata"]["namespace"]), &set["spec"]["template"]["spec"]);
     let name = format!("{}-{ordinal}", text(&set["metadata"]["name"]));
     let container = &spec["containers"][0];
     let mut pod = Container::of_reeve_image()?;
-    pod.names = vec![
-        name.clone(),
-        format!("{name}.{}.{namespace}.svc", text(&set["spec"]["serviceName"])),
-    ];
+    pod.names = vec![name.clone(), format!("{name}.{}.{namespace}.svc", text(&set["spec"]["serviceName"]))];
     pod.command = strings(&container["command"]);
 
     let mut known: Vec<(&str, String)> = Vec::new();
@@ -129,13 +121,9 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         };
         let expand =
             |value: String, (key, known): &(&str, String)| value.replace(&format!("$({key})"), known);
-        known.push((
-            text(&variable["name"]),
-            known.iter().fold(value.to_owned(), expand),
-        ));
+        known.push((text(&variable["name"]), known.iter().fold(value.to_owned(), expand)));
     }
-    pod.env
-        .extend(known.iter().map(|(key, value)| format!("{key}={value}")));
+    pod.env.extend(known.iter().map(|(key, value)| format!("{key}={value}")));
     // There is no memory limit for the agent to size PostgreSQL by.
     pod.env.push("REEVE_AGENT_POSTGRES__MEMORY=256MB".to_owned());
     // Others fill this disk too.
@@ -151,8 +139,7 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
             Some(volume) => text(&volume["secret"]["secretName"]).to_owned(),
             None => format!("{}-{name}", text(&mount["name"])),
         };
-        pod.options
-            .extend(bind(pods.volume(&source)?, target, mount["readOnly"] == true));
+        pod.options.extend(bind(pods.volume(&source)?, target, mount["readOnly"] == true));
     }
     if container["securityContext"]["readOnlyRootFilesystem"] == true {
         pod.options.push("--read-only".into());
@@ -165,17 +152,12 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         if get.is_object() {
             let port = list(&container["ports"]).find(|port| port["name"] == get["port"]);
             let port = &port.context("a probe's port")?["containerPort"];
-            probes.push(format!(
-                "curl -fsS http://{}:{port}{}",
-                pod.names[1],
-                text(&get["path"])
-            ));
+            probes.push(format!("curl -fsS http://{}:{port}{}", pod.names[1], text(&get["path"])));
         }
     }
     probes.push("\"$@\"".to_owned());
     pod.probe = vec!["sh".into(), "-c".into(), probes.join(" && "), "sh".into()];
-    pod.probe
-        .extend(strings(&container["readinessProbe"]["exec"]["command"]));
+    pod.probe.extend(strings(&container["readinessProbe"]["exec"]["command"]));
     Ok(pod)
 }
 
@@ -187,9 +169,7 @@ fn serve_api(objects: &[Value], pods: &mut Containers<'_>) -> Result<Runtime> {
     let allowed = declared.filter(|name| strings(&rule["resourceNames"]).contains(name));
     let secrets = Secrets {
         namespace: namespace.to_owned(),
-        folders: allowed
-            .map(|name| Ok((name.clone(), pods.volume(&name)?)))
-            .collect::<Result<_>>()?,
+        folders: allowed.map(|name| Ok((name.clone(), pods.volume(&name)?))).collect::<Result<_>>()?,
         verbs: strings(&rule["verbs"]),
     };
     let account = pods.volume("account")?;
@@ -200,8 +180,6 @@ fn serve_api(objects: &[Value], pods: &mut Containers<'_>) -> Result<Runtime> {
     let admin = pods.defined.get_mut(ADMIN).context("no admin pod")?;
     admin.options.extend(bind(&account, ACCOUNT, true));
     admin.env.push(format!("CURL_HOME={ACCOUNT}"));
-    admin
-        .env
-        .push("REEVE_KUBERNETES_API=http://kubernetes.default.svc".to_owned());
+    admin.env.push("REEVE_KUBERNETES_API=http://kubernetes.default.svc".to_owned());
     secrets_api::serve(secrets, &account.join("api"))
 }

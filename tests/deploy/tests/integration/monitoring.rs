@@ -20,9 +20,7 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
         // A healthy fleet, with a backup, a drill and a switchover in its past.
         stack.reeve("backup create cho-ray")?;
         stack.reeve("backup verify cho-ray --drill")?;
-        wait("the first scrapes", || {
-            query_has_data(stack, "reeve_tenant_up", began)
-        })?;
+        wait("the first scrapes", || query_has_data(stack, "reeve_tenant_up", began))?;
         wait_replicated(stack)?;
         stack.reeve("group switchover db")?;
         wait_replicated(stack)?;
@@ -63,9 +61,7 @@ fn shorten_alert_delays(stack: &mut Containers<'_>) -> Result<()> {
         }
     }
     let prometheus = stack.defined.get_mut("prometheus").unwrap();
-    prometheus
-        .options
-        .extend(bind(rules, "/etc/prometheus/rules", true));
+    prometheus.options.extend(bind(rules, "/etc/prometheus/rules", true));
     Ok(())
 }
 
@@ -74,10 +70,7 @@ fn wait_firing(stack: &Containers<'_>, names: &[&str], should_fire: bool) -> Res
         let alerts = api(stack, "alerts", &[])?;
         let firing = list(&alerts["alerts"]).filter(|alert| alert["state"] == "firing");
         let firing: Vec<&str> = firing.map(|alert| text(&alert["labels"]["alertname"])).collect();
-        ensure!(
-            names.iter().all(|name| firing.contains(name) == should_fire),
-            "firing: {firing:?}"
-        );
+        ensure!(names.iter().all(|name| firing.contains(name) == should_fire), "firing: {firing:?}");
         Ok(())
     })
 }
@@ -85,29 +78,17 @@ fn wait_firing(stack: &Containers<'_>, names: &[&str], should_fire: bool) -> Res
 fn check_dashboards(stack: &Containers<'_>, began: u64) -> Result<()> {
     let mut empty = Vec::new();
     for dashboard in dashboards()? {
-        let mut variables = vec![
-            ("$__rate_interval".to_owned(), "20s".to_owned()),
-            ("$__range".to_owned(), "1h".to_owned()),
-        ];
+        let mut variables =
+            vec![("$__rate_interval".to_owned(), "20s".to_owned()), ("$__range".to_owned(), "1h".to_owned())];
         let expand = |query: &str, variables: &[(String, String)]| {
-            variables.iter().fold(query.to_owned(), |query, (name, value)| {
-                query.replace(name, value)
-            })
+            variables.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value))
         };
         // As Grafana does, take each variable's first value, or "All".
         for variable in list(&dashboard["templating"]["list"]).filter(|one| one["type"] == "query") {
             let query = expand(text(&variable["query"]), &variables);
-            let inner = query
-                .strip_prefix("label_values(")
-                .and_then(|rest| rest.strip_suffix(')'));
-            let (series, label) = inner
-                .and_then(|inner| inner.rsplit_once(", "))
-                .context(query.clone())?;
-            let values = strings(&api(
-                stack,
-                &format!("label/{label}/values"),
-                &[("match[]", series)],
-            )?);
+            let inner = query.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(')'));
+            let (series, label) = inner.and_then(|inner| inner.rsplit_once(", ")).context(query.clone())?;
+            let values = strings(&api(stack, &format!("label/{label}/values"), &[("match[]", series)])?);
             let first = values.first().with_context(|| format!("{query} has no values"))?;
             let value = variable["allValue"].as_str().unwrap_or(first);
             variables.push((format!("${}", text(&variable["name"])), value.to_owned()));
@@ -130,19 +111,13 @@ fn query_has_data(stack: &Containers<'_>, query: &str, began: u64) -> Result<()>
     let parameters = [("query", query), ("start", &start), ("end", &end), ("step", "5")];
     let found = api(stack, "query_range", &parameters)?;
     let mut samples = list(&found["result"]).flat_map(|series| list(&series["values"]));
-    ensure!(
-        samples.any(|sample| text(&sample[1]).parse().is_ok_and(f64::is_finite)),
-        "no data for {query}"
-    );
+    ensure!(samples.any(|sample| text(&sample[1]).parse().is_ok_and(f64::is_finite)), "no data for {query}");
     Ok(())
 }
 
 fn api(stack: &Containers<'_>, path: &str, parameters: &[(&str, &str)]) -> Result<Value> {
     let url = url::Url::parse_with_params(&format!("http://prometheus:9090/api/v1/{path}"), parameters)?;
-    let body = stack.exec(
-        "admin",
-        &["curl", "-sS", "--fail-with-body", "--globoff", url.as_str()],
-    )?;
+    let body = stack.exec("admin", &["curl", "-sS", "--fail-with-body", "--globoff", url.as_str()])?;
     Ok(serde_json::from_str::<Value>(&body)?["data"].take())
 }
 

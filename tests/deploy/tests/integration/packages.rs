@@ -141,10 +141,7 @@ fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
     let backups = network.dir().join("backups");
     fs::create_dir_all(&backups)?;
     for target in ["sysinit", "basic", "network-online", "multi-user", "shutdown"] {
-        fs::write(
-            vendor.join(format!("{target}.target")),
-            "[Unit]\nDefaultDependencies=no\n",
-        )?;
+        fs::write(vendor.join(format!("{target}.target")), "[Unit]\nDefaultDependencies=no\n")?;
     }
     let log = "[Service]\nStandardOutput=append:/var/log/services.log\nEnvironment=LLVM_PROFILE_FILE=/dev/null\n\
          Environment=REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB\n";
@@ -158,11 +155,7 @@ fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
                    setpriv --bounding-set -sys_module,-sys_time,-sys_boot,-sys_rawio \
                    /usr/lib/systemd/systemd --system --unit=multi-user.target";
     let command = [clean_env(), systemd.split(' ').map(str::to_owned).collect()].concat();
-    let names = [
-        format!("n{number}"),
-        format!("n{number}.example"),
-        format!("db{number}.example"),
-    ];
+    let names = [format!("n{number}"), format!("n{number}.example"), format!("db{number}.example")];
     let host = network.start(&names, &options, &command)?;
     wait("systemd", || host.sh("systemctl is-active multi-user.target"))?;
     // Container images forbid packages to restart services.
@@ -188,12 +181,8 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
 /// Runs the guide's first block of `reeve` commands. `ssh` enters a host, on which the user is root already.
 fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
     let guide = fs::read_to_string(repo("docs/guides/install.md"))?;
-    let block = guide
-        .split("```sh\n")
-        .find(|block| block.starts_with("reeve cluster init"));
-    let commands = block
-        .and_then(|block| block.split("```").next())
-        .context("no commands")?;
+    let block = guide.split("```sh\n").find(|block| block.starts_with("reeve cluster init"));
+    let commands = block.and_then(|block| block.split("```").next()).context("no commands")?;
     let count = commands.lines().filter(|line| line.starts_with("reeve ")).count();
     ensure!(count <= COMMANDS_MAX, "{count} commands");
 
@@ -203,11 +192,7 @@ fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
         "enter() {{ nsenter --target \"$1\" --all --root --wd {} \"${{@:2}}\"; }}",
         clean_env().join(" ")
     );
-    let inits = hosts
-        .iter()
-        .map(Sandbox::init)
-        .collect::<Result<Vec<_>>>()?
-        .join(" ");
+    let inits = hosts.iter().map(Sandbox::init).collect::<Result<Vec<_>>>()?.join(" ");
     let script = format!(
         "{enter}
          umask 077 # as on a hardened host, where sudo keeps it
@@ -226,25 +211,18 @@ struct Cgroup(PathBuf);
 impl Cgroup {
     fn create() -> Result<Option<Cgroup>> {
         let mounts = fs::read_to_string("/proc/self/mounts")?;
-        let mount = mounts
-            .lines()
-            .find(|line| line.contains(" cgroup2 "))
-            .and_then(|line| line.split(' ').nth(1));
+        let mount =
+            mounts.lines().find(|line| line.contains(" cgroup2 ")).and_then(|line| line.split(' ').nth(1));
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::"));
-        let path = mount
-            .zip(own)
-            .map(|(mount, own)| format!("{mount}{own}/reeve-test-{}", std::process::id()));
-        Ok(path
-            .filter(|path| fs::create_dir(path).is_ok())
-            .map(|path| Cgroup(path.into())))
+        let path =
+            mount.zip(own).map(|(mount, own)| format!("{mount}{own}/reeve-test-{}", std::process::id()));
+        Ok(path.filter(|path| fs::create_dir(path).is_ok()).map(|path| Cgroup(path.into())))
     }
 }
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        let _ = run(Command::new("find")
-            .arg(&self.0)
-            .args(["-depth", "-type", "d", "-delete"]));
+        let _ = run(Command::new("find").arg(&self.0).args(["-depth", "-type", "d", "-delete"]));
     }
 }

@@ -24,33 +24,20 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     let dir = tempfile::Builder::new().prefix("reeve-upgrade-").tempdir()?;
     // Under root, PostgreSQL runs as another user.
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
-    let site = Site {
-        dir: dir.path(),
-        old: &old,
-        ports: free_ports(11)?,
-    };
+    let site = Site { dir: dir.path(), old: &old, ports: free_ports(11)? };
     let mut nodes = site.start_nodes()?;
     let mut agent = site.start_agent()?;
     site.create_tenant("before")?;
     site.old("cluster join-token --role service --name app --out app.token")?;
-    let enroll = format!(
-        "cluster enroll --token-file app.token --name app --dir app --nodes {}",
-        site.nodes()
-    );
+    let enroll =
+        format!("cluster enroll --token-file app.token --name app --dir app --nodes {}", site.nodes());
     run(&mut site.command(&old.join("reeve"), "service", &enroll))?;
     run(&mut site.command(&old.join("reeve"), "service", "service-file services.conf"))?;
 
     // One process of the old client library, with a watch and a pool. It exits at its first error.
-    let mut client = site.command(
-        &old.join("reeve"),
-        "service",
-        "bench connect before.example --rounds 1000000000",
-    );
-    let mut client = Client(
-        client
-            .stderr(File::create(dir.path().join("client.log"))?)
-            .spawn()?,
-    );
+    let mut client =
+        site.command(&old.join("reeve"), "service", "bench connect before.example --rounds 1000000000");
+    let mut client = Client(client.stderr(File::create(dir.path().join("client.log"))?).spawn()?);
     let load = Load::default();
     let upgraded = std::thread::scope(|scope| {
         let writer = scope.spawn(|| load.run(&site));
@@ -58,12 +45,7 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
         load.should_stop.store(true, Ordering::SeqCst);
         writer.join().unwrap().and(upgraded)
     });
-    upgraded.inspect_err(|_| {
-        nodes
-            .iter()
-            .chain([&agent])
-            .for_each(|one| println!("{}", one.log()))
-    })?;
+    upgraded.inspect_err(|_| nodes.iter().chain([&agent]).for_each(|one| println!("{}", one.log())))?;
 
     // Each acknowledged change has one audit record.
     let written = load.written.load(Ordering::SeqCst);
@@ -71,13 +53,8 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     site.current("audit export audit.export")?;
     site.current("audit verify audit.export")?;
     let audit = site.current_json("audit tail --shard before --limit 1000000")?;
-    let updates = list(&audit["records"])
-        .filter(|record| record["action"] == "tenant.update")
-        .count();
-    ensure!(
-        updates as u64 == written,
-        "{updates} records of {written} changes"
-    );
+    let updates = list(&audit["records"]).filter(|record| record["action"] == "tenant.update").count();
+    ensure!(updates as u64 == written, "{updates} records of {written} changes");
     let rows = site.sql("SELECT count(*) FROM patient")?;
     ensure!(rows == written.to_string(), "{rows} of {written} rows");
 
@@ -93,12 +70,8 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     let log = fs::read_to_string(dir.path().join("client.log"))?;
     ensure!(client.0.try_wait()?.is_none(), "the old client has failed: {log}");
 
-    site.current(&format!(
-        "schema push pushed {}",
-        repo("deploy/examples/ehr").display()
-    ))?;
-    site.current("tenant create new --region vn --channel pushed")
-        .map(drop)
+    site.current(&format!("schema push pushed {}", repo("deploy/examples/ehr").display()))?;
+    site.current("tenant create new --region vn --channel pushed").map(drop)
 }
 
 #[test]
@@ -108,11 +81,7 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
     };
     let dir = tempfile::Builder::new().prefix("reeve-ca-").tempdir()?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
-    let site = Site {
-        dir: dir.path(),
-        old: &old,
-        ports: free_ports(11)?,
-    };
+    let site = Site { dir: dir.path(), old: &old, ports: free_ports(11)? };
     let mut nodes = site.start_nodes()?;
     for (id, node) in (1..).zip(&mut nodes) {
         node.end(Signal::TERM)?;
@@ -121,9 +90,7 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
         let short = "\n[access]\nissuing_ca_lifetime_ms = 90000\nca_check_interval_ms = 1000\n";
         fs::write(&config, fs::read_to_string(&config)? + short)?;
         node.respawn()?;
-        wait("the node to vote", || {
-            three_voters(&site.old_json("cluster status")?)
-        })?;
+        wait("the node to vote", || three_voters(&site.old_json("cluster status")?))?;
     }
     // With the root CA's key that the last release stored.
     site.current("ca renew")?;
@@ -134,24 +101,16 @@ fn a_cluster_of_the_last_release_renews_its_ca_and_the_old_programs_outlive_it()
         let _agent = site.start_agent()?;
         site.create_tenant("before")?;
         site.old("cluster join-token --role service --name app --out app.token")?;
-        let enroll = format!(
-            "cluster enroll --token-file app.token --name app --dir app --nodes {}",
-            site.nodes()
-        );
+        let enroll =
+            format!("cluster enroll --token-file app.token --name app --dir app --nodes {}", site.nodes());
         let service = |words: &str| site.command(&old.join("reeve"), "service", words);
         run(&mut service(&enroll))?;
         run(&mut service("service-file services.conf"))?;
         let mut client = Client(
-            service("bench connect before.example --rounds 1000000000")
-                .stderr(Stdio::null())
-                .spawn()?,
+            service("bench connect before.example --rounds 1000000000").stderr(Stdio::null()).spawn()?,
         );
         // The benchmark renews only in memory. This renews the files, with which the last command connects anew.
-        let _renewer = Client(
-            service("service-file watched.conf --watch")
-                .stderr(Stdio::null())
-                .spawn()?,
-        );
+        let _renewer = Client(service("service-file watched.conf --watch").stderr(Stdio::null()).spawn()?);
         // The CA that signed their first certificates has expired by the time that its third successor appears.
         let mut seen = vec![site.current_json("ca status")?["issuing"]["sha256"].clone()];
         std::thread::scope(|scope| {
@@ -196,28 +155,14 @@ fn holds_version(ages: &Value, version: u64) -> bool {
 fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Service) -> Result<()> {
     let (old, new) = (site.old.join("reeve-registry"), program("reeve-registry")?);
     let version = || Ok::<_, anyhow::Error>(site.old_json("cluster status")?["cluster_version"].as_u64());
-    let leader = site.old_json("cluster status")?["leader_id"]
-        .as_u64()
-        .context("no leader")?;
+    let leader = site.old_json("cluster status")?["leader_id"].as_u64().context("no leader")?;
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     load.wait_progress()?;
     // Until the last node is upgraded, any can go back.
-    for (id, program) in [
-        (first, &new),
-        (second, &new),
-        (first, &old),
-        (first, &new),
-        (leader, &new),
-    ] {
-        ensure!(
-            version()? == Some(OLD_VERSION),
-            "the cluster version rose too early"
-        );
+    for (id, program) in [(first, &new), (second, &new), (first, &old), (first, &new), (leader, &new)] {
+        ensure!(version()? == Some(OLD_VERSION), "the cluster version rose too early");
         let node = &mut nodes[id as usize - 1];
-        ensure!(
-            node.end(Signal::TERM)?.success(),
-            "node {id} did not stop cleanly"
-        );
+        ensure!(node.end(Signal::TERM)?.success(), "node {id} did not stop cleanly");
         site.install(&format!("n{id}"), program)?;
         node.respawn()?;
         wait("the node to vote", || {
@@ -310,9 +255,7 @@ impl Site<'_> {
             );
             let registry = self.old.join("reeve-registry");
             if id == 1 {
-                self.old(&format!(
-                    "cluster init --dir . --name hospital --regions vn {addresses}"
-                ))?;
+                self.old(&format!("cluster init --dir . --name hospital --regions vn {addresses}"))?;
             } else {
                 self.old(&format!("cluster add-node --dir {host} {addresses}"))?;
                 let join = format!("--config {host}/registry.toml join --token-file {host}/join.token");
@@ -332,11 +275,7 @@ impl Site<'_> {
     fn start_agent(&self) -> Result<Service> {
         let dir = self.dir.join("db");
         let nodes: Vec<String> = self.nodes().split(',').map(str::to_owned).collect();
-        let run_as = if geteuid().is_root() {
-            "run_as = 'postgres'"
-        } else {
-            ""
-        };
+        let run_as = if geteuid().is_root() { "run_as = 'postgres'" } else { "" };
         let config = format!(
             "name = 'db'
              data_dir = '{dir}/agent'
@@ -359,15 +298,9 @@ impl Site<'_> {
         fs::write(dir.join("agent.toml"), config)?;
         self.old("cluster join-token --role agent --name db --region vn --out db.token")?;
         let program = self.install("db", &self.old.join("reeve-agent"))?;
-        run(&mut self.command(
-            &program,
-            "admin",
-            "--config db/agent.toml join --token-file db.token",
-        ))?;
+        run(&mut self.command(&program, "admin", "--config db/agent.toml join --token-file db.token"))?;
         let agent = Service::spawn(&program, &dir.join("agent.toml"))?;
-        wait("the agent", || {
-            self.old("tenant create before --region vn --channel ehr --dry-run")
-        })?;
+        wait("the agent", || self.old("tenant create before --region vn --channel ehr --dry-run"))?;
         Ok(agent)
     }
 
@@ -379,31 +312,22 @@ impl Site<'_> {
     }
 
     fn nodes(&self) -> String {
-        [0, 3, 6]
-            .map(|index| format!("127.0.0.1:{}", self.ports[index]))
-            .join(",")
+        [0, 3, 6].map(|index| format!("127.0.0.1:{}", self.ports[index])).join(",")
     }
 
     fn create_tenant(&self, slug: &str) -> Result<String> {
-        self.old(&format!(
-            "tenant create {slug} --region vn --channel ehr --domain {slug}.example"
-        ))
+        self.old(&format!("tenant create {slug} --region vn --channel ehr --domain {slug}.example"))
     }
 
     fn sql(&self, statement: &str) -> Result<String> {
         let mut psql = Command::new("psql");
         psql.env("PGSERVICEFILE", self.dir.join("services.conf"));
-        run(psql
-            .current_dir(self.dir)
-            .args(["service=before", "-XAtc", statement]))
+        run(psql.current_dir(self.dir).args(["service=before", "-XAtc", statement]))
     }
 
     fn command(&self, program: &Path, context: &str, words: &str) -> Command {
         let mut command = Command::new(program);
-        command
-            .args(words.split(' '))
-            .current_dir(self.dir)
-            .stdin(Stdio::null());
+        command.args(words.split(' ')).current_dir(self.dir).stdin(Stdio::null());
         command.env("REEVE_CONFIG", self.dir.join(format!("{context}.toml")));
         command
     }

@@ -12,19 +12,12 @@ use super::{connection_args, service_config};
 pub(super) fn agrees(language: &str, cases: &[Case], seen: &[Value]) -> Result<()> {
     let mut wrong = Vec::new();
     for case in cases {
-        let outcome: Vec<_> = seen
-            .iter()
-            .filter(|line| line["name"] == case.name.as_str())
-            .collect();
+        let outcome: Vec<_> = seen.iter().filter(|line| line["name"] == case.name.as_str()).collect();
         ensure!(!outcome.is_empty(), "{language} says nothing of {:?}", case.name);
         let found = outcome.iter().flat_map(|outcome| verify(case, outcome));
         wrong.extend(found.map(|why| format!("{}: {why}", case.name)));
     }
-    ensure!(
-        wrong.is_empty(),
-        "{language} is told otherwise:\n{}",
-        wrong.join("\n")
-    );
+    ensure!(wrong.is_empty(), "{language} is told otherwise:\n{}", wrong.join("\n"));
     Ok(())
 }
 
@@ -81,21 +74,15 @@ pub(super) async fn only_python_asks_for_health(
     cases: &[Case],
 ) -> Result<()> {
     let shipped = std::fs::read_to_string(service_config())?;
-    let unknown = shipped.replace(
-        "\"serviceName\": \"reeve.v1.ResolverService\"",
-        "\"serviceName\": \"nobody\"",
-    );
+    let unknown =
+        shipped.replace("\"serviceName\": \"reeve.v1.ResolverService\"", "\"serviceName\": \"nobody\"");
     // Who waits in vain need not wait long.
     let hasty = unknown.replace("\"timeout\": \"10s\"", "\"timeout\": \"2s\"");
-    ensure!(
-        unknown != shipped && hasty != unknown,
-        "nothing was planted: {shipped}"
-    );
+    ensure!(unknown != shipped && hasty != unknown, "nothing was planted: {shipped}");
     let config = world.identities().join("service-config.json");
-    for (language, planted, code) in [
-        (Language::Python, hasty, "DEADLINE_EXCEEDED"),
-        (Language::Node, unknown, "OK"),
-    ] {
+    for (language, planted, code) in
+        [(Language::Python, hasty, "DEADLINE_EXCEEDED"), (Language::Node, unknown, "OK")]
+    {
         std::fs::write(&config, planted)?;
         let seen = run_with(world, tools, language, &cases[..1], &config).await?;
         ensure!(seen[0]["code"] == code, "{language:?}: {seen:?}");

@@ -61,10 +61,7 @@ fn without_comments(program: &str) -> Vec<&str> {
 #[test]
 fn the_page_shows_the_programs_that_run_and_no_others() {
     assert_eq!(code("a\n```sh\nb\n\nc\n```\nd"), ["b\n\nc\n"]);
-    assert_eq!(
-        without_comments("# a\nb  # c\n  // d\ne(\"f://g\"); // h"),
-        ["b", "e(\"f://g\");"]
-    );
+    assert_eq!(without_comments("# a\nb  # c\n  // d\ne(\"f://g\"); // h"), ["b", "e(\"f://g\");"]);
 
     for (page, files) in SHOWN {
         check_page(page, files);
@@ -74,10 +71,7 @@ fn the_page_shows_the_programs_that_run_and_no_others() {
 fn check_page(page: &str, files: &[&str]) {
     let blocks = code(&read(page));
     let shown: Vec<_> = blocks.iter().map(|block| without_comments(block)).collect();
-    let programs: Vec<_> = files
-        .iter()
-        .map(|file| read(Path::new("tests/interop").join(file)))
-        .collect();
+    let programs: Vec<_> = files.iter().map(|file| read(Path::new("tests/interop").join(file))).collect();
     let run: Vec<_> = programs.iter().map(|text| without_comments(text)).collect();
     for (file, text) in files.iter().zip(&programs) {
         assert!(
@@ -88,10 +82,7 @@ fn check_page(page: &str, files: &[&str]) {
         assert!(lines <= LINES_MAX, "{file} has {lines} lines");
     }
     let strange: Vec<_> = shown.iter().filter(|block| !run.contains(block)).collect();
-    assert!(
-        strange.is_empty(),
-        "{page} shows code that no test runs: {strange:#?}"
-    );
+    assert!(strange.is_empty(), "{page} shows code that no test runs: {strange:#?}");
 }
 
 /// Lists the methods that a config retries, and fails if one is not safe to retry.
@@ -111,10 +102,7 @@ fn repeated(config: &Value) -> Result<Vec<String>> {
             let is_change = found.input().get_field_by_name("request_id").is_some();
             ensure!(!is_change && !found.is_server_streaming(), "{name} is repeated");
             let after = &policy["retryableStatusCodes"];
-            ensure!(
-                *after == json!(["UNAVAILABLE"]),
-                "{name} is repeated after {after}"
-            );
+            ensure!(*after == json!(["UNAVAILABLE"]), "{name} is repeated after {after}");
             methods.push(found.name().to_owned());
         }
     }
@@ -137,22 +125,13 @@ fn the_shipped_config_retries_only_idempotent_calls() {
     };
     assert_eq!(
         check_edit("{", "{").unwrap(),
-        [
-            "Resolve",
-            "BatchResolve",
-            "GetCredential",
-            "AcknowledgeCredential"
-        ]
+        ["Resolve", "BatchResolve", "GetCredential", "AcknowledgeCredential"]
     );
     for (from, to, why) in [
         ("\"BatchResolve\"", "\"Watch\"", "is repeated"),
         ("\"UNAVAILABLE\"", "\"ABORTED\"", "after"),
         ("\"Resolve\"", "\"Solve\"", "there is no"),
-        (
-            "\"serviceName\": \"reeve.v1.ResolverService\"",
-            "\"serviceName\": \"x\"",
-            "nobody serves",
-        ),
+        ("\"serviceName\": \"reeve.v1.ResolverService\"", "\"serviceName\": \"x\"", "nobody serves"),
         (
             "{ \"service\": \"reeve.v1.ResolverService\", \"method\": \"Resolve\" }",
             "{ \"service\": \"reeve.v1.TenantService\", \"method\": \"UpdateTenant\" }",

@@ -36,9 +36,7 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     reflection::describes_every_service(&world, &tools).await?;
     examples::rust(&world).await?;
     for language in LANGUAGES {
-        node_failures::lives(&world, &tools, language)
-            .await
-            .with_context(|| format!("{language:?}"))?;
+        node_failures::lives(&world, &tools, language).await.with_context(|| format!("{language:?}"))?;
     }
     // Last: these do not say that they leave.
     for language in LANGUAGES {

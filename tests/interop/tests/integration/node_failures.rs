@@ -20,9 +20,7 @@ const TENANT: &str = "cho-ray";
 /// A service at work, through a bad day.
 pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<()> {
     let mut service = start(world, tools, language)?;
-    let version = service
-        .until("a connection", |output| connected(output).last().copied())
-        .await?;
+    let version = service.until("a connection", |output| connected(output).last().copied()).await?;
     service.until("a watch", watched_node).await?;
     all_answer(world, &mut service).await?;
 
@@ -30,10 +28,7 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     rotate(world).await?;
     service
         .until("a connection with the next credential", |output| {
-            connected(output)
-                .last()
-                .filter(|next| **next == version + 1)
-                .copied()
+            connected(output).last().filter(|next| **next == version + 1).copied()
         })
         .await?;
     world.fleet.node(victim)?.start()?;
@@ -51,16 +46,9 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     );
     let failed: Vec<_> = output.iter().filter(|line| line["event"] == "failed").collect();
     ensure!(failed.is_empty(), "calls failed: {failed:?}");
-    ensure!(
-        connected(&output) == [version, version + 1],
-        "{:?}",
-        connected(&output)
-    );
+    ensure!(connected(&output) == [version, version + 1], "{:?}", connected(&output));
     verify_watch(&output, &changes)?;
-    ensure!(
-        holders(world).await? == 0,
-        "it left, and still counts as one who holds a credential"
-    );
+    ensure!(holders(world).await? == 0, "it left, and still counts as one who holds a credential");
     Ok(())
 }
 
@@ -77,28 +65,18 @@ pub(super) async fn leaves_a_node_that_is_alone(
     others().for_each(|node| node.pause());
     let left = service.until("its watch to be given up", |output| {
         let mut all = output[from..].iter();
-        all.any(|line| line["kind"] == "broken" && line["code"] == "CANCELLED")
-            .then_some(())
+        all.any(|line| line["kind"] == "broken" && line["code"] == "CANCELLED").then_some(())
     });
     let left = left.await;
     others().for_each(|node| node.resume());
     left?;
     let change = world.change(TENANT, &format!("{language:?} is back")).await?;
-    service
-        .until("the next change to be heard", |output| {
-            received_change(output, change)
-        })
-        .await
+    service.until("the next change to be heard", |output| received_change(output, change)).await
 }
 
 fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Program> {
     let mut command = tools.command(language, "live");
-    command.args(connection_args(
-        world,
-        language,
-        &world.identity("ehr"),
-        &service_config(),
-    ));
+    command.args(connection_args(world, language, &world.identity("ehr"), &service_config()));
     command.arg(DOMAIN);
     Program::start(command)
 }
@@ -123,20 +101,14 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
         })
         .await?;
     let last = changes.last().copied().unwrap_or_default();
-    service
-        .until("the last change to be heard", |output| {
-            received_change(output, last)
-        })
-        .await?;
+    service.until("the last change to be heard", |output| received_change(output, last)).await?;
     answers_come_without(service, after, victim).await?;
     Ok((victim, changes))
 }
 
 /// The versions that it has connected with, each over TLS.
 fn connected(output: &[Value]) -> Vec<u64> {
-    let all = output
-        .iter()
-        .filter(|line| line["event"] == "connected" && line["encrypted"] == true);
+    let all = output.iter().filter(|line| line["event"] == "connected" && line["encrypted"] == true);
     all.filter_map(|line| line["version"].as_u64()).collect()
 }
 
@@ -148,22 +120,16 @@ fn watched_node(output: &[Value]) -> Option<u64> {
 
 fn received_change(output: &[Value], revision: u64) -> Option<()> {
     let all = output.iter().filter(|line| line["kind"] == "delta");
-    all.filter_map(|line| line["revision"].as_u64())
-        .any(|seen| seen >= revision)
-        .then_some(())
+    all.filter_map(|line| line["revision"].as_u64()).any(|seen| seen >= revision).then_some(())
 }
 
 fn answered_without(output: &[Value], level: &str, node: u64) -> Option<()> {
-    let mut all = output
-        .iter()
-        .filter(|line| line["event"] == "resolved" && line["level"] == level);
+    let mut all = output.iter().filter(|line| line["event"] == "resolved" && line["level"] == level);
     all.any(|line| !names(line, node)).then_some(())
 }
 
 fn names(line: &Value, node: u64) -> bool {
-    line["nodes"]
-        .as_array()
-        .is_some_and(|nodes| nodes.contains(&node.into()))
+    line["nodes"].as_array().is_some_and(|nodes| nodes.contains(&node.into()))
 }
 
 /// From now on each node answers, and has seen all that was acknowledged: the next one may die.
@@ -172,9 +138,7 @@ async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     for node in world.fleet.nodes() {
         let description = format!("an answer of node {}", node.id());
         let answered = |output: &[Value]| {
-            let mut all = output[from..]
-                .iter()
-                .filter(|line| line["level"] == "linearizable");
+            let mut all = output[from..].iter().filter(|line| line["level"] == "linearizable");
             all.any(|line| names(line, node.id())).then_some(())
         };
         service.until(&description, answered).await?;
@@ -202,11 +166,7 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
 async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> Result<()> {
     for level in ["bounded", "linearizable"] {
         let description = format!("{level} answers of the others alone");
-        service
-            .until(&description, |output| {
-                answered_without(&output[from..], level, node)
-            })
-            .await?;
+        service.until(&description, |output| answered_without(&output[from..], level, node)).await?;
     }
     Ok(())
 }
@@ -219,10 +179,7 @@ async fn lead_from_the_watched_node(world: &TestFleet, service: &mut Program) ->
         if leader.id() == watched {
             return Ok(Some(watched));
         }
-        let order = TransferLeaderRequest {
-            to_node_id: watched,
-            ..Default::default()
-        };
+        let order = TransferLeaderRequest { to_node_id: watched, ..Default::default() };
         leader.api().cluster().transfer_leader(order).await?;
         Ok(None)
     })
@@ -237,32 +194,15 @@ async fn rotate(world: &TestFleet) -> Result<()> {
         ..Default::default()
     };
     let api = world.fleet.api();
-    let operation = api
-        .databases()
-        .rotate_credential(order)
-        .await?
-        .into_inner()
-        .operation;
+    let operation = api.databases().rotate_credential(order).await?.into_inner().operation;
     let ended = tenants::ended(api, &operation.context("no operation")?.id, TIMEOUT).await?;
-    ensure!(
-        ended.state() == State::Done,
-        "the credential was not changed: {ended:?}"
-    );
+    ensure!(ended.state() == State::Done, "the credential was not changed: {ended:?}");
     Ok(())
 }
 
 /// How many processes hold a credential of the tenant.
 async fn holders(world: &TestFleet) -> Result<u32> {
-    let request = ListCredentialsRequest {
-        tenant: TENANT.to_owned(),
-        ..Default::default()
-    };
-    let listed = world
-        .fleet
-        .api()
-        .databases()
-        .list_credentials(request)
-        .await?
-        .into_inner();
+    let request = ListCredentialsRequest { tenant: TENANT.to_owned(), ..Default::default() };
+    let listed = world.fleet.api().databases().list_credentials(request).await?.into_inner();
     Ok(listed.credentials.first().context("no credential")?.client_count)
 }

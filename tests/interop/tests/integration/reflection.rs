@@ -10,23 +10,14 @@ use super::{connection_args, service_config};
 
 pub(super) async fn describes_every_service(world: &TestFleet, tools: &Toolchain) -> Result<()> {
     let mut command = tools.command(Language::Python, "reflection");
-    command.args(connection_args(
-        world,
-        Language::Python,
-        &world.identity("ehr"),
-        &service_config(),
-    ));
+    command.args(connection_args(world, Language::Python, &world.identity("ehr"), &service_config()));
     let lines = Program::start(command)?.leave().await?;
 
     let paths = lines.iter().filter_map(|line| line["paths"].as_array()).flatten();
     let described: BTreeSet<&str> = paths.filter_map(|path| path.as_str()).collect();
     let health = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
     let served: BTreeSet<&str> = Rpc::ALL.iter().map(|rpc| rpc.path()).chain(health).collect();
-    ensure!(
-        described == served,
-        "{:?}",
-        described.symmetric_difference(&served)
-    );
+    ensure!(described == served, "{:?}", described.symmetric_difference(&served));
     ensure!(lines.iter().any(|line| line["status"] == "SERVING"), "{lines:?}");
     ensure!(lines.iter().any(|line| line["same"] == true), "{lines:?}");
     Ok(())

@@ -27,25 +27,14 @@ pub(super) async fn verifies(world: &TestFleet, tools: &Toolchain, language: Lan
         std::io::Result::Ok(())
     });
     let mut command = tools.command(language, "walls");
-    command.args(connection_args(
-        world,
-        language,
-        &world.identity("ehr"),
-        &service_config(),
-    ));
-    command
-        .args([DOMAIN, OTHER_HOST, &other_port.to_string()])
-        .arg(root);
+    command.args(connection_args(world, language, &world.identity("ehr"), &service_config()));
+    command.args([DOMAIN, OTHER_HOST, &other_port.to_string()]).arg(root);
     let output = Program::start(command)?.leave().await?;
     leading.abort();
     let line_for = |what: &str| output.iter().find(|line| line["what"] == what);
     let refused = |what: &str, why: &str| {
         let line = line_for(what).filter(|line| line["event"] == "refused");
-        line.is_some_and(|line| {
-            line["told"]
-                .as_str()
-                .is_some_and(|line_for| line_for.contains(why))
-        })
+        line.is_some_and(|line| line["told"].as_str().is_some_and(|line_for| line_for.contains(why)))
     };
     ensure!(
         line_for("nothing").is_some_and(|line| line["event"] == "let in")

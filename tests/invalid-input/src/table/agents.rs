@@ -172,10 +172,7 @@ fn health() -> RpcSpec {
             ("health.tenants[].tenant_id", NEVER),
             ("health.tenants[].tried", ANY),
             ("health.tenants[].not_ready", ANY),
-            (
-                "health.tenants[].not_ready.cause",
-                FieldKind::OnlyBad(&FieldKind::Enum(false)),
-            ),
+            ("health.tenants[].not_ready.cause", FieldKind::OnlyBad(&FieldKind::Enum(false))),
             // Cut to a length where it is written down.
             ("health.tenants[].not_ready.detail", ANY),
             ("health.tenants[].not_ready.since", FieldKind::Unread),

@@ -120,37 +120,21 @@ fn lists() -> [RpcSpec; 3] {
     };
     [
         list("BackupService/ListStores", json!({}), Vec::new()),
-        list(
-            "BackupService/ListSummaries",
-            json!({}),
-            all([page(), vec![("overdue_only", ANY)]]),
-        ),
-        list(
-            "BackupService/ListBackups",
-            json!({"tenant": "cho-ray"}),
-            vec![("tenant", NEVER)],
-        ),
+        list("BackupService/ListSummaries", json!({}), all([page(), vec![("overdue_only", ANY)]])),
+        list("BackupService/ListBackups", json!({"tenant": "cho-ray"}), vec![("tenant", NEVER)]),
     ]
 }
 
 fn of_a_group() -> [RpcSpec; 5] {
     let unknown = |call, mut base: Value, fields| {
         base["group"] = json!("nowhere");
-        change(
-            call,
-            base,
-            Reason::GroupNotFound,
-            all([vec![("group", NEVER)], fields]),
-        )
+        change(call, base, Reason::GroupNotFound, all([vec![("group", NEVER)], fields]))
     };
     [
         unknown(
             "BackupService/DrainGroup",
             json!({}),
-            all([
-                vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)],
-                move_options(),
-            ]),
+            all([vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)], move_options()]),
         ),
         unknown(
             "BackupService/UpgradeGroup",
@@ -195,21 +179,11 @@ fn of_a_group() -> [RpcSpec; 5] {
 fn of_a_tenant() -> Vec<RpcSpec> {
     let unknown = |call, mut base: Value, fields| {
         base["tenant"] = json!("nobody");
-        change(
-            call,
-            base,
-            Reason::TenantNotFound,
-            all([vec![("tenant", NEVER)], fields]),
-        )
+        change(call, base, Reason::TenantNotFound, all([vec![("tenant", NEVER)], fields]))
     };
     let confirmed = |call, mut base: Value, reason, fields| {
         (base["tenant"], base["confirm"]) = (json!("cho-ray"), json!("cho-ray"));
-        change(
-            call,
-            base,
-            reason,
-            all([vec![("tenant", NEVER), CONFIRM], fields]),
-        )
+        change(call, base, reason, all([vec![("tenant", NEVER), CONFIRM], fields]))
     };
     let source = || {
         vec![
@@ -224,30 +198,15 @@ fn of_a_tenant() -> Vec<RpcSpec> {
     vec![
         unknown("BackupService/CreateBackup", json!({}), Vec::new()),
         unknown("BackupService/ExportTenant", json!({}), Vec::new()),
-        unknown(
-            "BackupService/UndeleteTenant",
-            json!({}),
-            vec![("accept_differences", ANY)],
-        ),
-        unknown(
-            "BackupService/SetLegalHold",
-            json!({}),
-            vec![("hold", ANY), ("reason", REASON)],
-        ),
-        unknown(
-            "BackupService/VerifyBackup",
-            json!({}),
-            vec![("backup", EMPTY_OR_NOT), ("drill", ANY)],
-        ),
+        unknown("BackupService/UndeleteTenant", json!({}), vec![("accept_differences", ANY)]),
+        unknown("BackupService/SetLegalHold", json!({}), vec![("hold", ANY), ("reason", REASON)]),
+        unknown("BackupService/VerifyBackup", json!({}), vec![("backup", EMPTY_OR_NOT), ("drill", ANY)]),
         confirmed(
             "BackupService/RemoveBackup",
             json!({"backup": "b_0123456789abcdef"}),
             Reason::BackupNotFound,
             vec![
-                (
-                    "backup",
-                    FieldKind::Text(|text| reeve_domain::BackupId::parse(text).is_ok()),
-                ),
+                ("backup", FieldKind::Text(|text| reeve_domain::BackupId::parse(text).is_ok())),
                 ("force", ANY),
             ],
         ),
@@ -288,18 +247,8 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             Reason::WrongState,
             vec![("compare_only", ANY), ("accept_differences", ANY)],
         ),
-        confirmed(
-            "BackupService/UndoRestore",
-            json!({}),
-            Reason::WrongState,
-            scheduling(),
-        ),
-        confirmed(
-            "BackupService/DiscardReplaced",
-            json!({}),
-            Reason::WrongState,
-            Vec::new(),
-        ),
+        confirmed("BackupService/UndoRestore", json!({}), Reason::WrongState, scheduling()),
+        confirmed("BackupService/DiscardReplaced", json!({}), Reason::WrongState, Vec::new()),
         change(
             "BackupService/UpdatePolicy",
             json!({"tenant": "nobody", "policy": {"daily": 3}}),
@@ -346,27 +295,16 @@ fn of_agents() -> [RpcSpec; 4] {
         Vec::from(fields.map(|(field, kind)| (&*format!("{prefix}.{field}").leak(), kind)))
     };
     [
-        denied(
-            "AgentService/GetBackupStore",
-            json!({"store": "vn"}),
-            vec![("store", NEVER)],
-        ),
+        denied("AgentService/GetBackupStore", json!({"store": "vn"}), vec![("store", NEVER)]),
         denied(
             "AgentService/GetBackupKey",
             json!({"tenantId": "t_0123456789ab"}),
-            vec![
-                ("tenant_id", NEVER),
-                ("wrapped_key", ANY),
-                ("uses_other_keys", ANY),
-            ],
+            vec![("tenant_id", NEVER), ("wrapped_key", ANY), ("uses_other_keys", ANY)],
         ),
         denied(
             "AgentService/GetWalRepository",
             json!({"archive": archive}),
-            all([
-                vec![("archive", FieldKind::Part(Some("archive")))],
-                archive_fields("archive"),
-            ]),
+            all([vec![("archive", FieldKind::Part(Some("archive")))], archive_fields("archive")]),
         ),
         RpcSpec {
             call: "AgentService/SyncWalArchive",
@@ -381,10 +319,7 @@ fn of_agents() -> [RpcSpec; 4] {
                     ("report.contents", FieldKind::Part(None)),
                     ("report.contents.ranges.*", ANY),
                     ("report.contents.growing", ANY),
-                    (
-                        "report.contents.missing_segment",
-                        FieldKind::Text(|text| is_line(text, 24)),
-                    ),
+                    ("report.contents.missing_segment", FieldKind::Text(|text| is_line(text, 24))),
                     // Shortened and made printable, never refused.
                     ("report.error", FieldKind::Text(|_| true)),
                     ("deleted", FieldKind::Part(None)),

@@ -5,22 +5,9 @@ use serde_json::json;
 use super::*;
 
 pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
-    let spec = |call, who, base, ends, fields| RpcSpec {
-        call,
-        who,
-        base,
-        ends,
-        fields,
-    };
+    let spec = |call, who, base, ends, fields| RpcSpec { call, who, base, ends, fields };
     let refused = BaselineOutcome::Refused;
-    let change = |field| {
-        vec![
-            field,
-            ("request_id", REQUEST_ID),
-            ("reason", REASON),
-            ("validate_only", ANY),
-        ]
-    };
+    let change = |field| vec![field, ("request_id", REQUEST_ID), ("reason", REASON), ("validate_only", ANY)];
     // Every secret that is not known gets the same answer.
     let secret = || FieldKind::Word(|_| false, Reason::SignInFailed);
     vec![
@@ -152,10 +139,7 @@ pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
             json!({"token": "unknown", "csrPem": world.csr}),
             refused(Reason::WrongState),
             vec![
-                (
-                    "token",
-                    FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10)),
-                ),
+                ("token", FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10))),
                 ("csr_pem", NEVER),
             ],
         ),
@@ -184,10 +168,7 @@ pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
             Caller::Nobody,
             json!({"token": "unknown"}),
             refused(Reason::WrongState),
-            vec![(
-                "token",
-                FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10)),
-            )],
+            vec![("token", FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10)))],
         ),
         spec(
             "IdentityService/ListPeople",

@@ -5,24 +5,14 @@ use serde_json::json;
 use super::*;
 
 /// The base request has no proof, so no provider is ever called.
-const SETTING: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| {
-    text.len() <= 1024 && !text.contains(char::is_control)
-}));
+const SETTING: FieldKind =
+    FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 1024 && !text.contains(char::is_control)));
 
 pub(super) fn specs() -> Vec<RpcSpec> {
-    let admin = |call, base, ends, fields| RpcSpec {
-        call,
-        who: Caller::Admin,
-        base,
-        ends,
-        fields,
-    };
+    let admin = |call, base, ends, fields| RpcSpec { call, who: Caller::Admin, base, ends, fields };
     let change = |fields: Fields| {
-        let common = [
-            ("request_id", REQUEST_ID),
-            ("reason", REASON),
-            ("validate_only", FieldKind::OnlyBad(&ANY)),
-        ];
+        let common =
+            [("request_id", REQUEST_ID), ("reason", REASON), ("validate_only", FieldKind::OnlyBad(&ANY))];
         common.into_iter().chain(fields).collect::<Fields>()
     };
     let settings = [
@@ -48,27 +38,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     let vault =
         json!({"kind": "vault", "key": "reeve", "address": "https://vault.invalid", "secretFile": "/none"});
     vec![
-        admin(
-            "KeyService/ListKeys",
-            json!({}),
-            BaselineOutcome::Done,
-            Vec::new(),
-        ),
-        admin(
-            "KeyService/ExportKeyRing",
-            json!({}),
-            BaselineOutcome::Done,
-            Vec::new(),
-        ),
+        admin("KeyService/ListKeys", json!({}), BaselineOutcome::Done, Vec::new()),
+        admin("KeyService/ExportKeyRing", json!({}), BaselineOutcome::Done, Vec::new()),
         admin(
             "KeyService/RotateKey",
             json!({"requestId": "bad-1"}),
             BaselineOutcome::Field("root"),
-            change(
-                ["root", "wal", "backups"]
-                    .map(|field| (field, FieldKind::OnlyBad(&ANY)))
-                    .into(),
-            ),
+            change(["root", "wal", "backups"].map(|field| (field, FieldKind::OnlyBad(&ANY))).into()),
         ),
         admin(
             "KeyService/RetireKey",
@@ -86,11 +62,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             "KeyService/SetRecoveryKey",
             json!({"requestId": "bad-1"}),
             BaselineOutcome::Field("public_key"),
-            change(vec![
-                ("public_key", FieldKind::OnlyBad(&ANY)),
-                ("proof", ANY),
-                ("replace", ANY),
-            ]),
+            change(vec![("public_key", FieldKind::OnlyBad(&ANY)), ("proof", ANY), ("replace", ANY)]),
         ),
         admin(
             "KeyService/SetKeySchedule",

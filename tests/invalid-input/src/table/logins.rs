@@ -19,10 +19,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     };
     let create = || {
         vec![
-            (
-                "reason",
-                FieldKind::Text(|text| is_line(text, 500) && !text.trim().is_empty()),
-            ),
+            ("reason", FieldKind::Text(|text| is_line(text, 500) && !text.trim().is_empty())),
             ("duration", FieldKind::Length(is_length)),
             ("network", NETWORK),
         ]
@@ -31,16 +28,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
     let statement = vec![("statement", FieldKind::Text(|text| text.len() <= 32 << 10))];
     let login = "l_0123456789ab";
     vec![
-        unknown(
-            "LoginService/CreateReadOnlyLogin",
-            json!({"reason": "why"}),
-            all([create(), statement]),
-        ),
-        unknown(
-            "LoginService/CreateReadWriteLogin",
-            json!({"reason": "why"}),
-            create(),
-        ),
+        unknown("LoginService/CreateReadOnlyLogin", json!({"reason": "why"}), all([create(), statement])),
+        unknown("LoginService/CreateReadWriteLogin", json!({"reason": "why"}), create()),
         unknown(
             "LoginService/RevokeLogin",
             json!({"requestId": "bad-1", "login": login}),

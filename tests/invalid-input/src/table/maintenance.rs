@@ -61,10 +61,7 @@ fn start() -> Fields {
         ("labels{}", FieldKind::Labels),
         ("channel", EMPTY_OR_NOT),
         ("tables", FieldKind::Many(100)),
-        (
-            "tables[]",
-            FieldKind::Text(|text| !text.is_empty() && is_line(text, 256)),
-        ),
+        ("tables[]", FieldKind::Text(|text| !text.is_empty() && is_line(text, 256))),
         ("freeze", ANY),
         ("full", ANY),
         ("analyze", ANY),

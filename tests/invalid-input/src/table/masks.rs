@@ -11,19 +11,13 @@ pub(super) const EXPIRE_AFTER: (&str, FieldKind) = (
         is_length(seconds, nanos) && (1..=LIFETIME_MS_MAX as i64 / 1_000).contains(&seconds)
     }),
 );
-const KEY: (&str, FieldKind) = (
-    "secret_key",
-    FieldKind::Text(|text| text.is_empty() || (16..=1_024).contains(&text.len())),
-);
+const KEY: (&str, FieldKind) =
+    ("secret_key", FieldKind::Text(|text| text.is_empty() || (16..=1_024).contains(&text.len())));
 
 pub(super) fn specs() -> Vec<RpcSpec> {
     let unknown = |call, mut base: Value, fields| {
         (base["tenant"], base["requestId"]) = (json!("nobody"), json!("bad-1"));
-        let common = vec![
-            ("tenant", NEVER),
-            ("request_id", REQUEST_ID),
-            ("validate_only", ANY),
-        ];
+        let common = vec![("tenant", NEVER), ("request_id", REQUEST_ID), ("validate_only", ANY)];
         RpcSpec {
             call,
             who: Caller::Admin,
@@ -38,36 +32,21 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         ("source", FieldKind::Part(Some("source"))),
         ("source.backup", NEVER),
         ("source.latest_time", FieldKind::Unread),
-        (
-            "source.time",
-            FieldKind::OnlyBad(&FieldKind::Length(backups::is_time)),
-        ),
+        ("source.time", FieldKind::OnlyBad(&FieldKind::Length(backups::is_time))),
         ("accept_differences", ANY),
     ];
     vec![
         unknown(
             "MaskService/CloneMasked",
             json!({"source": {"backup": "latest"}, "slug": "copy", "rules": {}}),
-            all([
-                source,
-                rules(Some("rules")),
-                vec![("slug", NEVER), KEY, EXPIRE_AFTER],
-            ]),
+            all([source, rules(Some("rules")), vec![("slug", NEVER), KEY, EXPIRE_AFTER]]),
         ),
-        unknown(
-            "MaskService/ExportMasked",
-            json!({"rules": {}}),
-            all([rules(Some("rules")), vec![KEY]]),
-        ),
+        unknown("MaskService/ExportMasked", json!({"rules": {}}), all([rules(Some("rules")), vec![KEY]])),
         unknown("MaskService/DraftMaskRules", json!({}), rules(None)),
         unknown(
             "MaskService/SetCopyExpiry",
             json!({}),
-            vec![
-                EXPIRE_AFTER,
-                ("go_live", ANY),
-                ("confirm", FieldKind::Text(|_| true)),
-            ],
+            vec![EXPIRE_AFTER, ("go_live", ANY), ("confirm", FieldKind::Text(|_| true))],
         ),
         RpcSpec {
             call: "MaskService/ListCopies",

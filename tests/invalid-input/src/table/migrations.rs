@@ -23,11 +23,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             json!({"requestId": "bad-1", "tenant": "nobody"}),
             Reason::TenantNotFound,
             all([
-                vec![
-                    ("tenant", NEVER),
-                    VERSION,
-                    ("half_applied_action", FieldKind::Enum(true)),
-                ],
+                vec![("tenant", NEVER), VERSION, ("half_applied_action", FieldKind::Enum(true))],
                 change(),
                 locks(),
                 scheduling(),
@@ -50,11 +46,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             json!({"channel": "shop"}),
             Reason::SchemaNotFound,
             all([
-                vec![
-                    ("channel", NEVER),
-                    ("tenant", EMPTY_OR_NOT),
-                    ("listed", FieldKind::Enum(true)),
-                ],
+                vec![("channel", NEVER), ("tenant", EMPTY_OR_NOT), ("listed", FieldKind::Enum(true))],
                 page(),
                 read(),
             ]),
@@ -63,10 +55,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             "MigrationService/CheckDrift",
             json!({"requestId": "bad-1", "channel": "shop", "tenant": "nobody"}),
             Reason::TenantNotFound,
-            all([
-                vec![("channel", NEVER), ("tenant", FieldKind::OnlyBad(&EMPTY_OR_NOT))],
-                change(),
-            ]),
+            all([vec![("channel", NEVER), ("tenant", FieldKind::OnlyBad(&EMPTY_OR_NOT))], change()]),
         ),
         spec(
             "MigrationService/StartRollout",
@@ -108,10 +97,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("jobs", FieldKind::Number(|count| count <= 64)),
                     ("skip_failed", ANY),
                     ("template", FieldKind::Part(None)),
-                    (
-                        "template.path",
-                        FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024)),
-                    ),
+                    ("template.path", FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024))),
                     ("template.checksum", NEVER),
                     ("template.size_bytes", FieldKind::Number(|size| size <= 64 << 20)),
                     ("template.chunk_hashes", ANY),

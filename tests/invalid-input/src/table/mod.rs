@@ -42,14 +42,8 @@ pub struct RpcSpec {
 
 /// Calls that have nothing to fill in, and why they are not asked.
 pub const NOT_CALLED: [(&str, &str); 2] = [
-    (
-        "BenchService/Empty",
-        "served only where it is measured, and empty",
-    ),
-    (
-        "ClusterService/SaveSnapshot",
-        "empty; who may not is refused as everywhere",
-    ),
+    ("BenchService/Empty", "served only where it is measured, and empty"),
+    ("ClusterService/SaveSnapshot", "empty; who may not is refused as everywhere"),
 ];
 
 /// All calls.
@@ -91,10 +85,7 @@ impl RpcSpec {
 
     /// What a field is. One that is not in the table, and a row that is of no field, are errors.
     pub fn kind(&self, path: &str) -> Option<&FieldKind> {
-        self.fields
-            .iter()
-            .find(|(row, _)| covers(row, path))
-            .map(|(_, kind)| kind)
+        self.fields.iter().find(|(row, _)| covers(row, path)).map(|(_, kind)| kind)
     }
 
     /// Holds that the table is of these fields, no more and no less.
@@ -151,10 +142,7 @@ fn read() -> Fields {
     vec![
         ("read", FieldKind::Part(None)),
         ("read.linearizable", ANY),
-        (
-            "read.at_least_revision",
-            FieldKind::Count(|revision| revision <= 1, Reason::NotCaughtUp),
-        ),
+        ("read.at_least_revision", FieldKind::Count(|revision| revision <= 1, Reason::NotCaughtUp)),
         ("read.bounded", FieldKind::Length(is_bound)),
         ("read.stale", ANY),
     ]
@@ -204,11 +192,7 @@ mod tests {
         let paths: Vec<_> = paths.iter().collect();
         let hold = |fields| spec(fields).hold(&paths).map_err(|error| error.to_string());
         assert_eq!(hold(vec![("tenant", NEVER), ("read.*", ANY)]), Ok(()));
-        assert!(
-            hold(vec![("tenant", NEVER)])
-                .unwrap_err()
-                .contains("read has no row")
-        );
+        assert!(hold(vec![("tenant", NEVER)]).unwrap_err().contains("read has no row"));
         let twice = vec![("tenant", NEVER), ("tenant", ANY), ("read.*", ANY)];
         assert!(hold(twice).unwrap_err().contains("2 rows"));
         let more = vec![("tenant", NEVER), ("read.*", ANY), ("slug", NEVER)];

@@ -8,12 +8,7 @@ use super::*;
 const NAME: FieldKind = FieldKind::Text(|text| Name::parse(text).is_ok());
 
 pub(super) fn specs() -> Vec<RpcSpec> {
-    let change = || {
-        vec![
-            ("request_id", REQUEST_ID),
-            ("validate_only", FieldKind::OnlyBad(&ANY)),
-        ]
-    };
+    let change = || vec![("request_id", REQUEST_ID), ("validate_only", FieldKind::OnlyBad(&ANY))];
     let rule = "forbid (principal is Service, action, resource);";
     vec![
         RpcSpec {
@@ -67,10 +62,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({"requestId": "bad-1", "approval": "ap_0123456789ab"}),
             ends: BaselineOutcome::Refused(Reason::ApprovalNotFound),
-            fields: all([
-                change(),
-                vec![("approval", NEVER), ("approve", ANY), ("reason", REASON)],
-            ]),
+            fields: all([change(), vec![("approval", NEVER), ("approve", ANY), ("reason", REASON)]]),
         },
     ]
 }

@@ -41,10 +41,7 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             base: json!({"toNodeId": "77"}),
             ends: BaselineOutcome::Refused(Reason::NodeNotFound),
             fields: vec![
-                (
-                    "to_node_id",
-                    FieldKind::OnlyBad(&FieldKind::Count(|id| id <= 1, Reason::NodeNotFound)),
-                ),
+                ("to_node_id", FieldKind::OnlyBad(&FieldKind::Count(|id| id <= 1, Reason::NodeNotFound))),
                 ("validate_only", ANY),
             ],
         },
@@ -96,10 +93,7 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
                 vec![
                     ("tenant", EMPTY_OR_NOT),
                     // A legal name that no principal has is refused with another reason.
-                    (
-                        "person",
-                        FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 500)),
-                    ),
+                    ("person", FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 500))),
                     ("action", FieldKind::Text(|text| text.len() <= 500)),
                     ("text", FieldKind::Text(|text| text.len() <= 500)),
                     ("since", EMPTY_OR_NOT),
@@ -192,14 +186,8 @@ fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
 const HOST: FieldKind = FieldKind::Text(|text| text == "ABC");
 
 fn groups() -> Vec<RpcSpec> {
-    let fence = || {
-        vec![
-            ("request_id", REQUEST_ID),
-            ("validate_only", ANY),
-            ("group", NEVER),
-            ("reason", REASON),
-        ]
-    };
+    let fence =
+        || vec![("request_id", REQUEST_ID), ("validate_only", ANY), ("group", NEVER), ("reason", REASON)];
     let nowhere = json!({"requestId": "bad-1", "group": "nowhere"});
     let confirmed = json!({"requestId": "bad-1", "group": "nowhere", "confirm": "nowhere"});
     vec![
@@ -327,10 +315,7 @@ fn access(csr: &str) -> Vec<RpcSpec> {
                 ("tenants", ANY),
                 ("tenants[]", NEVER),
                 ("external", FieldKind::Flag),
-                (
-                    "ttl",
-                    FieldKind::Length(|seconds, nanos| is_length(seconds, nanos) && seconds > 0),
-                ),
+                ("ttl", FieldKind::Length(|seconds, nanos| is_length(seconds, nanos) && seconds > 0)),
             ],
         },
         RpcSpec {
@@ -383,11 +368,7 @@ fn alerts() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Done,
             fields: all([
                 page(),
-                vec![
-                    ("include_resolved", ANY),
-                    ("tenant", EMPTY_OR_NOT),
-                    ("group", EMPTY_OR_NOT),
-                ],
+                vec![("include_resolved", ANY), ("tenant", EMPTY_OR_NOT), ("group", EMPTY_OR_NOT)],
                 read(),
             ]),
         },

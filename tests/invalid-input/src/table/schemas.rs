@@ -18,11 +18,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "chunks": [HASH], "validateOnly": true}),
             ends: BaselineOutcome::Done,
             // A chunk may hold any bytes.
-            fields: vec![
-                ("request_id", REQUEST_ID),
-                ("validate_only", ANY),
-                ("chunks.*", ANY),
-            ],
+            fields: vec![("request_id", REQUEST_ID), ("validate_only", ANY), ("chunks.*", ANY)],
         },
         RpcSpec {
             call: "SchemaService/PushSchema",
@@ -37,10 +33,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                 vec![
                     ("request_id", REQUEST_ID),
                     ("channel", NEVER),
-                    (
-                        "layout",
-                        FieldKind::Text(|text| !text.is_empty() && is_line(text, 32)),
-                    ),
+                    ("layout", FieldKind::Text(|text| !text.is_empty() && is_line(text, 32))),
                     ("remove_seeds", ANY),
                     ("allow_out_of_order", ANY),
                     ("replace", ANY),
@@ -48,10 +41,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
                     ("repair[]", FieldKind::Text(is_name)),
                     ("baseline", FieldKind::Part(Some("baseline"))),
                     ("baseline_versions", ANY),
-                    (
-                        "baseline_versions[]",
-                        FieldKind::OnlyBad(&FieldKind::Text(is_name)),
-                    ),
+                    ("baseline_versions[]", FieldKind::OnlyBad(&FieldKind::Text(is_name))),
                     ("large_objects", ANY),
                     ("options.*", ANY),
                     ("trial", ANY),
@@ -80,11 +70,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({"requestId": "bad-1", "channel": "shop", "validateOnly": true}),
             ends: BaselineOutcome::Refused(Reason::SchemaNotFound),
-            fields: vec![
-                ("request_id", REQUEST_ID),
-                ("channel", NEVER),
-                ("validate_only", ANY),
-            ],
+            fields: vec![("request_id", REQUEST_ID), ("channel", NEVER), ("validate_only", ANY)],
         },
         RpcSpec {
             call: "SchemaService/ListSchemas",
@@ -115,10 +101,7 @@ fn is_name(text: &str) -> bool {
 }
 
 fn migrations(list: &'static str) -> Fields {
-    all([
-        vec![(list, ANY)],
-        migration(&format!("{list}[]"), &format!("{list}[0]")),
-    ])
+    all([vec![(list, ANY)], migration(&format!("{list}[]"), &format!("{list}[0]"))])
 }
 
 /// `named` is how a refusal names the message that is at `place`.
@@ -127,10 +110,7 @@ fn migration(place: &str, named: &str) -> Fields {
     let file = |file: &str| {
         let path = |name: &str| path(&format!("{file}.{name}"));
         vec![
-            (
-                path("path"),
-                FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024)),
-            ),
+            (path("path"), FieldKind::Text(|text| !text.is_empty() && is_line(text, 1024))),
             (path("checksum"), NEVER),
             (path("size_bytes"), FieldKind::Number(|size| size <= 64 << 20)),
             (path("chunk_hashes"), ANY),

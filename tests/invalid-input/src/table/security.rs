@@ -90,12 +90,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({"requestId": "bad-1", "tenant": "nobody"}),
             ends: BaselineOutcome::Refused(Reason::TenantNotFound),
-            fields: change(vec![
-                ("region", EMPTY_OR_NOT),
-                ("tenant", NEVER),
-                ("waive", ANY),
-                ("force", ANY),
-            ]),
+            fields: change(vec![("region", EMPTY_OR_NOT), ("tenant", NEVER), ("waive", ANY), ("force", ANY)]),
         },
     ]
 }

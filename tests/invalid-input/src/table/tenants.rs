@@ -34,10 +34,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("zone", EMPTY_OR_NOT),
                     ("require_encryption", ANY),
                     // It has the form of a language, and only the agent knows those with three letters.
-                    (
-                        "locale",
-                        FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text))),
-                    ),
+                    ("locale", FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text)))),
                     ("display_name", FieldKind::Text(|text| is_line(text, 200))),
                     ("region_policy", FieldKind::Part(Some("region_policy.home"))),
                     ("region_policy.home", NEVER),
@@ -47,10 +44,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("claims", FieldKind::Many(63)),
                     ("claims[].kind", FieldKind::Enum(false)),
                     // Capitals are lowered, and IDNA drops a zero-width space and encodes other letters.
-                    (
-                        "claims[].key",
-                        FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b"),
-                    ),
+                    ("claims[].key", FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b")),
                     ("schema", FieldKind::Part(Some("schema.channel"))),
                     ("schema.channel", NEVER),
                     ("schema.target_version", ANY),
@@ -109,10 +103,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 // Read when there is no id.
                 ("tenant.slug", FieldKind::Unread),
                 ("tenant.database_settings{}", FieldKind::Unread),
-                (
-                    "tenant.display_name",
-                    FieldKind::Text(|text| !text.is_empty() && is_line(text, 200)),
-                ),
+                ("tenant.display_name", FieldKind::Text(|text| !text.is_empty() && is_line(text, 200))),
                 ("tenant.state", FieldKind::Unread),
                 ("tenant.access_mode", FieldKind::Unread),
                 ("tenant.region_policy.*", FieldKind::Unread),
@@ -221,11 +212,7 @@ fn databases() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Done,
             fields: all([
                 page(),
-                vec![
-                    ("tenant", EMPTY_OR_NOT),
-                    ("group", EMPTY_OR_NOT),
-                    ("include_closed", ANY),
-                ],
+                vec![("tenant", EMPTY_OR_NOT), ("group", EMPTY_OR_NOT), ("include_closed", ANY)],
                 read(),
             ]),
         },
@@ -235,11 +222,7 @@ fn databases() -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "tenant": NOBODY}),
             ends: BaselineOutcome::Refused(Reason::TenantNotFound),
             fields: all([
-                vec![
-                    ("request_id", REQUEST_ID),
-                    ("validate_only", ANY),
-                    ("tenant", NEVER),
-                ],
+                vec![("request_id", REQUEST_ID), ("validate_only", ANY), ("tenant", NEVER)],
                 scheduling(),
             ]),
         },
@@ -279,10 +262,7 @@ fn databases() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Done,
             fields: all([
                 page(),
-                vec![
-                    ("tenant", EMPTY_OR_NOT),
-                    ("access_days", FieldKind::Number(|days| days <= 3_660)),
-                ],
+                vec![("tenant", EMPTY_OR_NOT), ("access_days", FieldKind::Number(|days| days <= 3_660))],
                 read(),
             ]),
         },
@@ -291,11 +271,7 @@ fn databases() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            fields: all([
-                page(),
-                vec![("tenant", EMPTY_OR_NOT), ("include_clients", ANY)],
-                read(),
-            ]),
+            fields: all([page(), vec![("tenant", EMPTY_OR_NOT), ("include_clients", ANY)], read()]),
         },
     ]
 }
@@ -345,10 +321,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
             base: json!({}),
             ends: BaselineOutcome::Done,
             fields: vec![
-                (
-                    "after_revision",
-                    FieldKind::Count(|revision| revision <= 1, Reason::NotCaughtUp),
-                ),
+                ("after_revision", FieldKind::Count(|revision| revision <= 1, Reason::NotCaughtUp)),
                 ("network", NETWORK),
                 ("bookmark_interval", FieldKind::Length(is_length)),
                 ("external_ca_once", FieldKind::Flag),
@@ -361,10 +334,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
             ends: BaselineOutcome::Refused(Reason::Fenced),
             fields: vec![
                 ("tenant_id", NEVER),
-                (
-                    "version",
-                    FieldKind::OnlyBad(&FieldKind::Count(|version| version <= 1, Reason::Fenced)),
-                ),
+                ("version", FieldKind::OnlyBad(&FieldKind::Count(|version| version <= 1, Reason::Fenced))),
                 ("slot", EMPTY_OR_NOT),
                 ("instance", INSTANCE),
             ],
@@ -376,10 +346,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
             ends: BaselineOutcome::Field("version"),
             fields: vec![
                 ("tenant_id", NEVER),
-                (
-                    "version",
-                    FieldKind::OnlyBad(&FieldKind::Number(|version| version <= 1)),
-                ),
+                ("version", FieldKind::OnlyBad(&FieldKind::Number(|version| version <= 1))),
                 ("instance", INSTANCE),
             ],
         },
@@ -387,23 +354,14 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
 }
 
 const INSTANCE: FieldKind = FieldKind::Text(|text| {
-    text.len() <= 64
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 });
 
 fn operations(operation: &str) -> Vec<RpcSpec> {
     let named = json!({"operation": operation});
     let changed = json!({"requestId": "bad-1", "operation": operation});
-    let change = || {
-        vec![
-            ("request_id", REQUEST_ID),
-            ("validate_only", ANY),
-            ("operation", NEVER),
-            ("reason", REASON),
-        ]
-    };
+    let change =
+        || vec![("request_id", REQUEST_ID), ("validate_only", ANY), ("operation", NEVER), ("reason", REASON)];
     let limits = |name| FieldKind::Part(Some(name));
     vec![
         RpcSpec {
@@ -418,11 +376,7 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            fields: all([
-                page(),
-                vec![("tenant", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))],
-                read(),
-            ]),
+            fields: all([page(), vec![("tenant", EMPTY_OR_NOT), ("state", FieldKind::Enum(true))], read()]),
         },
         RpcSpec {
             call: "OperationService/WaitOperation",
@@ -471,14 +425,8 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("request_id", REQUEST_ID),
                 ("validate_only", ANY),
                 ("limits", limits("limits")),
-                (
-                    "limits.per_server",
-                    FieldKind::Number(|number| (1..=64).contains(&number)),
-                ),
-                (
-                    "limits.per_region",
-                    FieldKind::Number(|number| (1..=1000).contains(&number)),
-                ),
+                ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
+                ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
                 // Without it the limits would be set.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),

@@ -74,10 +74,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Refused(Reason::TenantNotFound),
             fields: vec![
                 ("tenant", NEVER),
-                (
-                    "reason",
-                    FieldKind::Text(|text| is_line(text, 500) && !text.trim().is_empty()),
-                ),
+                ("reason", FieldKind::Text(|text| is_line(text, 500) && !text.trim().is_empty())),
                 ("member", EMPTY_OR_NOT),
             ],
         },

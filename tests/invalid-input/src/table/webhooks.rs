@@ -26,13 +26,7 @@ fn credentials() -> Fields {
 
 pub(super) fn specs() -> Vec<RpcSpec> {
     let change = |more: Fields| {
-        all([
-            vec![
-                ("request_id", REQUEST_ID),
-                ("validate_only", FieldKind::OnlyBad(&ANY)),
-            ],
-            more,
-        ])
+        all([vec![("request_id", REQUEST_ID), ("validate_only", FieldKind::OnlyBad(&ANY))], more])
     };
     let unknown = |call, base, more: Fields| RpcSpec {
         call,

@@ -43,37 +43,13 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     let client = &[Eku::ClientAuth];
     let ehr = "spiffe://hospital/svc/ehr";
     for (name, leaf, alert) in [
-        (
-            "one that has expired",
-            ours.issued("svc/ehr", SystemTime::now() - DAY)?,
-            "CertificateExpired",
-        ),
-        (
-            "one of tomorrow",
-            ours.issued("svc/ehr", SystemTime::now() + DAY)?,
-            "alert",
-        ),
-        (
-            "one of another authority",
-            other.issued("svc/ehr", SystemTime::now())?,
-            "alert",
-        ),
-        (
-            "one for servers alone",
-            ours.forged(&[ehr], &[Eku::ServerAuth])?,
-            "alert",
-        ),
+        ("one that has expired", ours.issued("svc/ehr", SystemTime::now() - DAY)?, "CertificateExpired"),
+        ("one of tomorrow", ours.issued("svc/ehr", SystemTime::now() + DAY)?, "alert"),
+        ("one of another authority", other.issued("svc/ehr", SystemTime::now())?, "alert"),
+        ("one for servers alone", ours.forged(&[ehr], &[Eku::ServerAuth])?, "alert"),
         ("one for nothing", ours.forged(&[ehr], &[])?, "alert"),
-        (
-            "one of another trust domain",
-            ours.forged(&["spiffe://clinic/svc/ehr"], client)?,
-            "alert",
-        ),
-        (
-            "one with two names",
-            ours.forged(&[ehr, "spiffe://hospital/person/ann"], client)?,
-            "alert",
-        ),
+        ("one of another trust domain", ours.forged(&["spiffe://clinic/svc/ehr"], client)?, "alert"),
+        ("one with two names", ours.forged(&[ehr, "spiffe://hospital/person/ann"], client)?, "alert"),
         ("one without a name", ours.forged(&[], client)?, "alert"),
     ] {
         let outcome = knock(world, &ours, &leaf).await;
@@ -87,28 +63,12 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     // The forge itself is good: what it makes as it should be comes in, and then nobody knows it.
     let stranger = ours.issued("svc/stranger", SystemTime::now())?;
     let refused = who_am_i(world, &ours, &stranger).await?;
-    note(
-        watch,
-        tally,
-        "a name that nobody knows",
-        unauthenticated(&refused),
-        &refused,
-    )
-    .await?;
+    note(watch, tally, "a name that nobody knows", unauthenticated(&refused), &refused).await?;
     let mut nobody = AccessServiceClient::new(world.channel(Caller::Nobody)?);
     let refused = nobody.who_am_i(WhoAmIRequest {}).await;
-    let message = refused
-        .err()
-        .map(|status| format!("{:?}", error::info(&status).reason));
+    let message = refused.err().map(|status| format!("{:?}", error::info(&status).reason));
     let message = message.unwrap_or_default();
-    note(
-        watch,
-        tally,
-        "no certificate",
-        unauthenticated(&message),
-        &message,
-    )
-    .await
+    note(watch, tally, "no certificate", unauthenticated(&message), &message).await
 }
 
 fn unauthenticated(reason: &str) -> Vec<String> {
@@ -123,9 +83,7 @@ async fn who_am_i(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<
     let dial = connector(&credentials, ExpectedNode::AnyNode)?;
     let channel = channel(&world.target_address, dial, &Tuning::default())?;
     let answer = AccessServiceClient::new(channel).who_am_i(WhoAmIRequest {}).await;
-    let reason = answer
-        .err()
-        .map(|status| format!("{:?}", error::info(&status).reason));
+    let reason = answer.err().map(|status| format!("{:?}", error::info(&status).reason));
     Ok(reason.unwrap_or_default())
 }
 
@@ -138,22 +96,10 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
     let for_servers = ours.forged(&[&format!("spiffe://{CLUSTER}/{admin}")], &[Eku::ServerAuth])?;
     Ok(vec![
         ("expired", ours.issued(admin, now - DAY)?, "it expired at"),
-        (
-            "of-tomorrow",
-            ours.issued(admin, now + DAY)?,
-            "it is not valid before",
-        ),
-        (
-            "of-another-authority",
-            other.issued(admin, now)?,
-            "was not issued by one of the given root CAs",
-        ),
+        ("of-tomorrow", ours.issued(admin, now + DAY)?, "it is not valid before"),
+        ("of-another-authority", other.issued(admin, now)?, "was not issued by one of the given root CAs"),
         ("for-servers", for_servers, "does not allow"),
-        (
-            "of-a-stranger",
-            ours.issued("person/stranger", now)?,
-            "UNAUTHENTICATED",
-        ),
+        ("of-a-stranger", ours.issued("person/stranger", now)?, "UNAUTHENTICATED"),
     ])
 }
 
@@ -161,9 +107,7 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
 async fn knock(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<(), String> {
     let dialled = async {
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(
-            forge.true_root(world)?.as_bytes(),
-        )?)?;
+        roots.add(CertificateDer::from_pem_slice(forge.true_root(world)?.as_bytes())?)?;
         let chain = CertificateDer::pem_slice_iter(leaf.chain.as_bytes());
         let chain = chain.collect::<Result<Vec<_>, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(leaf.key.as_bytes())?;
@@ -175,9 +119,7 @@ async fn knock(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<(),
         config.alpn_protocols = vec![b"h2".to_vec()];
         let tcp = TcpStream::connect(&world.target_address).await?;
         let name = "127.0.0.1".try_into()?;
-        let mut tls = tokio_rustls::TlsConnector::from(Arc::new(config))
-            .connect(name, tcp)
-            .await?;
+        let mut tls = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
         tls.read_u8().await?;
         Ok::<_, anyhow::Error>(())
     };
@@ -207,10 +149,7 @@ impl TestIssuer {
         let own = KeyRequest::generate()?;
         let id = SpiffeId::parse(&format!("spiffe://{CLUSTER}/{who}"))?;
         let issued = issuer.issue(&own.csr_pem, &id, &Usage::Client, HOUR, at)?;
-        Ok(Leaf {
-            chain: issued.chain_pem,
-            key: own.key_pem.to_string(),
-        })
+        Ok(Leaf { chain: issued.chain_pem, key: own.key_pem.to_string() })
     }
 
     /// What our own code would never issue, signed by the true issuing key.

@@ -73,25 +73,10 @@ fn folders() -> impl Iterator<Item = CliCase> {
         ["V001__people.sql was changed", "put it back"],
         ["is outside the folder", "put it inside"],
     ];
-    spoilt()
-        .into_iter()
-        .zip(expected_text)
-        .map(|((channel, _), [what, next])| {
-            let create = [
-                "tenant",
-                "create",
-                "da-nang",
-                "--region",
-                "vn",
-                "--channel",
-                channel,
-            ];
-            row(
-                &create,
-                USAGE,
-                &["BAD_FIELD", "--channel: ", "versions.toml", what, next],
-            )
-        })
+    spoilt().into_iter().zip(expected_text).map(|((channel, _), [what, next])| {
+        let create = ["tenant", "create", "da-nang", "--region", "vn", "--channel", channel];
+        row(&create, USAGE, &["BAD_FIELD", "--channel: ", "versions.toml", what, next])
+    })
 }
 
 fn table(world: &TestFleet) -> Vec<CliCase> {
@@ -102,11 +87,7 @@ fn table(world: &TestFleet) -> Vec<CliCase> {
     };
     let operation = world.operation.as_str();
     vec![
-        row(
-            &["tenant", "create", "Chợ Rẫy", "--region", "vn"],
-            USAGE,
-            &["slug", "BAD_FIELD"],
-        ),
+        row(&["tenant", "create", "Chợ Rẫy", "--region", "vn"], USAGE, &["slug", "BAD_FIELD"]),
         row(
             &["tenant", "create", "cho-ray", "--region", "vn"],
             CONFLICT,
@@ -122,11 +103,7 @@ fn table(world: &TestFleet) -> Vec<CliCase> {
             CONFLICT,
             &["eu", "field: --region", "NO_CAPACITY"],
         ),
-        row(
-            &["tenant", "create", "da-nang", "--region", "A!"],
-            USAGE,
-            &["--region: "],
-        ),
+        row(&["tenant", "create", "da-nang", "--region", "A!"], USAGE, &["--region: "]),
         create(
             &["--domain", "cho-ray.example"],
             CONFLICT,
@@ -145,151 +122,57 @@ fn table(world: &TestFleet) -> Vec<CliCase> {
         create(&["--schema-version", "99999999999"], USAGE, &["--schema-version"]),
         create(&["--class", "giant"], USAGE, &["--class"]),
         create(&["--label", "x"], USAGE, &["--label"]),
-        create(
-            &["--label", &format!("a={}", "x".repeat(256))],
-            USAGE,
-            &["--label: "],
-        ),
+        create(&["--label", &format!("a={}", "x".repeat(256))], USAGE, &["--label: "]),
         create(&["--display-name", "a\nb"], USAGE, &["--display-name: "]),
-        create(
-            &["--request-id", TestFleet::USED_ID],
-            USAGE,
-            &["field: --request-id", "REQUEST_ID_REUSED"],
-        ),
+        create(&["--request-id", TestFleet::USED_ID], USAGE, &["field: --request-id", "REQUEST_ID_REUSED"]),
         create(&["--request-id", "a b"], USAGE, &["--request-id: "]),
         create(&["--nonsense"], USAGE, &["--nonsense"]),
-        row(
-            &["tenant", "get", "nobody"],
-            NOT_FOUND,
-            &["nobody", "TENANT_NOT_FOUND"],
-        ),
+        row(&["tenant", "get", "nobody"], NOT_FOUND, &["nobody", "TENANT_NOT_FOUND"]),
         row(&["tenant", "get", "a b"], USAGE, &["tenant", "BAD_FIELD"]),
-        row(
-            &["tenant", "get", &"x".repeat(5_000)],
-            USAGE,
-            &["tenant", "BAD_FIELD"],
-        ),
+        row(&["tenant", "get", &"x".repeat(5_000)], USAGE, &["tenant", "BAD_FIELD"]),
         row(&["tenant", "status", "../x"], USAGE, &["tenant"]),
-        row(
-            &["tenant", "delete", "cho-ray", "--confirm", "bach-mai"],
-            USAGE,
-            &["cho-ray"],
-        ),
+        row(&["tenant", "delete", "cho-ray", "--confirm", "bach-mai"], USAGE, &["cho-ray"]),
         row(&["tenant", "delete", "cho-ray"], USAGE, &["--confirm"]),
-        row(
-            &["tenant", "delete", "nobody", "--confirm", "nobody"],
-            NOT_FOUND,
-            &["TENANT_NOT_FOUND"],
-        ),
-        row(
-            &["tenant", "allowlist", "cho-ray", "10.0.0.1/8"],
-            USAGE,
-            &["cidrs: "],
-        ),
+        row(&["tenant", "delete", "nobody", "--confirm", "nobody"], NOT_FOUND, &["TENANT_NOT_FOUND"]),
+        row(&["tenant", "allowlist", "cho-ray", "10.0.0.1/8"], USAGE, &["cidrs: "]),
         row(&["tenant", "ls", "--state", "sleeping"], USAGE, &["--state"]),
         row(&["tenant", "ls", "--region", "A!"], USAGE, &["region"]),
         row(&["op", "get", "nope"], USAGE, &["operation"]),
-        row(
-            &["op", "get", "op_0123456789abcdef"],
-            NOT_FOUND,
-            &["OPERATION_NOT_FOUND"],
-        ),
+        row(&["op", "get", "op_0123456789abcdef"], NOT_FOUND, &["OPERATION_NOT_FOUND"]),
         row(&["op", "cancel", operation], CONFLICT, &["OPERATION_ENDED"]),
         row(&["op", "retry", operation], CONFLICT, &["OPERATION_ENDED"]),
         row(&["op", "limits", "--per-server", "0"], USAGE, &["per"]),
         row(&["op", "limits", "--per-region", "100000"], USAGE, &["per"]),
         row(&["op", "ls", "--tenant", "a b"], USAGE, &["tenant"]),
         row(&["group", "ls", "--region", "A!"], USAGE, &["region"]),
-        row(
-            &["isolation", "report", "--group", "nowhere"],
-            NOT_FOUND,
-            &["GROUP_NOT_FOUND"],
-        ),
+        row(&["isolation", "report", "--group", "nowhere"], NOT_FOUND, &["GROUP_NOT_FOUND"]),
         row(&["isolation", "scan", "nobody"], NOT_FOUND, &["TENANT_NOT_FOUND"]),
-        row(
-            &["secret", "rotate", "cho-ray", "--grace", "100d"],
-            USAGE,
-            &["grace"],
-        ),
-        row(
-            &["secret", "rotate", "cho-ray", "--grace", "soon"],
-            USAGE,
-            &["--grace"],
-        ),
+        row(&["secret", "rotate", "cho-ray", "--grace", "100d"], USAGE, &["grace"]),
+        row(&["secret", "rotate", "cho-ray", "--grace", "soon"], USAGE, &["--grace"]),
         row(&["alert", "ack", "nope"], USAGE, &["alert"]),
-        row(
-            &["alert", "ack", "a_0123456789abcdef"],
-            NOT_FOUND,
-            &["ALERT_NOT_FOUND"],
-        ),
+        row(&["alert", "ack", "a_0123456789abcdef"], NOT_FOUND, &["ALERT_NOT_FOUND"]),
         row(&["alert", "test", "--note", "a\nb"], USAGE, &["note"]),
-        row(
-            &["cluster", "remove-node", "77", "--confirm", "hospital/77"],
-            NOT_FOUND,
-            &["no node 77"],
-        ),
-        row(
-            &["cluster", "remove-node", "1", "--confirm", "hospital/2"],
-            USAGE,
-            &["hospital/1"],
-        ),
+        row(&["cluster", "remove-node", "77", "--confirm", "hospital/77"], NOT_FOUND, &["no node 77"]),
+        row(&["cluster", "remove-node", "1", "--confirm", "hospital/2"], USAGE, &["hospital/1"]),
         row(&["cluster", "remove-node", "one"], USAGE, &["one"]),
+        row(&["cluster", "transfer-leader", "--to", "77"], NOT_FOUND, &["NODE_NOT_FOUND"]),
         row(
-            &["cluster", "transfer-leader", "--to", "77"],
-            NOT_FOUND,
-            &["NODE_NOT_FOUND"],
-        ),
-        row(
-            &[
-                "cluster",
-                "join-token",
-                "--role",
-                "agent",
-                "--name",
-                "a",
-                "--region",
-                "mars",
-            ],
+            &["cluster", "join-token", "--role", "agent", "--name", "a", "--region", "mars"],
             NOT_FOUND,
             &["REGION_UNKNOWN"],
         ),
+        row(&["cluster", "join-token", "--role", "auditor", "--name", "a b"], USAGE, &["name"]),
+        row(&["cluster", "join-token", "--role", "king", "--name", "a"], USAGE, &["--role"]),
         row(
-            &["cluster", "join-token", "--role", "auditor", "--name", "a b"],
-            USAGE,
-            &["name"],
-        ),
-        row(
-            &["cluster", "join-token", "--role", "king", "--name", "a"],
-            USAGE,
-            &["--role"],
-        ),
-        row(
-            &[
-                "cluster",
-                "join-token",
-                "--role",
-                "service",
-                "--name",
-                "a",
-                "--tenant",
-                "nobody",
-            ],
+            &["cluster", "join-token", "--role", "service", "--name", "a", "--tenant", "nobody"],
             NOT_FOUND,
             &["TENANT_NOT_FOUND"],
         ),
         row(&["resolve", "nobody.example"], NOT_FOUND, &["TENANT_NOT_FOUND"]),
         row(&["resolve", "a b"], USAGE, &["slug"]),
         row(&["resolve", "--header", "X-Tenant"], USAGE, &["header"]),
-        row(
-            &["audit", "tail", "--shard", "nope"],
-            NOT_FOUND,
-            &["nope", "TENANT_NOT_FOUND"],
-        ),
-        row(
-            &["audit", "tail", "--shard", "t_0123456789ab"],
-            NOT_FOUND,
-            &["t_0123456789ab"],
-        ),
+        row(&["audit", "tail", "--shard", "nope"], NOT_FOUND, &["nope", "TENANT_NOT_FOUND"]),
+        row(&["audit", "tail", "--shard", "t_0123456789ab"], NOT_FOUND, &["t_0123456789ab"]),
         row(&["tenant", "ls", "--timeout", "soon"], USAGE, &["--timeout"]),
         row(&["tenant", "ls", "-o", "xml"], USAGE, &["--output"]),
     ]
@@ -300,11 +183,7 @@ impl CliCase {
         let output = String::from_utf8_lossy(&ran.stderr);
         let mut faults = Vec::new();
         if ran.status.code() != Some(self.code) {
-            faults.push(format!(
-                "it ends with {:?}, and {} was expected",
-                ran.status.code(),
-                self.code
-            ));
+            faults.push(format!("it ends with {:?}, and {} was expected", ran.status.code(), self.code));
         }
         if !ran.stdout.is_empty() {
             faults.push("it has a result".to_owned());
@@ -317,10 +196,7 @@ impl CliCase {
         if !next.iter().any(|next| output.contains(next)) {
             faults.push("it does not say what to do".to_owned());
         }
-        let missing = self
-            .expected_text
-            .iter()
-            .filter(|expected_text| !output.contains(**expected_text));
+        let missing = self.expected_text.iter().filter(|expected_text| !output.contains(**expected_text));
         faults.extend(missing.map(|expected_text| format!("it does not tell {expected_text:?}")));
         faults
     }
@@ -371,11 +247,7 @@ impl CliRunner<'_> {
 
     /// With nothing but what is said.
     fn bare(&self, words: &[String]) -> Result<Output> {
-        let ran = Command::new(&self.path)
-            .args(words)
-            .envs(self.environment())
-            .stdin(Stdio::null())
-            .output();
+        let ran = Command::new(&self.path).args(words).envs(self.environment()).stdin(Stdio::null()).output();
         ran.with_context(|| self.path.display().to_string())
     }
 
@@ -397,20 +269,9 @@ impl CliRunner<'_> {
             let (cert, key) = (self.world.folder().join(cert), self.world.folder().join(key));
             std::fs::write(&cert, leaf.chain)?;
             std::fs::write(&key, leaf.key)?;
-            let words = [
-                "tenant",
-                "ls",
-                "--timeout",
-                "5s",
-                "--nodes",
-                &self.world.target_address,
-            ];
+            let words = ["tenant", "ls", "--timeout", "5s", "--nodes", &self.world.target_address];
             let files = ["--ca", text(&ca), "--cert", text(&cert), "--key", text(&key)];
-            Ok(row(
-                &[words.as_slice(), &files].concat(),
-                NOT_ALLOWED,
-                &[expected_text],
-            ))
+            Ok(row(&[words.as_slice(), &files].concat(), NOT_ALLOWED, &[expected_text]))
         };
         mistaken(self.world)?.into_iter().map(written).collect()
     }
@@ -428,36 +289,14 @@ impl CliRunner<'_> {
         };
         vec![
             list(&[], USAGE, &["--nodes"]),
+            list(&["--nodes", address, "--ca", ca, "--cert", cert], USAGE, &["--key"]),
             list(
-                &["--nodes", address, "--ca", ca, "--cert", cert],
-                USAGE,
-                &["--key"],
-            ),
-            list(
-                &[
-                    "--nodes",
-                    address,
-                    "--ca",
-                    "/nowhere.crt",
-                    "--cert",
-                    cert,
-                    "--key",
-                    key,
-                ],
+                &["--nodes", address, "--ca", "/nowhere.crt", "--cert", cert, "--key", key],
                 NOT_ALLOWED,
                 &["/nowhere.crt"],
             ),
             list(
-                &[
-                    "--nodes",
-                    address,
-                    "--ca",
-                    ca,
-                    "--cert",
-                    cert,
-                    "--key",
-                    text(&node),
-                ],
+                &["--nodes", address, "--ca", ca, "--cert", cert, "--key", text(&node)],
                 NOT_ALLOWED,
                 &["key"],
             ),
@@ -466,11 +305,7 @@ impl CliRunner<'_> {
                 NOT_ALLOWED,
                 &["certificate"],
             ),
-            list(
-                &["--nodes", "a b", "--ca", ca, "--cert", cert, "--key", key],
-                USAGE,
-                &["nodes"],
-            ),
+            list(&["--nodes", "a b", "--ca", ca, "--cert", cert, "--key", key], USAGE, &["nodes"]),
             list(
                 &["--nodes", "127.0.0.1:1", "--ca", ca, "--cert", cert, "--key", key],
                 UNAVAILABLE,
@@ -482,11 +317,7 @@ impl CliRunner<'_> {
 }
 
 pub fn row(words: &[&str], code: i32, expected_text: &[&'static str]) -> CliCase {
-    CliCase {
-        words: self::words(words),
-        code,
-        expected_text: expected_text.to_vec(),
-    }
+    CliCase { words: self::words(words), code, expected_text: expected_text.to_vec() }
 }
 
 pub fn words(words: &[&str]) -> Vec<String> {

@@ -49,16 +49,10 @@ const TRIED: [(&str, &str); 23] = [
     ("isolation scan --all", "jsonl"),
     ("secret rotate cho-ray --leaked", "wide"),
     ("alert test --note x", "json"),
-    (
-        "principal revoke spiffe://hospital/svc/ehr --confirm spiffe://hospital/svc/ehr",
-        "table",
-    ),
+    ("principal revoke spiffe://hospital/svc/ehr --confirm spiffe://hospital/svc/ehr", "table"),
     ("cluster remove-node 1 --confirm hospital/1", "yaml"),
     ("cluster transfer-leader", "env"),
-    (
-        "cluster add-node --dir n9 --api n9.example:7400 --peer n9.example:7401",
-        "json",
-    ),
+    ("cluster add-node --dir n9 --api n9.example:7400 --peer n9.example:7401", "json"),
     ("cluster join-token --role auditor --name quynh", "table"),
 ];
 
@@ -73,39 +67,22 @@ pub async fn play(program: &CliRunner<'_>, watch: &mut ChangeDetector, tally: &m
         note(watch, tally, name, row.faults(&ran), &shown(&ran)).await?;
     }
     for (words, form) in TRIED {
-        let ran = program.run(&self::words(
-            &words
-                .split(' ')
-                .chain(["--dry-run", "-o", form])
-                .collect::<Vec<_>>(),
-        ))?;
+        let ran = program
+            .run(&self::words(&words.split(' ').chain(["--dry-run", "-o", form]).collect::<Vec<_>>()))?;
         let name = format!("reeve {words} --dry-run -o {form}");
         note(watch, tally, &name, untrue(&ran, form), &shown(&ran)).await?;
     }
     let (row, ran) = stale(program, watch).await?;
-    note(
-        watch,
-        tally,
-        "a tenant that changed while its end was confirmed",
-        row.faults(&ran),
-        &shown(&ran),
-    )
-    .await
+    note(watch, tally, "a tenant that changed while its end was confirmed", row.faults(&ran), &shown(&ran))
+        .await
 }
 
 fn much() -> [(&'static str, CliCase); 2] {
-    let labels: Vec<String> = (0..WORDS)
-        .map(|i| format!("--label=k{i}={}", "x".repeat(WORD_BYTES)))
-        .collect();
-    let ranges: Vec<String> = (0..BATCH)
-        .map(|i| format!("10.{}.{}.0/24", i / 256, i % 256))
-        .collect();
+    let labels: Vec<String> =
+        (0..WORDS).map(|i| format!("--label=k{i}={}", "x".repeat(WORD_BYTES))).collect();
+    let ranges: Vec<String> = (0..BATCH).map(|i| format!("10.{}.{}.0/24", i / 256, i % 256)).collect();
     let with = |first: &[&str], more: &[String], expected_text: &[&'static str]| {
-        let all: Vec<&str> = first
-            .iter()
-            .copied()
-            .chain(more.iter().map(String::as_str))
-            .collect();
+        let all: Vec<&str> = first.iter().copied().chain(more.iter().map(String::as_str)).collect();
         row(&all, USAGE, expected_text)
     };
     [
@@ -119,11 +96,7 @@ fn much() -> [(&'static str, CliCase); 2] {
         ),
         (
             "ten thousand ranges",
-            with(
-                &["tenant", "allowlist", "cho-ray"],
-                &ranges,
-                &["cidrs: ", "BAD_FIELD"],
-            ),
+            with(&["tenant", "allowlist", "cho-ray"], &ranges, &["cidrs: ", "BAD_FIELD"]),
         ),
     ]
 }
@@ -131,43 +104,21 @@ fn much() -> [(&'static str, CliCase); 2] {
 /// What no verb can be made to send: it turns pages itself, asks for one, reads the etag, and knows its fields.
 async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraFields); 4]> {
     let mut tenants = world.api()?.tenants();
-    let first = ListTenantsRequest {
-        page_size: 1,
-        ..Default::default()
-    };
+    let first = ListTenantsRequest { page_size: 1, ..Default::default() };
     let first = tenants.list_tenants(first).await?.into_inner();
-    let next = ListTenantsRequest {
-        page_token: first.next_page_token,
-        ..Default::default()
-    };
-    let other = GetTenantRequest {
-        tenant: "bach-mai".to_owned(),
-        ..Default::default()
-    };
+    let next = ListTenantsRequest { page_token: first.next_page_token, ..Default::default() };
+    let other = GetTenantRequest { tenant: "bach-mai".to_owned(), ..Default::default() };
     let other = tenants.get_tenant(other).await?.into_inner().tenant;
-    let other = SuspendTenantRequest {
-        etag: other.context("no tenant")?.etag,
-        ..Default::default()
-    };
-    let claim = Claim {
-        kind: Kind::Slug.into(),
-        key: "cho-ray".to_owned(),
-    };
+    let other = SuspendTenantRequest { etag: other.context("no tenant")?.etag, ..Default::default() };
+    let claim = Claim { kind: Kind::Slug.into(), key: "cho-ray".to_owned() };
     // The one that `reeve` asks for comes first.
-    let many = BatchResolveRequest {
-        claims: vec![claim; BATCH - 1],
-        ..Default::default()
-    };
+    let many = BatchResolveRequest { claims: vec![claim; BATCH - 1], ..Default::default() };
     let more = |call, into, fields| ExtraFields { call, into, fields };
     let suspend = ["tenant", "suspend", "cho-ray"];
     Ok([
         (
             "a page token of another query",
-            row(
-                &["tenant", "ls", "--region", "vn"],
-                USAGE,
-                &["page_token: ", "BAD_FIELD"],
-            ),
+            row(&["tenant", "ls", "--region", "vn"], USAGE, &["page_token: ", "BAD_FIELD"]),
             more(LIST, LIST, next.encode_to_vec()),
         ),
         (
@@ -177,11 +128,7 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
         ),
         (
             "an etag of another tenant",
-            row(
-                &suspend,
-                CONFLICT,
-                &["was not suspended", "field: etag", "ETAG_MISMATCH"],
-            ),
+            row(&suspend, CONFLICT, &["was not suspended", "field: etag", "ETAG_MISMATCH"]),
             more(SUSPEND, SUSPEND, other.encode_to_vec()),
         ),
         (
@@ -231,11 +178,7 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
     let mut seen = Vec::new();
     let mut letter = [0];
     while !seen.ends_with(b"Type bach-mai to continue: ") {
-        ensure!(
-            screen.read(&mut letter)? == 1,
-            "{}",
-            String::from_utf8_lossy(&seen)
-        );
+        ensure!(screen.read(&mut letter)? == 1, "{}", String::from_utf8_lossy(&seen));
         seen.push(letter[0]);
     }
     let change = UpdateTenantRequest {
@@ -256,12 +199,5 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
     let status = typing.wait()?;
     // A terminal has one stream for both, and shows what is typed.
     let output = String::from_utf8_lossy(&output).replace("\r\n", "\n");
-    Ok((
-        row,
-        Output {
-            status,
-            stdout: Vec::new(),
-            stderr: output.into_bytes(),
-        },
-    ))
+    Ok((row, Output { status, stdout: Vec::new(), stderr: output.into_bytes() }))
 }

@@ -48,10 +48,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         let paths = fields::paths(&method.input());
         let covered: Vec<&String> = own.iter().flat_map(|spec| spec.own(&paths)).collect();
         let missing = paths.iter().find(|path| !covered.contains(path));
-        ensure!(
-            is_left_out || missing.is_none(),
-            "{name}: {missing:?} is in no part of the table"
-        );
+        ensure!(is_left_out || missing.is_none(), "{name}: {missing:?} is in no part of the table");
         for spec in own.into_iter().filter(|spec| crate::is_selected(spec.call)) {
             if let Err(error) = spec.hold(&spec.own(&paths)) {
                 tally.faults.push(error.to_string());
@@ -87,8 +84,7 @@ impl RpcRunner<'_> {
         let unnamed = base.clone();
         self.renew(&mut base);
         if self.spec.ends != BaselineOutcome::Changes {
-            self.row("as it is", base.encode_to_vec(), Expect::Legal, false)
-                .await?;
+            self.row("as it is", base.encode_to_vec(), Expect::Legal, false).await?;
         }
         if self.is_change() {
             self.tried(&unnamed).await?;
@@ -110,8 +106,7 @@ impl RpcRunner<'_> {
         let mut message = unnamed.clone();
         self.renew(&mut message);
         message.set_field_by_name(TRIED, Value::Bool(true));
-        self.row("only tried", message.encode_to_vec(), Expect::Legal, false)
-            .await
+        self.row("only tried", message.encode_to_vec(), Expect::Legal, false).await
     }
 
     /// A field of a later release, in the request and in each message in it. No change is carried out without what it says;
@@ -154,8 +149,7 @@ impl RpcRunner<'_> {
                 false => Expect::Unknown(path),
             };
             let more = [&bytes[..], &text_field(part.number(), &field)].concat();
-            self.row(&format!("{WHAT} in {name}"), more, expect, false)
-                .await?;
+            self.row(&format!("{WHAT} in {name}"), more, expect, false).await?;
         }
         Ok(())
     }
@@ -176,10 +170,7 @@ impl RpcRunner<'_> {
     /// Another request has another id.
     fn renew(&self, message: &mut DynamicMessage) {
         let of_base = |value: &Value| value.as_str() == Some(REQUEST_ID);
-        if message
-            .get_field_by_name("request_id")
-            .is_some_and(|value| of_base(&value))
-        {
+        if message.get_field_by_name("request_id").is_some_and(|value| of_base(&value)) {
             let id = format!("{REQUEST_ID}-{}", self.tally.rows);
             message.set_field_by_name("request_id", Value::String(id));
         }
@@ -189,26 +180,19 @@ impl RpcRunner<'_> {
     async fn whole(&mut self, base: &DynamicMessage) -> Result<()> {
         let request = || Expect::Field("request".to_owned());
         let bytes = base.encode_to_vec();
-        self.row("bytes without a meaning", vec![0xff; 16], request(), false)
-            .await?;
+        self.row("bytes without a meaning", vec![0xff; 16], request(), false).await?;
         let length = match self.spec.who {
             Caller::Nobody => TOO_LONG_JOINER,
             _ if LARGE_CALLS.contains(&self.spec.call) => TOO_LONG_PUSH,
             _ => TOO_LONG,
         };
         let long = [bytes.clone(), text_field(UNKNOWN_FIELD, &vec![b'x'; length])].concat();
-        self.row("longer than a request may be", long, request(), false)
-            .await?;
-        let text = self
-            .method
-            .input()
-            .fields()
-            .find(|field| field.kind() == Wire::String);
+        self.row("longer than a request may be", long, request(), false).await?;
+        let text = self.method.input().fields().find(|field| field.kind() == Wire::String);
         if let Some(field) = text {
             // An overlong way to write '/'.
             let odd = [bytes, text_field(field.number(), &[0xc0, 0xaf])].concat();
-            self.row(&format!("{}: not UTF-8", field.name()), odd, request(), false)
-                .await?;
+            self.row(&format!("{}: not UTF-8", field.name()), odd, request(), false).await?;
         }
         Ok(())
     }
@@ -271,12 +255,7 @@ fn shown(outcome: &Result<Outcome>) -> String {
         Ok(Outcome::Refused(status)) => {
             let info = reeve_proto::error::info(status);
             let message: String = status.message().chars().take(160).collect();
-            format!(
-                "{:?} {:?} {:?} {message:?}",
-                status.code(),
-                info.reason,
-                info.metadata.get("field")
-            )
+            format!("{:?} {:?} {:?} {message:?}", status.code(), info.reason, info.metadata.get("field"))
         }
         other => format!("{other:?}"),
     }

@@ -56,14 +56,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         // Nobody reads them, or reads them as nothing: the answer is as without.
         let response = resolve(world, &[(name, value)]).await;
         let faults = response.as_ref().err().cloned().into_iter().collect();
-        note(
-            watch,
-            tally,
-            &format!("{name}: {:.40}", value),
-            faults,
-            &format!("{response:?}"),
-        )
-        .await?;
+        note(watch, tally, &format!("{name}: {:.40}", value), faults, &format!("{response:?}")).await?;
     }
     let twice = resolve(world, &[("grpc-timeout", "5S"), ("grpc-timeout", "-1S")]).await;
     let faults = twice.as_ref().err().cloned().into_iter().collect();
@@ -75,14 +68,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
             Ok(seen) => vec![format!("{seen}, and {wanted} was expected")],
             Err(error) => vec![format!("{error:#}")],
         };
-        note(
-            watch,
-            tally,
-            &format!("raw: {name}"),
-            faults,
-            &format!("{seen:?}"),
-        )
-        .await?;
+        note(watch, tally, &format!("raw: {name}"), faults, &format!("{seen:?}")).await?;
     }
     for call in spoken() {
         let seen = speak(world, &call).await;
@@ -91,14 +77,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
             Ok(seen) => vec![format!("{seen:?}, and {:?} was expected", call.expected)],
             Err(error) => vec![format!("{error:#}")],
         };
-        note(
-            watch,
-            tally,
-            &format!("spoken: {}", call.name),
-            faults,
-            &format!("{seen:?}"),
-        )
-        .await?;
+        note(watch, tally, &format!("spoken: {}", call.name), faults, &format!("{seen:?}")).await?;
     }
     // Whoever asks afterwards as one should is answered.
     let after = resolve(world, &[]).await;
@@ -116,10 +95,7 @@ async fn resolve(world: &TestFleet, headers: &[(&str, &str)]) -> Result<(), Stri
     let to_text = |error: &dyn std::fmt::Display| error.to_string();
     let channel = world.channel(Caller::Service).map_err(|error| to_text(&error))?;
     let mut request = Request::new(ResolveRequest {
-        claim: Some(Claim {
-            kind: Kind::Slug.into(),
-            key: "cho-ray".to_owned(),
-        }),
+        claim: Some(Claim { kind: Kind::Slug.into(), key: "cho-ray".to_owned() }),
         ..Default::default()
     });
     for (name, value) in headers {
@@ -154,77 +130,29 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
     static LONG: [u8; 100_000] = [b'x'; 100_000];
     vec![
         ("as it should be", ANSWERED, good.clone()),
-        (
-            "an authority with spaces",
-            RESET,
-            with(3, (b":authority", b"a b c")),
-        ),
-        (
-            "an authority with a line end",
-            RESET,
-            with(3, (b":authority", b"a\r\nX-Tenant: b")),
-        ),
-        (
-            "an authority with a NUL",
-            RESET,
-            with(3, (b":authority", b"a\0b")),
-        ),
+        ("an authority with spaces", RESET, with(3, (b":authority", b"a b c"))),
+        ("an authority with a line end", RESET, with(3, (b":authority", b"a\r\nX-Tenant: b"))),
+        ("an authority with a NUL", RESET, with(3, (b":authority", b"a\0b"))),
         ("no method", RESET, good[1..].to_vec()),
         ("no path", RESET, with(2, (b"x-path", b"/"))),
-        (
-            "a path out of the folder",
-            ANSWERED,
-            with(2, (b":path", b"/../../etc/passwd")),
-        ),
+        ("a path out of the folder", ANSWERED, with(2, (b":path", b"/../../etc/passwd"))),
         ("a path with a line end", RESET, with(2, (b":path", b"/a\r\nb"))),
         ("a path that is no path", RESET, with(2, (b":path", b"a b"))),
         ("a GET", ANSWERED, with(0, (b":method", b"GET"))),
-        (
-            "a method that is none",
-            SENT_AWAY,
-            with(0, (b":method", b"P OST")),
-        ),
-        (
-            "another content",
-            ANSWERED,
-            with(4, (b"content-type", b"text/html")),
-        ),
+        ("a method that is none", SENT_AWAY, with(0, (b":method", b"P OST"))),
+        ("another content", ANSWERED, with(4, (b"content-type", b"text/html"))),
         ("a name in capitals", SENT_AWAY, and((b"X-Tenant", b"bach-mai"))),
         ("a name with a space", SENT_AWAY, and((b"x tenant", b"bach-mai"))),
-        (
-            "a value with a line end",
-            SENT_AWAY,
-            and((b"x-tenant", b"a\r\nx-admin: b")),
-        ),
+        ("a value with a line end", SENT_AWAY, and((b"x-tenant", b"a\r\nx-admin: b"))),
         ("a value with a NUL", SENT_AWAY, and((b"x-tenant", b"a\0b"))),
-        (
-            "a value that is not ASCII",
-            ANSWERED,
-            and((b"x-tenant", b"\xff\xfe")),
-        ),
+        ("a value that is not ASCII", ANSWERED, and((b"x-tenant", b"\xff\xfe"))),
         ("two paths", RESET, and((b":path", RESOLVE.as_bytes()))),
-        (
-            "a pseudo header that is none",
-            SENT_AWAY,
-            and((b":tenant", b"bach-mai")),
-        ),
+        ("a pseudo header that is none", SENT_AWAY, and((b":tenant", b"bach-mai"))),
         ("a header of HTTP/1", RESET, and((b"connection", b"upgrade"))),
-        (
-            "another length than what comes",
-            RESET,
-            and((b"content-length", b"1")),
-        ),
+        ("another length than what comes", RESET, and((b"content-length", b"1"))),
         ("a length that is none", RESET, and((b"content-length", b"-1"))),
-        (
-            "binary that is not base64",
-            ANSWERED,
-            and((b"x-tenant-bin", b"!!!")),
-        ),
-        (
-            "an encoding that is none",
-            ANSWERED,
-            and((b"grpc-encoding", b"nonsense")),
-        ),
+        ("binary that is not base64", ANSWERED, and((b"x-tenant-bin", b"!!!"))),
+        ("an encoding that is none", ANSWERED, and((b"grpc-encoding", b"nonsense"))),
         ("a hundred thousand letters", SENT_AWAY, and((b"x-tenant", &LONG))),
     ]
 }
@@ -239,42 +167,23 @@ struct HeaderCase {
 }
 
 fn spoken() -> Vec<HeaderCase> {
-    let with = |name, expected, header| HeaderCase {
-        name,
-        expected,
-        method: Method::POST,
-        path: RESOLVE,
-        header,
-    };
+    let with =
+        |name, expected, header| HeaderCase { name, expected, method: Method::POST, path: RESOLVE, header };
     let content = |name, expected, content| with(name, expected, ("content-type", content));
     let plain = |name, expected| with(name, expected, ("te", b"trailers"));
     let bad = "200 3 BAD_FIELD";
     let not_offered = "200 12 NOT_OFFERED";
     vec![
         plain("no claim", bad),
-        HeaderCase {
-            path: "/../../etc/passwd",
-            ..plain("a path out of the folder", not_offered)
-        },
-        HeaderCase {
-            method: Method::GET,
-            ..plain("a GET", "405")
-        },
+        HeaderCase { path: "/../../etc/passwd", ..plain("a path out of the folder", not_offered) },
+        HeaderCase { method: Method::GET, ..plain("a GET", "405") },
         content("another content", "415", b"text/html"),
-        content(
-            "a form, as a browser sends it anywhere",
-            "415",
-            b"application/x-www-form-urlencoded",
-        ),
+        content("a form, as a browser sends it anywhere", "415", b"application/x-www-form-urlencoded"),
         content("almost its content", "415", b"application/grpcx"),
         content("its content, named in full", bad, b"application/grpc+proto"),
         with("a value that is not ASCII", bad, ("x-tenant", b"\xff\xfe")),
         with("binary that is not base64", bad, ("x-tenant-bin", b"!!!")),
-        with(
-            "an encoding that is none",
-            not_offered,
-            ("grpc-encoding", b"nonsense"),
-        ),
+        with("an encoding that is none", not_offered, ("grpc-encoding", b"nonsense")),
     ]
 }
 
@@ -287,14 +196,8 @@ async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
     let (name, value) = call.header;
     let headers = request.headers_mut();
     headers.insert("content-type", "application/grpc".parse()?);
-    headers.insert(
-        name.parse::<http::HeaderName>()?,
-        http::HeaderValue::from_bytes(value)?,
-    );
-    let answer = channel
-        .oneshot(request)
-        .await
-        .map_err(|error| anyhow!("{error}"))?;
+    headers.insert(name.parse::<http::HeaderName>()?, http::HeaderValue::from_bytes(value)?);
+    let answer = channel.oneshot(request).await.map_err(|error| anyhow!("{error}"))?;
     let (parts, body) = answer.into_parts();
     let ended = body.collect().await.map_err(|error| anyhow!("{error}"))?;
     let status = Status::from_header_map(&parts.headers)
@@ -303,11 +206,7 @@ async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
         let reason = error::reason_name(error::info(&status).reason);
         format!(" {} {reason}", status.code() as i32)
     });
-    Ok(format!(
-        "{}{}",
-        parts.status.as_u16(),
-        summary.unwrap_or_default()
-    ))
+    Ok(format!("{}{}", parts.status.as_u16(), summary.unwrap_or_default()))
 }
 
 /// Sends one call as bytes, and waits until it is answered, reset or hung up on.
@@ -341,9 +240,7 @@ async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> 
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, answer)
-        .await
-        .context("nothing came of it")
+    tokio::time::timeout(TIMEOUT, answer).await.context("nothing came of it")
 }
 
 /// A block of headers, in as many frames as it needs.

@@ -26,11 +26,7 @@ impl Tally {
     /// Notes one row.
     pub fn note(&mut self, name: &str, faults: Vec<String>, seen: &str) {
         self.rows += 1;
-        self.faults.extend(
-            faults
-                .into_iter()
-                .map(|fault| format!("{name}\n    {fault}\n    {seen}")),
-        );
+        self.faults.extend(faults.into_iter().map(|fault| format!("{name}\n    {fault}\n    {seen}")));
     }
 }
 
@@ -87,9 +83,7 @@ async fn what_is_bad_is_refused_by_name_and_changes_nothing() -> Result<()> {
     part("program", cli::play(&world, &mut watch, &mut tally)).await?;
     for (path, log) in world.logs()? {
         let odd = log.lines().find(|line| line.contains("panicked at"));
-        tally
-            .faults
-            .extend(odd.map(|line| format!("{}: {line}", path.display())));
+        tally.faults.extend(odd.map(|line| format!("{}: {line}", path.display())));
     }
     eprintln!("{} rows", tally.rows);
     ensure!(

@@ -54,10 +54,7 @@ impl RewritingProxy {
         let tls = server_config(&world.node, ClientAuth::Optional)?;
         let callers = incoming(listener, tls, &world.node, ConnectionLimits::default());
         let serving = tokio::spawn(Server::builder().serve_with_incoming(service, callers));
-        Ok(RewritingProxy {
-            address,
-            task: serving.abort_handle(),
-        })
+        Ok(RewritingProxy { address, task: serving.abort_handle() })
     }
 }
 
@@ -68,11 +65,7 @@ impl Drop for RewritingProxy {
 }
 
 async fn pass(node: Channel, more: Arc<ExtraFields>, request: Request<Body>) -> Result<Response<Body>> {
-    let request = if request.uri().path() == more.call {
-        more.added(request).await?
-    } else {
-        request
-    };
+    let request = if request.uri().path() == more.call { more.added(request).await? } else { request };
     Ok(node.oneshot(request).await?)
 }
 

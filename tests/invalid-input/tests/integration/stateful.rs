@@ -77,8 +77,7 @@ impl StatefulCases<'_> {
     async fn words(&mut self) -> Result<()> {
         for slug in ["-a", "a-", "a_b", "chợ-rẫy", "a.b", &"a".repeat(41)] {
             let order = |order: &mut CreateTenantRequest| order.slug = slug.to_owned();
-            self.create(&format!("slug {slug:?}"), field("slug"), order)
-                .await?;
+            self.create(&format!("slug {slug:?}"), field("slug"), order).await?;
         }
         let long = format!("{}.example", ["a"; 130].join("."));
         for domain in [
@@ -95,8 +94,7 @@ impl StatefulCases<'_> {
             "bệnh viện.example",
         ] {
             let order = |order: &mut CreateTenantRequest| order.claims[0].key = domain.to_owned();
-            self.create(&format!("domain {domain:?}"), field("claims[0].key"), order)
-                .await?;
+            self.create(&format!("domain {domain:?}"), field("claims[0].key"), order).await?;
         }
         for header in [
             "X-Tenant",
@@ -109,15 +107,11 @@ impl StatefulCases<'_> {
             &format!("X-Tenant: {}", "a".repeat(129)),
         ] {
             let key = claim(v1::claim::Kind::Header, header);
-            let request = v1::ResolveRequest {
-                claim: Some(key),
-                ..Default::default()
-            };
+            let request = v1::ResolveRequest { claim: Some(key), ..Default::default() };
             let channel = self.world.channel(Caller::Service)?;
             let mut resolver = ResolverServiceClient::new(channel);
             let name = format!("header {header:?}");
-            self.refused(&name, field("claim.key"), resolver.resolve(request))
-                .await?;
+            self.refused(&name, field("claim.key"), resolver.resolve(request)).await?;
         }
         for cidr in [
             "10.0.0.1/8",
@@ -134,59 +128,35 @@ impl StatefulCases<'_> {
             "0x0a000000/8",
         ] {
             let order = |order: &mut CreateTenantRequest| order.allowlist_cidrs = vec![cidr.to_owned()];
-            self.create(&format!("cidr {cidr:?}"), field("allowlist_cidrs[0]"), order)
-                .await?;
+            self.create(&format!("cidr {cidr:?}"), field("allowlist_cidrs[0]"), order).await?;
         }
         Ok(())
     }
 
     async fn claims_and_places(&mut self) -> Result<()> {
         let taken = Expect::Reason(Reason::ClaimTaken);
-        self.create("a slug that is taken", taken.clone(), |order| {
-            order.slug = "cho-ray".to_owned()
-        })
-        .await?;
+        self.create("a slug that is taken", taken.clone(), |order| order.slug = "cho-ray".to_owned()).await?;
         self.create("a domain that is taken", taken, |order| {
             order.claims[0].key = "Cho-Ray.example.".to_owned();
         })
         .await?;
         let home = |region: &'static str| {
             move |order: &mut CreateTenantRequest| {
-                order.region_policy = Some(v1::RegionPolicy {
-                    home: region.to_owned(),
-                    allowed: Vec::new(),
-                });
+                order.region_policy = Some(v1::RegionPolicy { home: region.to_owned(), allowed: Vec::new() });
             }
         };
-        self.create(
-            "an unknown region",
-            Expect::Reason(Reason::RegionUnknown),
-            home("mars"),
-        )
-        .await?;
-        self.create(
-            "a region without room",
-            Expect::Reason(Reason::NoCapacity),
-            home("eu"),
-        )
-        .await?;
-        self.create(
-            "nobody has an instance to itself",
-            Expect::Reason(Reason::NoCapacity),
-            |order| {
-                order.class = v1::tenant::Class::Dedicated.into();
-            },
-        )
+        self.create("an unknown region", Expect::Reason(Reason::RegionUnknown), home("mars")).await?;
+        self.create("a region without room", Expect::Reason(Reason::NoCapacity), home("eu")).await?;
+        self.create("nobody has an instance to itself", Expect::Reason(Reason::NoCapacity), |order| {
+            order.class = v1::tenant::Class::Dedicated.into();
+        })
         .await
     }
 
     async fn requests(&mut self) -> Result<()> {
         let region = |name: &str, id: &str| v1::CreateRegionRequest {
             request_id: id.to_owned(),
-            region: Some(v1::Region {
-                name: name.to_owned(),
-                ..Default::default()
-            }),
+            region: Some(v1::Region { name: name.to_owned(), ..Default::default() }),
             ..Default::default()
         };
         let mut groups = self.world.api()?.groups();
@@ -198,16 +168,9 @@ impl StatefulCases<'_> {
             groups.clone().create_region(region("eu", used)),
         )
         .await?;
-        self.refused(
-            "its id for another region",
-            reused.clone(),
-            groups.create_region(region("us", used)),
-        )
-        .await?;
-        self.create("its id for another call", reused, |order| {
-            order.request_id = used.to_owned()
-        })
-        .await?;
+        self.refused("its id for another region", reused.clone(), groups.create_region(region("us", used)))
+            .await?;
+        self.create("its id for another call", reused, |order| order.request_id = used.to_owned()).await?;
         self.create("an id of long ago", field("request_id"), |order| {
             order.request_id = OLD_ID.to_owned();
         })
@@ -232,12 +195,7 @@ impl StatefulCases<'_> {
             ..Default::default()
         };
         let missing = Expect::Reason(Reason::ConfirmationMissing);
-        self.refused(
-            "another tenant's name to confirm",
-            missing,
-            tenants.delete_tenant(delete),
-        )
-        .await
+        self.refused("another tenant's name to confirm", missing, tenants.delete_tenant(delete)).await
     }
 
     async fn pages(&mut self) -> Result<()> {
@@ -248,69 +206,36 @@ impl StatefulCases<'_> {
             region: region.to_owned(),
             ..Default::default()
         };
-        let token = tenants
-            .list_tenants(page("", ""))
-            .await?
-            .into_inner()
-            .next_page_token;
+        let token = tenants.list_tenants(page("", "")).await?.into_inner().next_page_token;
         anyhow::ensure!(!token.is_empty(), "there is a second page");
-        self.refused(
-            "the next page",
-            Expect::Legal,
-            tenants.clone().list_tenants(page(&token, "")),
-        )
-        .await?;
+        self.refused("the next page", Expect::Legal, tenants.clone().list_tenants(page(&token, ""))).await?;
         for (name, token, region) in [
             ("a token of another query", token.clone(), "vn"),
             ("a token cut short", token[..token.len() - 3].to_owned(), ""),
             ("a token with more behind it", format!("{token}AAAA"), ""),
         ] {
-            self.refused(
-                name,
-                field("page_token"),
-                tenants.clone().list_tenants(page(&token, region)),
-            )
-            .await?;
+            self.refused(name, field("page_token"), tenants.clone().list_tenants(page(&token, region)))
+                .await?;
         }
         let mut operations = self.world.api()?.operations();
-        let request = v1::ListOperationsRequest {
-            page_token: token,
-            ..Default::default()
-        };
-        self.refused(
-            "a token of another call",
-            field("page_token"),
-            operations.list_operations(request),
-        )
-        .await
+        let request = v1::ListOperationsRequest { page_token: token, ..Default::default() };
+        self.refused("a token of another call", field("page_token"), operations.list_operations(request))
+            .await
     }
 
     async fn much(&mut self) -> Result<()> {
         let claims = vec![claim(v1::claim::Kind::Slug, "cho-ray"); BATCH];
-        let request = v1::BatchResolveRequest {
-            claims,
-            ..Default::default()
-        };
+        let request = v1::BatchResolveRequest { claims, ..Default::default() };
         let channel = self.world.channel(Caller::Service)?;
         let mut resolver = ResolverServiceClient::new(channel);
-        self.refused(
-            "a batch of ten thousand",
-            field("claims"),
-            resolver.batch_resolve(request),
-        )
-        .await?;
+        self.refused("a batch of ten thousand", field("claims"), resolver.batch_resolve(request)).await?;
         self.create("ten thousand ranges", field("allowlist_cidrs"), |order| {
-            order.allowlist_cidrs = (0..BATCH)
-                .map(|i| format!("10.{}.{}.0/24", i / 256, i % 256))
-                .collect();
+            order.allowlist_cidrs = (0..BATCH).map(|i| format!("10.{}.{}.0/24", i / 256, i % 256)).collect();
         })
         .await?;
         self.create("ten thousand regions", field("region_policy.allowed"), |order| {
             let regions = (0..BATCH).map(|i| format!("r{i}")).collect();
-            order.region_policy = Some(v1::RegionPolicy {
-                home: "vn".to_owned(),
-                allowed: regions,
-            });
+            order.region_policy = Some(v1::RegionPolicy { home: "vn".to_owned(), allowed: regions });
         })
         .await
     }
@@ -320,9 +245,7 @@ impl StatefulCases<'_> {
         let fleet = &self.world.fleet;
         let used = fleet.token(Role::Operator, "lan", "", &[]).await?;
         let mut nobody = AccessServiceClient::new(self.world.channel(Caller::Nobody)?);
-        nobody
-            .enroll(enroll(&used, &KeyRequest::generate()?.csr_pem))
-            .await?;
+        nobody.enroll(enroll(&used, &KeyRequest::generate()?.csr_pem)).await?;
         let node = fleet.token(Role::Node, "", "", &[]).await?;
         let good = fleet.token(Role::Operator, "minh", "", &[]).await?;
         let agent = fleet.token(Role::Agent, "vn-3", "vn", &[]).await?;
@@ -334,42 +257,16 @@ impl StatefulCases<'_> {
         let reason = Expect::Reason;
         for (name, token, csr, expect) in [
             ("a token that is spent", &used, csr, reason(Reason::TokenUsed)),
-            (
-                "a token that is too old",
-                &expired,
-                csr,
-                reason(Reason::TokenExpired),
-            ),
-            (
-                "a node's token at the people's door",
-                &node,
-                csr,
-                reason(Reason::TokenInvalid),
-            ),
-            (
-                "a good token for what cannot be signed",
-                &good,
-                SPOILT,
-                field("csr_pem"),
-            ),
-            (
-                "a good token for a certificate",
-                &good,
-                CERTIFICATE,
-                field("csr_pem"),
-            ),
+            ("a token that is too old", &expired, csr, reason(Reason::TokenExpired)),
+            ("a node's token at the people's door", &node, csr, reason(Reason::TokenInvalid)),
+            ("a good token for what cannot be signed", &good, SPOILT, field("csr_pem")),
+            ("a good token for a certificate", &good, CERTIFICATE, field("csr_pem")),
         ] {
-            self.refused(name, expect, nobody.clone().enroll(enroll(token, csr)))
-                .await?;
+            self.refused(name, expect, nobody.clone().enroll(enroll(token, csr))).await?;
         }
         let mut cluster = ClusterServiceClient::new(self.world.channel(Caller::Nobody)?);
         for (name, csr, host, expect) in [
-            (
-                "a node that cannot be signed",
-                SPOILT,
-                "n9.example:7400",
-                field("csr_pem"),
-            ),
+            ("a node that cannot be signed", SPOILT, "n9.example:7400", field("csr_pem")),
             ("a node at no host", csr, "a'b:7400", field("api_address")),
         ] {
             let request = v1::JoinNodeRequest {
@@ -385,12 +282,7 @@ impl StatefulCases<'_> {
         }
         let mut agents = AgentServiceClient::new(self.world.channel(Caller::Nobody)?);
         for (name, csr, host, expect) in [
-            (
-                "an agent that cannot be signed",
-                SPOILT,
-                "db.example",
-                field("csr_pem"),
-            ),
+            ("an agent that cannot be signed", SPOILT, "db.example", field("csr_pem")),
             ("an agent at no host", csr, "-", field("postgres_hosts[0]")),
         ] {
             let request = v1::JoinRequest {
@@ -412,33 +304,16 @@ impl StatefulCases<'_> {
             request_id: reeve_client::request_id(),
             role: Role::Auditor.into(),
             name: "old".to_owned(),
-            ttl: Some(prost_types::Duration {
-                seconds: 0,
-                nanos: 1_000_000,
-            }),
+            ttl: Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 }),
             ..Default::default()
         };
-        let minted = self
-            .world
-            .fleet
-            .api()
-            .access()
-            .create_join_token(order)
-            .await?
-            .into_inner();
+        let minted = self.world.fleet.api().access().create_join_token(order).await?.into_inner();
         let expires = minted.expire_time.context("no time")?;
         let expires = (expires.seconds, expires.nanos);
         let timeout = Duration::from_secs(10);
         until("its time to be over", timeout, async || {
             let request = v1::GetClusterRequest::default();
-            let cluster = self
-                .world
-                .fleet
-                .api()
-                .cluster()
-                .get_cluster(request)
-                .await?
-                .into_inner();
+            let cluster = self.world.fleet.api().cluster().get_cluster(request).await?.into_inner();
             let now = cluster.vitals.and_then(|stats| stats.now).context("no clock")?;
             Ok(((now.seconds, now.nanos) > expires).then_some(()))
         })
@@ -468,8 +343,7 @@ impl StatefulCases<'_> {
         ] {
             let mut tenants = TenantServiceClient::new(self.world.channel(who)?);
             let name = format!("{who:?} creates a tenant");
-            self.refused(&name, Expect::Reason(reason), tenants.create_tenant(order()))
-                .await?;
+            self.refused(&name, Expect::Reason(reason), tenants.create_tenant(order())).await?;
         }
         let channel = self.world.channel(Caller::Service)?;
         let mut resolver = ResolverServiceClient::new(channel);
@@ -478,12 +352,7 @@ impl StatefulCases<'_> {
             ..Default::default()
         };
         let hidden = Expect::Reason(Reason::TenantNotFound);
-        self.refused(
-            "a service asks for a tenant of others",
-            hidden,
-            resolver.resolve(request),
-        )
-        .await
+        self.refused("a service asks for a tenant of others", hidden, resolver.resolve(request)).await
     }
 }
 
@@ -505,8 +374,5 @@ fn field(name: &str) -> Expect {
 }
 
 fn claim(kind: v1::claim::Kind, key: &str) -> v1::Claim {
-    v1::Claim {
-        kind: kind.into(),
-        key: key.to_owned(),
-    }
+    v1::Claim { kind: kind.into(), key: key.to_owned() }
 }

@@ -34,21 +34,12 @@ pub struct Rule {
 impl Rule {
     /// Each of these requests.
     pub fn each(method: &'static str, holds: &'static str, fault: Fault) -> Rule {
-        Rule {
-            method,
-            holds,
-            skip: 0,
-            times: usize::MAX,
-            fault,
-        }
+        Rule { method, holds, skip: 0, times: usize::MAX, fault }
     }
 
     /// Only the first ones.
     pub fn first(times: usize, method: &'static str, holds: &'static str, fault: Fault) -> Rule {
-        Rule {
-            times,
-            ..Rule::each(method, holds, fault)
-        }
+        Rule { times, ..Rule::each(method, holds, fault) }
     }
 }
 
@@ -74,9 +65,7 @@ impl Faults {
     /// What becomes of this one.
     pub(crate) fn fault_for(&self, method: &str, path: &str) -> Option<Fault> {
         let mut inner = self.0.lock();
-        inner
-            .requests
-            .push(format!("{method} {}", path.trim_start_matches('/')));
+        inner.requests.push(format!("{method} {}", path.trim_start_matches('/')));
         let fits = |rule: &&mut Rule| rule.times > 0 && rule.method == method && path.contains(rule.holds);
         let rule = inner.rules.iter_mut().find(fits)?;
         if rule.skip > 0 {

@@ -46,12 +46,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options {
-            tls: true,
-            clock_skew_s: 900,
-            object_lock: false,
-            ignores_conditions: false,
-        }
+        Options { tls: true, clock_skew_s: 900, object_lock: false, ignores_conditions: false }
     }
 }
 
@@ -85,14 +80,7 @@ impl Server {
             false => None,
         };
         let serving = tokio::spawn(serve::run(listener, tls, service.build(), faults.clone()));
-        Ok(Server {
-            dir,
-            address,
-            is_tls: options.tls,
-            faults,
-            backend,
-            serving,
-        })
+        Ok(Server { dir, address, is_tls: options.tls, faults, backend, serving })
     }
 
     pub fn endpoint(&self) -> String {

@@ -30,13 +30,7 @@ pub(in crate::cdc) struct Http {
 
 impl Http {
     pub(super) fn new(endpoint: Endpoint, keys: Vec<Zeroizing<Vec<u8>>>) -> Http {
-        Http {
-            endpoint,
-            keys,
-            size: BatchSize::new(),
-            stored: None,
-            retry_after: None,
-        }
+        Http { endpoint, keys, size: BatchSize::new(), stored: None, retry_after: None }
     }
 
     pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), String> {
@@ -57,13 +51,7 @@ impl Http {
         let body = array(payload, events);
         let (bytes, first, last) = (body.len(), events[0].0, events[events.len() - 1].0);
         // Equal only for equal batches, so that a receiver may drop duplicates by it.
-        let id = format!(
-            "{}-{:x}-{:x}-{}",
-            origin.id(first),
-            last.lsn,
-            last.number,
-            events.len()
-        );
+        let id = format!("{}-{:x}-{:x}-{}", origin.id(first), last.lsn, last.number, events.len());
         let keys: Vec<&[u8]> = self.keys.iter().map(|key| key.as_slice()).collect();
         let Err(error) = self.endpoint.post(&keys, &id, "application/json", body).await else {
             self.size.stored(bytes, events.len() < rest.len());
@@ -73,10 +61,9 @@ impl Http {
         self.retry_after = error.retry_after.map(|pause| pause.min(RETRY_AFTER_MAX));
         let (is_too_large, may_be_too_large) = match &error.failure {
             // Proxies and frameworks also answer so to a body that is too large or too slow.
-            Failure::Status(status) => (
-                *status == 413,
-                matches!(status.as_u16(), 400 | 408 | 500 | 502 | 504),
-            ),
+            Failure::Status(status) => {
+                (*status == 413, matches!(status.as_u16(), 400 | 408 | 500 | 502 | 504))
+            }
             Failure::Request(RequestError::Interrupted { .. } | RequestError::Timeout { .. }) => {
                 (false, true)
             }

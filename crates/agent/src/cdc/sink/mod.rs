@@ -53,11 +53,8 @@ impl Sink {
         let _ = (url.set_username(user), url.set_password(password));
         let mut keys = vec![webhook::secret_key(&order.signing_secret).ok_or("it has no signing secret")?];
         keys.extend(webhook::secret_key(&order.previous_signing_secret));
-        let credentials = Credentials {
-            ca_pem: &given.ca_pem,
-            identity_pem: &identity,
-            bearer_token: &given.bearer_token,
-        };
+        let credentials =
+            Credentials { ca_pem: &given.ca_pem, identity_pem: &identity, bearer_token: &given.bearer_token };
         let endpoint = Endpoint::new(url.as_str(), credentials, TIMEOUT)?;
         Ok(Sink::Http(Box::new(Http::new(endpoint, keys))))
     }
@@ -88,26 +85,14 @@ mod tests {
     #[test]
     fn a_sink_needs_an_allowed_host_and_its_errors_hold_no_credential() {
         for (url, why) in [
-            (
-                "https://me:hidden@billing.example.com/hidden",
-                "not an allowed host",
-            ),
+            ("https://me:hidden@billing.example.com/hidden", "not an allowed host"),
             ("nats://hidden@broker.example.com/ehr", "not an allowed host"),
-            (
-                "tls://u:hidden@127.0.0.1:9,broker.example.com/ehr",
-                "not an allowed host",
-            ),
+            ("tls://u:hidden@127.0.0.1:9,broker.example.com/ehr", "not an allowed host"),
             ("http://127.0.0.1:9/hidden", "no signing secret"),
             ("hidden", "expected a URL"),
         ] {
-            let order = StreamOrder {
-                sink_url: url.into(),
-                ..StreamOrder::default()
-            };
-            let error = Sink::new(&order, &["loopback".to_owned()])
-                .err()
-                .unwrap()
-                .to_string();
+            let order = StreamOrder { sink_url: url.into(), ..StreamOrder::default() };
+            let error = Sink::new(&order, &["loopback".to_owned()]).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("hidden"), "{url}: {error}");
         }
     }

@@ -57,12 +57,7 @@ struct Rejection {
 
 impl Nats {
     pub(super) fn new(servers: Servers) -> Nats {
-        Nats {
-            servers,
-            session: None,
-            stored: None,
-            in_flight: 1,
-        }
+        Nats { servers, session: None, stored: None, in_flight: 1 }
     }
 
     pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), String> {
@@ -92,15 +87,11 @@ impl Nats {
         let limit = session.client.max_payload();
         let rest = &payload.events[first..];
         let candidates = &rest[..rest.len().min(self.in_flight).min(session.in_flight_max)];
-        let too_large = candidates
-            .iter()
-            .position(|(_, range)| range.len() + HEADER_BYTES > limit);
+        let too_large = candidates.iter().position(|(_, range)| range.len() + HEADER_BYTES > limit);
         let events: &[(EventId, Range<usize>)] = &candidates[..too_large.unwrap_or(candidates.len())];
         if events.is_empty() {
             let bytes = rest[0].1.len() + HEADER_BYTES;
-            return Err(format!(
-                "an event needs {bytes} bytes, and max_payload is {limit}; raise it there"
-            ));
+            return Err(format!("an event needs {bytes} bytes, and max_payload is {limit}; raise it there"));
         }
 
         let (subject, base) = (self.servers.subject().to_owned(), session.published);
@@ -114,20 +105,14 @@ impl Nats {
             let reply = format!("{}.{}", session.inbox, session.published);
             session.published += 1;
             let body = payload.body.slice(range.clone());
-            let queued = session
-                .client
-                .publish_with_reply_and_headers(subject.clone(), reply, headers, body);
+            let queued = session.client.publish_with_reply_and_headers(subject.clone(), reply, headers, body);
             queued.await.map_err(|error| error.to_string())?;
         }
 
         let mut outcomes: Vec<Option<Result<(), Rejection>>> = events.iter().map(|_| None).collect();
         while outcomes.iter().any(Option::is_none) {
             let reply = session.replies.next().await.ok_or("the connection was closed")?;
-            let number = reply
-                .subject
-                .rsplit('.')
-                .next()
-                .and_then(|text| text.parse::<usize>().ok());
+            let number = reply.subject.rsplit('.').next().and_then(|text| text.parse::<usize>().ok());
             let position = number.and_then(|number| number.checked_sub(base));
             if let Some(outcome) = position.and_then(|position| outcomes.get_mut(position)) {
                 *outcome = outcome.take().or(outcome_of(&reply, &subject));

@@ -88,9 +88,8 @@ impl Servers {
 
     /// Connects to an address that was checked, and to none that the server advertises.
     async fn connect_to(&self, to: &Destination) -> Result<Client, String> {
-        let addresses: Vec<SocketAddr> = resolve(&to.host, to.port)
-            .await
-            .map_err(|error| error.to_string())?;
+        let addresses: Vec<SocketAddr> =
+            resolve(&to.host, to.port).await.map_err(|error| error.to_string())?;
         let mut failure: Option<ConnectError> = None;
         for address in addresses {
             match self.options(to)?.connect(format!("nats://{address}")).await {
@@ -132,9 +131,9 @@ impl Servers {
             Login::None => options,
             Login::Token(token) => options.token(token.clone()),
             Login::Password(user, password) => options.user_and_password(user.clone(), password.clone()),
-            Login::CredentialsFile(text) => options
-                .credentials(text)
-                .map_err(|_| "the credentials file is not valid")?,
+            Login::CredentialsFile(text) => {
+                options.credentials(text).map_err(|_| "the credentials file is not valid")?
+            }
         })
     }
 }

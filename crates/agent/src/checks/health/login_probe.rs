@@ -71,10 +71,7 @@ async fn try_once(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result
         let mut session = match hosting.as_tenant(tenant, ending, &login.password).await {
             // The password is right, and the tenant is closed on purpose.
             Err(error) if error.code() == BLOCKED => {
-                return Ok(LoginSuccess {
-                    took: began.elapsed(),
-                    schema_version: None,
-                });
+                return Ok(LoginSuccess { took: began.elapsed(), schema_version: None });
             }
             opened => opened?,
         };

@@ -74,10 +74,7 @@ impl HealthPlan {
     fn valid_for(&self, tenants: usize, took: Duration) -> Duration {
         let many = self.tries.max(self.least_tries(tenants)).max(1);
         let rounds = tenants.div_ceil(many).max(1);
-        let one_pass = self
-            .every
-            .max(took)
-            .saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        let one_pass = self.every.max(took).saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
         one_pass.saturating_mul(3).saturating_add(VALIDITY_MARGIN)
     }
 }
@@ -286,9 +283,7 @@ impl HealthChecker {
         }
         // The catalogs do not show this fault, so it may affect every tenant.
         if is_unexplained {
-            results
-                .values_mut()
-                .for_each(|health| health.verified_state = None);
+            results.values_mut().for_each(|health| health.verified_state = None);
         }
     }
 
@@ -337,9 +332,7 @@ impl HealthChecker {
     async fn collect_statistics(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) {
         let due: BTreeSet<TenantId> = {
             let mut results = self.results.lock();
-            let HealthPlan {
-                every, measure_every, ..
-            } = self.plan;
+            let HealthPlan { every, measure_every, .. } = self.plan;
             for id in schedule.measurements.next(known, every, measure_every) {
                 results.entry(id).and_modify(|health| health.is_measured = false);
             }
@@ -351,10 +344,7 @@ impl HealthChecker {
             let result = statistics::size_of(self.hosting.server(), &tenant).await;
             (tenant, result)
         });
-        let result: Vec<_> = stream::iter(queries)
-            .buffer_unordered(CONCURRENCY)
-            .collect()
-            .await;
+        let result: Vec<_> = stream::iter(queries).buffer_unordered(CONCURRENCY).collect().await;
         let mut results = self.results.lock();
         for (tenant, result) in result {
             match (result, results.get_mut(&tenant)) {
@@ -383,37 +373,23 @@ mod tests {
         assert_eq!(valid_for(0, 0), 90);
         assert_eq!(valid_for(64, 3), 90);
         assert_eq!(valid_for(1_000, 3), 3 * 120 + 60);
-        assert_eq!(
-            valid_for(1_000, 48),
-            3 * 12 * 48 + 60,
-            "rounds are slow when many are not reached"
-        );
+        assert_eq!(valid_for(1_000, 48), 3 * 12 * 48 + 60, "rounds are slow when many are not reached");
     }
 
     #[test]
     fn two_failures_make_a_verdict_and_one_success_clears_it() {
         let mut health = DatabaseHealth::default();
         let failure = || Err((Cause::TurnedAway, "28P01".to_owned()));
-        let success = || {
-            Ok(login_probe::LoginSuccess {
-                took: Duration::from_millis(12),
-                schema_version: Some(6),
-            })
-        };
+        let success =
+            || Ok(login_probe::LoginSuccess { took: Duration::from_millis(12), schema_version: Some(6) });
         health.note(failure());
         assert_eq!(health.verdict, None);
         health.note(success());
-        assert_eq!(
-            (health.verdict.clone(), health.stats.tried_ms),
-            (Some(Ok(Some(6))), Some(12))
-        );
+        assert_eq!((health.verdict.clone(), health.stats.tried_ms), (Some(Ok(Some(6))), Some(12)));
         let proved = health.proved();
         health.note(failure());
         assert_eq!(health.verdict, Some(Ok(Some(6))), "one failure is no verdict");
-        assert!(
-            health.tried > proved && health.proved() == proved,
-            "and does not confirm the old one"
-        );
+        assert!(health.tried > proved && health.proved() == proved, "and does not confirm the old one");
         health.note(failure());
         assert_eq!(health.verdict, Some(Err((Cause::TurnedAway, "28P01".to_owned()))));
         assert_eq!(health.stats.tried_ms, None);

@@ -34,20 +34,14 @@ struct CachedPassword {
 
 impl PasswordCache {
     pub(super) fn new(source: Arc<dyn CredentialSource>, tenants: Arc<dyn TenantSource>) -> PasswordCache {
-        PasswordCache {
-            source,
-            tenants,
-            held: Mutex::default(),
-        }
+        PasswordCache { source, tenants, held: Mutex::default() }
     }
 
     /// Drops the passwords of all other tenants, and those whose credential version has changed.
     pub(super) fn keep_only(&self, known: &BTreeSet<TenantId>) {
         let is_in_force =
             |id: &TenantId, cached: &CachedPassword| self.tenants.credential_version(id) == cached.version;
-        self.held
-            .lock()
-            .retain(|id, cached| known.contains(id) && is_in_force(id, cached));
+        self.held.lock().retain(|id, cached| known.contains(id) && is_in_force(id, cached));
     }
 
     /// The active login, from the cache or the registry. `None` if the fetch fails.
@@ -75,22 +69,11 @@ impl PasswordCache {
     pub(super) async fn fetch(&self, tenant: &TenantId, now: Instant) -> Option<Arc<Login>> {
         // Read the version first. If it changes during the fetch, the next round fetches again.
         let version = self.tenants.credential_version(tenant);
-        let login = Arc::new(
-            self.source
-                .fetch(tenant, CredentialSelector::InForce)
-                .await
-                .ok()?,
-        );
+        let login = Arc::new(self.source.fetch(tenant, CredentialSelector::InForce).await.ok()?);
         let mut held = self.held.lock();
-        let mut refetch = held
-            .remove(tenant)
-            .map_or_else(|| Backoff::of(PAUSE), |cached| cached.refetch);
+        let mut refetch = held.remove(tenant).map_or_else(|| Backoff::of(PAUSE), |cached| cached.refetch);
         refetch.note(now);
-        let cached = CachedPassword {
-            login: login.clone(),
-            version,
-            refetch,
-        };
+        let cached = CachedPassword { login: login.clone(), version, refetch };
         held.insert(tenant.clone(), cached);
         Some(login)
     }
@@ -118,10 +101,7 @@ mod tests {
 
         async fn fetch(&self, _: &TenantId, _: CredentialSelector) -> Result<Login, String> {
             *self.fetches.lock() += 1;
-            Ok(Login {
-                slot: Slot::A,
-                password: Zeroizing::new(String::new()),
-            })
+            Ok(Login { slot: Slot::A, password: Zeroizing::new(String::new()) })
         }
     }
 
@@ -157,11 +137,7 @@ mod tests {
             *registry.fetches.lock()
         };
         assert_eq!(refused(0, 60).await, 1, "no second fetch within a minute");
-        assert_eq!(
-            refused(60, 86_400).await,
-            6 + 23,
-            "then after 1, 2, 4 … minutes, and each hour"
-        );
+        assert_eq!(refused(60, 86_400).await, 6 + 23, "then after 1, 2, 4 … minutes, and each hour");
         // After a successful login, the next rejection fetches at once.
         passwords.note_accepted(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);

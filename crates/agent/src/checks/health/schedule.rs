@@ -96,10 +96,7 @@ mod tests {
         fn of(many: u64) -> Fixture {
             let all: BTreeSet<TenantId> = (0..many).map(TenantId::from_random).collect();
             Fixture {
-                results: all
-                    .iter()
-                    .map(|id| (id.clone(), DatabaseHealth::default()))
-                    .collect(),
+                results: all.iter().map(|id| (id.clone(), DatabaseHealth::default())).collect(),
                 all,
                 schedule: HealthSchedule::default(),
                 now: Instant::now(),

@@ -84,24 +84,12 @@ struct Checker {
 impl Checker {
     fn start(host: Host, api: Api, plan: IntegrityPlan, data_dir: &Path) -> Checker {
         let path = data_dir.join(FILE);
-        let results = Arc::new(Mutex::new(Results::load(
-            &path,
-            plan.every,
-            host.installation().has_data(),
-        )));
-        let checker = Checker {
-            host,
-            plan,
-            results,
-            refreshing: Arc::default(),
-        };
+        let results = Arc::new(Mutex::new(Results::load(&path, plan.every, host.installation().has_data())));
+        let checker = Checker { host, plan, results, refreshing: Arc::default() };
         let tasks = checker.host.tasks();
         tasks.spawn("checksum failures", checker.clone().watch(path.into()));
         tasks.spawn("integrity sync", checker.clone().sync(api));
-        tasks.spawn(
-            "scheduled integrity checks",
-            checker.clone().work(Lane::Scheduled),
-        );
+        tasks.spawn("scheduled integrity checks", checker.clone().work(Lane::Scheduled));
         tasks.spawn("urgent integrity checks", checker.clone().work(Lane::Urgent));
         checker
     }
@@ -151,12 +139,7 @@ impl Checker {
             let is_due = !is_known && !self.results.lock().is_incomplete();
             let report = is_due.then(|| self.report());
             let mut client = api.integrity();
-            match timeout(
-                TIMEOUT,
-                client.sync_integrity(v1::SyncIntegrityRequest { report }),
-            )
-            .await
-            {
+            match timeout(TIMEOUT, client.sync_integrity(v1::SyncIntegrityRequest { report })).await {
                 Ok(Ok(response)) => {
                     if is_due {
                         reported = Some((version, Instant::now()));
@@ -203,23 +186,13 @@ async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Id
     let data_dir = host.settings().data_dir.clone();
     let observing = tokio::task::spawn_blocking(move || {
         let inode = |folder: String| std::fs::metadata(data_dir.join(folder)).map_or(0, |found| found.ino());
-        let mut server = Observed {
-            identity: (0, inode("global".to_owned())),
-            last_failure: None,
-            can_amcheck: false,
-        };
+        let mut server =
+            Observed { identity: (0, inode("global".to_owned())), last_failure: None, can_amcheck: false };
         let (mut databases, mut others) = (BTreeMap::new(), BTreeMap::new());
         for (name, oid, last_failure, is_standby) in rows {
             let identity = (oid, inode(format!("base/{oid}")));
             if TenantId::parse(&name).is_ok() {
-                databases.insert(
-                    name,
-                    Observed {
-                        identity,
-                        last_failure,
-                        can_amcheck: !is_standby,
-                    },
-                );
+                databases.insert(name, Observed { identity, last_failure, can_amcheck: !is_standby });
             } else {
                 server.last_failure = server.last_failure.max(last_failure);
                 // The row of the shared catalogs has no name.

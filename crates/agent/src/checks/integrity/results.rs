@@ -119,10 +119,7 @@ impl Results {
         Results {
             format: FORMAT,
             every_ms: every.as_millis() as u64,
-            ..saved.unwrap_or(Results {
-                is_incomplete: has_data,
-                ..Results::default()
-            })
+            ..saved.unwrap_or(Results { is_incomplete: has_data, ..Results::default() })
         }
     }
 
@@ -290,9 +287,7 @@ impl Results {
             let replaced = self.replaced.first().filter(|_| name == SERVER);
             let replaced = replaced.map(|one| was_damaged(&one.name));
             let check = v1::IntegrityCheck {
-                age: record
-                    .checked
-                    .map(|checked| duration(Duration::from_millis(age(checked)))),
+                age: record.checked.map(|checked| duration(Duration::from_millis(age(checked)))),
                 amcheck: record.has_amcheck,
                 damage: record.damage.clone().or(replaced).unwrap_or_default(),
                 error: record.error.clone().unwrap_or_default(),
@@ -302,9 +297,7 @@ impl Results {
             };
             (name.clone(), check)
         });
-        v1::IntegrityReport {
-            databases: checks.collect(),
-        }
+        v1::IntegrityReport { databases: checks.collect() }
     }
 }
 
@@ -349,13 +342,8 @@ mod tests {
         }
 
         fn observe(&mut self, oid: i64, last_failure: Option<i64>) {
-            let seen = Observed {
-                identity: (oid, 7),
-                last_failure,
-                can_amcheck: false,
-            };
-            self.0
-                .observe([("db".to_owned(), seen)].into(), BTreeMap::new(), 0);
+            let seen = Observed { identity: (oid, 7), last_failure, can_amcheck: false };
+            self.0.observe([("db".to_owned(), seen)].into(), BTreeMap::new(), 0);
         }
 
         fn run(&mut self, lane: Lane, now: u64, outcome: Outcome) {
@@ -374,24 +362,15 @@ mod tests {
     }
 
     fn clean(has_amcheck: bool) -> Outcome {
-        Outcome {
-            has_amcheck,
-            ..Outcome::default()
-        }
+        Outcome { has_amcheck, ..Outcome::default() }
     }
 
     fn failed() -> Outcome {
-        Outcome {
-            error: Some(Error::retry("CONNECTION", "down")),
-            ..Outcome::default()
-        }
+        Outcome { error: Some(Error::retry("CONNECTION", "down")), ..Outcome::default() }
     }
 
     fn inconsistent() -> Outcome {
-        Outcome {
-            inconsistent: ["index a".to_owned()].into(),
-            ..clean(true)
-        }
+        Outcome { inconsistent: ["index a".to_owned()].into(), ..clean(true) }
     }
 
     #[test]
@@ -399,10 +378,7 @@ mod tests {
         let folder = crate::release_data::agent_folder("vn-1");
         let results = Fixture::load(&folder.path().join("integrity.json")).0;
         assert_eq!((results.is_incomplete(), results.databases.len()), (false, 4));
-        assert_eq!(
-            results.databases["t_5371d00fbb73"].checked,
-            Some(1_798_893_985_699)
-        );
+        assert_eq!(results.databases["t_5371d00fbb73"].checked, Some(1_798_893_985_699));
     }
 
     #[test]
@@ -445,10 +421,7 @@ mod tests {
         one.observe(1, Some(6));
         assert!(one.at(0).pending);
         one.0.finish(&job, &clean(true), 0);
-        assert_eq!(
-            (one.at(0).damage.as_str(), one.at(0).pending),
-            (FAILED_READ, false)
-        );
+        assert_eq!((one.at(0).damage.as_str(), one.at(0).pending), (FAILED_READ, false));
 
         one.run_requested(clean(true));
         one.observe(1, Some(6));
@@ -460,10 +433,7 @@ mod tests {
 
     #[test]
     fn a_standby_that_lost_its_results_ends_only_the_damage_that_it_can_check() {
-        let on_disk = Outcome {
-            on_disk: ["table a".to_owned()].into(),
-            ..clean(false)
-        };
+        let on_disk = Outcome { on_disk: ["table a".to_owned()].into(), ..clean(false) };
         for (found, stays) in [(inconsistent(), true), (on_disk, false)] {
             let mut one = Fixture::new();
             assert!(one.0.is_incomplete());
@@ -478,11 +448,7 @@ mod tests {
     fn a_promoted_member_is_not_checked_until_amcheck_has_run() {
         let mut one = Fixture::new();
         one.run_requested(clean(false));
-        let seen = Observed {
-            identity: (1, 7),
-            last_failure: None,
-            can_amcheck: true,
-        };
+        let seen = Observed { identity: (1, 7), last_failure: None, can_amcheck: true };
         for is_checked in [false, true] {
             one.0.observe(
                 [("db".to_owned(), seen)].into(),
@@ -502,11 +468,7 @@ mod tests {
         one.run_requested(inconsistent());
         // The OIDs of the live database and of the kept ones. Returns the damage of the live one and of the server.
         let mut swap = |live: i64, kept: &[i64]| {
-            let seen = |oid| Observed {
-                identity: (oid, 7),
-                last_failure: None,
-                can_amcheck: false,
-            };
+            let seen = |oid| Observed { identity: (oid, 7), last_failure: None, can_amcheck: false };
             let databases = [("db".to_owned(), seen(live)), (SERVER.to_owned(), seen(0))];
             let others = kept.iter().map(|oid| ((*oid, 7), "old".to_owned()));
             one.0.observe(databases.into(), others.collect(), 0);

@@ -55,8 +55,7 @@ impl DeliveryState {
             };
             let inside = scope.inside.difference(&scope.half_done);
             let inside = inside.filter(is_complete).cloned();
-            self.last_checked
-                .extend(inside.map(|tenant| (tenant, round.ended)));
+            self.last_checked.extend(inside.map(|tenant| (tenant, round.ended)));
         }
         self.accepted = round.found.into_iter().collect();
     }
@@ -135,10 +134,7 @@ mod tests {
                 inside: of(inside),
                 ..CheckCoverage::default()
             };
-            let result = RoundResult {
-                scope,
-                ..round(number)
-            };
+            let result = RoundResult { scope, ..round(number) };
             let ended = result.ended;
             delivery.push(result);
             delivery.acknowledge(number, accepted);
@@ -151,17 +147,10 @@ mod tests {
         let (_, same) = report(3, &[&one, &two], &[], true, true);
         assert_eq!(same, last_checked, "something was left out");
         let (fourth, next) = report(4, &[&two, &three], &[&three], false, true);
-        assert_eq!(
-            next,
-            [(one, first), (two.clone(), fourth)].into(),
-            "the third was half done"
-        );
+        assert_eq!(next, [(one, first), (two.clone(), fourth)].into(), "the third was half done");
         let cut = RoundResult {
             found: vec![ObservedFinding::more(Rule::Object, Some(two.clone()))],
-            scope: CheckCoverage {
-                inside: [two.clone()].into(),
-                ..CheckCoverage::default()
-            },
+            scope: CheckCoverage { inside: [two.clone()].into(), ..CheckCoverage::default() },
             ..round(5)
         };
         delivery.push(cut);

@@ -90,8 +90,7 @@ impl IsolationPlan {
     /// How many databases one round must check, so that every tenant's last check stays recent enough for the registry.
     fn databases_of(&self, tenants: usize) -> usize {
         let every_ms = self.every.as_millis() as u64;
-        self.databases
-            .max(check_schedule::due(tenants, every_ms, check_schedule::AUDITED_MS))
+        self.databases.max(check_schedule::due(tenants, every_ms, check_schedule::AUDITED_MS))
     }
 }
 
@@ -189,11 +188,7 @@ impl IsolationChecker {
         let began = Instant::now();
         let known = self.tenants.known();
         let mut found = check(&self.hosting, &self.plan.allowed, CheckTarget::All(&known)).await?;
-        let kept = self
-            .tenants
-            .departed()
-            .into_iter()
-            .map(|id| format!("{NOBODYS}database {id}_old_"));
+        let kept = self.tenants.departed().into_iter().map(|id| format!("{NOBODYS}database {id}_old_"));
         let kept: Vec<String> = kept.collect();
         found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();
@@ -201,9 +196,7 @@ impl IsolationChecker {
         let idle = &known - &self.tenants.touched_since(began);
         let server = self.hosting.server();
         if server.is_shared() {
-            let tried = schedule
-                .open_server
-                .check(server, idle.first(), self.plan.probe_every);
+            let tried = schedule.open_server.check(server, idle.first(), self.plan.probe_every);
             found.extend(tried.await?);
         }
         if let Some(api) = &self.registry {
@@ -211,10 +204,7 @@ impl IsolationChecker {
             let unlisted = schedule.unlisted.check(server, api, &self.plan.allowed, &tenants);
             found.extend(unlisted.await?);
         }
-        for tenant in schedule
-            .round_robin
-            .next(&idle, self.plan.databases_of(known.len()))
-        {
+        for tenant in schedule.round_robin.next(&idle, self.plan.databases_of(known.len())) {
             match check_database(&self.hosting, &self.plan.allowed, &tenant, tenant.as_str()).await {
                 Ok(more) => {
                     found.extend(more);
@@ -228,12 +218,8 @@ impl IsolationChecker {
             }
         }
         scope.half_done = self.tenants.touched_since(began);
-        let is_untouched = |found: &ObservedFinding| {
-            found
-                .tenant
-                .as_ref()
-                .is_none_or(|of| !scope.half_done.contains(of))
-        };
+        let is_untouched =
+            |found: &ObservedFinding| found.tenant.as_ref().is_none_or(|of| !scope.half_done.contains(of));
         found.retain(is_untouched);
         schedule.end_round(&known, &scope.half_done);
         schedule.number += 1;
@@ -268,15 +254,10 @@ impl IsolationChecker {
                 && !now.iter().any(|more| more.hides(open.rule, tenant))
                 && round.scope.closes(open.rule, tenant, &open.subject, is_here)
         };
-        let (gone, open): (BTreeSet<_>, BTreeSet<_>) = std::mem::take(&mut state.open)
-            .into_iter()
-            .partition(|open| is_gone(open));
+        let (gone, open): (BTreeSet<_>, BTreeSet<_>) =
+            std::mem::take(&mut state.open).into_iter().partition(|open| is_gone(open));
         for gone in gone {
-            info!(
-                rule = gone.rule.code(),
-                subject = gone.subject,
-                "an isolation finding is resolved"
-            );
+            info!(rule = gone.rule.code(), subject = gone.subject, "an isolation finding is resolved");
         }
         state.open = open.into_iter().chain(now).collect();
         state.delivery.push(round.clone());
@@ -341,8 +322,7 @@ impl IsolationSchedule {
     /// Resets the count of tenants that are gone or that a step has touched. A check is expected to fail while a
     /// database is being created or dropped.
     fn end_round(&mut self, known: &BTreeSet<TenantId>, half_done: &BTreeSet<TenantId>) {
-        self.failures
-            .retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
+        self.failures.retain(|tenant, _| known.contains(tenant) && !half_done.contains(tenant));
     }
 }
 
@@ -356,22 +336,17 @@ mod tests {
 
     #[test]
     fn a_tenant_with_many_findings_does_not_crowd_out_others() {
-        let mut all: Vec<ObservedFinding> = (0..2_000)
-            .map(|n| one(Rule::RoleSetting, 1, &format!("{n:04}")))
-            .collect();
+        let mut all: Vec<ObservedFinding> =
+            (0..2_000).map(|n| one(Rule::RoleSetting, 1, &format!("{n:04}"))).collect();
         all.push(one(Rule::Unproved, 9, "unproved"));
         all.push(one(Rule::Leak, 9, "open"));
         let (kept, truncated) = most_severe(all);
         assert!(!truncated && kept.len() == ALIKE_MAX + 3, "{kept:?}");
         assert_eq!((kept[0].rule, kept[0].subject.as_str()), (Rule::Leak, "open"));
         let noisy = TenantId::from_random(1);
-        assert!(
-            kept.iter()
-                .any(|more| more.hides(Rule::RoleSetting, Some(&noisy)))
-        );
-        let many: Vec<ObservedFinding> = (0..OPEN_MAX as u64 + 1)
-            .map(|of| one(Rule::Password, of, "x"))
-            .collect();
+        assert!(kept.iter().any(|more| more.hides(Rule::RoleSetting, Some(&noisy))));
+        let many: Vec<ObservedFinding> =
+            (0..OPEN_MAX as u64 + 1).map(|of| one(Rule::Password, of, "x")).collect();
         let (kept, truncated) = most_severe(many);
         assert!(truncated && kept.len() == OPEN_MAX);
         let (kept, truncated) = most_severe(vec![one(Rule::Grant, 1, "x"), one(Rule::Grant, 1, "x")]);

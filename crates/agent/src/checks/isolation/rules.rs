@@ -26,11 +26,7 @@ pub async fn check(
     let registered = registered.or_since(registered_streams(hosting));
     found.retain(|found| !registered.has_slot(&found.subject));
     let wanted = hosting.desired_logins().checksums();
-    found.extend(
-        logins::check(server, &wanted, &mut session, target)
-            .await?
-            .findings,
-    );
+    found.extend(logins::check(server, &wanted, &mut session, target).await?.findings);
     Ok(found)
 }
 

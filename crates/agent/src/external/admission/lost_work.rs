@@ -145,15 +145,9 @@ impl Admission {
 
     async fn set_restore_lost(&self, tenant: &TenantId, is_lost: bool) -> Result<(), Error> {
         let login = Ident::role(tenant, RoleSuffix::A).quoted();
-        let comment = if is_lost {
-            literal(RESTORE_LOST)
-        } else {
-            "NULL".to_owned()
-        };
+        let comment = if is_lost { literal(RESTORE_LOST) } else { "NULL".to_owned() };
         let statement = [format!("COMMENT ON ROLE {login} IS {comment}")];
-        self.server
-            .execute_ending_blockers("postgres", &statement)
-            .await?;
+        self.server.execute_ending_blockers("postgres", &statement).await?;
         match is_lost {
             true => self.lost_restores.lock().insert(tenant.clone()),
             false => self.lost_restores.lock().remove(tenant),

@@ -31,9 +31,7 @@ impl Mark {
     }
 
     fn parse(text: &str) -> Option<Mark> {
-        [Mark::Open, Mark::Frozen]
-            .into_iter()
-            .find(|mark| mark.text() == text)
+        [Mark::Open, Mark::Frozen].into_iter().find(|mark| mark.text() == text)
     }
 }
 

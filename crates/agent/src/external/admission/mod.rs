@@ -213,9 +213,7 @@ async fn run_rounds(external: &External) {
         }
         let answer = answers.borrow_and_update().clone();
         if enforced.is_some_and(|(version, _)| version == answer.admission_version) {
-            admission
-                .confirmed
-                .store(answer.awaited_revision, Ordering::SeqCst);
+            admission.confirmed.store(answer.awaited_revision, Ordering::SeqCst);
         }
         // In every round: a client may finish logging in long after its privilege was checked.
         let (tenants, is_fenced) = admission.blocked();
@@ -251,8 +249,7 @@ mod tests {
             (false, false, true, open, Some(false)),
         ] {
             let mut list = List::default();
-            list.allowlists
-                .extend(is_listed.then(|| (tenant.clone(), Vec::new())));
+            list.allowlists.extend(is_listed.then(|| (tenant.clone(), Vec::new())));
             list.blocked.tenants.extend(is_blocked.then(|| tenant.clone()));
             list.blocked.all = is_fenced;
             assert_eq!(wanted(&list, &tenant, mark), expected, "{list:?} {mark:?}");

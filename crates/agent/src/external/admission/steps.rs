@@ -26,9 +26,7 @@ impl Admission {
         let is_open = wanted(&self.list(), tenant, Some(Mark::Open)).ok_or_else(not_listed)?;
         // An undo must succeed for a tenant that a failover has lost, so that it can be restored or deleted.
         if !provision::exists(&self.server, tenant).await? {
-            return Ok(Outcome::Done(Proof::of(
-                "CONNECT: the tenant has no database here",
-            )));
+            return Ok(Outcome::Done(Proof::of("CONNECT: the tenant has no database here")));
         }
         let has_changed = admission::set(&self.server, tenant, is_open).await?;
         let proof = Proof::of(match is_open {
@@ -77,9 +75,7 @@ impl Admission {
     pub(crate) async fn unfreeze(&self, tenant: &TenantId) -> StepResult {
         match marks::of(&self.server, tenant).await? {
             Some(_) => self.open(tenant).await,
-            None => Ok(Outcome::AlreadyTrue(Proof::of(
-                "the tenant is not in service here",
-            ))),
+            None => Ok(Outcome::AlreadyTrue(Proof::of("the tenant is not in service here"))),
         }
     }
 

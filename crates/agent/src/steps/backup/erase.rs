@@ -39,8 +39,5 @@ pub(crate) async fn from_store(
             return Err(Error::retry("BACKUP_STORE", why));
         }
     }
-    Ok(format!(
-        "store {}: {count} backups deleted; no key or other object is left",
-        order.name
-    ))
+    Ok(format!("store {}: {count} backups deleted; no key or other object is left", order.name))
 }

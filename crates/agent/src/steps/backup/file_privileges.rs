@@ -39,14 +39,9 @@ pub(super) async fn find(
         return Ok(Vec::new());
     }
     let (server, imported) = (context.hosting.server(), objects(session).await?);
-    let mut tenant = TenantSpec {
-        target_version,
-        ..context.tenant.clone()
-    };
+    let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
-    let may_differ = built
-        .as_ref()
-        .map_or_else(Error::is_permanent, |built| built.unmatched > 0);
+    let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
     // The source may have got its search_path only after the files had run. They then used other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
@@ -77,11 +72,7 @@ async fn build(
     imported: &BTreeSet<String>,
 ) -> Result<Built, Error> {
     let server = context.hosting.server();
-    let context = Context {
-        tenant,
-        pushed: context.pushed.clone(),
-        ..*context
-    };
+    let context = Context { tenant, pushed: context.pushed.clone(), ..*context };
     Box::pin(migrate::migrate(&context)).await?;
     let built = objects(&mut server.control(tenant.id.as_str()).await?).await?;
     Ok(Built {

@@ -91,9 +91,7 @@ async fn load_into(
         catalog_edits: context.hosting.own().map(|_| &catalog_edits::FOR_RESTORE),
         order,
         // The backup's own rows of generated columns and materialized views are computed from unmasked values.
-        row_sets: recorded
-            .filter(|_| masker.is_none())
-            .map_or(&[], |recorded| &recorded.rows),
+        row_sets: recorded.filter(|_| masker.is_none()).map_or(&[], |recorded| &recorded.rows),
         accepts_differences: order.accept_differences,
     };
     let mut differences = Differences::default();
@@ -105,33 +103,20 @@ async fn load_into(
     failpoint::at("load_database", false, Failpoint::Midway).await;
 
     context.progress.note("verifying");
-    let source = compare::Source {
-        manifest: manifest.as_ref(),
-        recorded,
-        masked_rows: restored.masked_rows,
-    };
+    let source = compare::Source { manifest: manifest.as_ref(), recorded, masked_rows: restored.masked_rows };
     let mut about_indexes = Differences::default();
     let (mut loaded, indexes) = tokio::try_join!(
-        source.compare_rows(
-            context.hosting.server(),
-            context.progress,
-            side.name(),
-            &mut differences
-        ),
+        source.compare_rows(context.hosting.server(), context.progress, side.name(), &mut differences),
         check_and_analyze(context, side, &mut session, restored, &mut about_indexes)
     )?;
     differences.append(about_indexes);
     find_versions(context, &mut session, &mut loaded).await?;
     let _ = session.close().await;
     side.drop_login().await?;
-    let compared = source
-        .compare_definitions(context.hosting.server(), side.name(), &mut differences)
-        .await?;
+    let compared =
+        source.compare_definitions(context.hosting.server(), side.name(), &mut differences).await?;
     for difference in differences.all() {
-        warn!(
-            database = side.name(),
-            difference, "a loaded database differs from its source"
-        );
+        warn!(database = side.name(), difference, "a loaded database differs from its source");
     }
     loaded.differences = differences.check(order.accept_differences)?;
     check_isolation(context, side).await?;
@@ -156,9 +141,7 @@ async fn prepare_for_use(
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
         // A restore does not depend on the channel's files. Without them, the tool's history table stays writable.
-        let setup = channel(context)
-            .await
-            .map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
+        let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {
             privileges::prepare(context.hosting.server(), session, tenant, &setup).await?;
@@ -176,9 +159,7 @@ async fn prepare_for_use(
         true => Vec::new(),
         false => file_privileges::find(context, &channel, session, differences).await?,
     };
-    grants
-        .apply(of_files, tenant, &channel.setup, session, differences)
-        .await?;
+    grants.apply(of_files, tenant, &channel.setup, session, differences).await?;
     match privileges::check_policies(session, tenant.as_str(), &channel.setup).await {
         Err(error) if error.is_permanent() && order.accept_differences => {
             differences.add("a table", format!("cannot be read: {error}"));
@@ -230,42 +211,26 @@ async fn check_and_analyze(
 }
 
 fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences: &Differences) -> Proof {
-    let mut lines: Vec<String> = loaded
-        .differences
-        .iter()
-        .map(|one| format!("accepted: {one}"))
-        .collect();
+    let mut lines: Vec<String> = loaded.differences.iter().map(|one| format!("accepted: {one}")).collect();
     lines.push(match indexes {
         0 => "no isolation finding".to_owned(),
         _ => format!("amcheck passed on {indexes} indexes; no isolation finding"),
     });
-    let mut summary = format!(
-        "loaded {} rows at schema version {}; ",
-        loaded.rows, loaded.schema_version
-    );
+    let mut summary = format!("loaded {} rows at schema version {}; ", loaded.rows, loaded.schema_version);
     summary += &match differences.all() {
         [] => compared.to_owned(),
-        all => format!(
-            "accepted differences: {}",
-            differences::list(all, SUMMARY_BYTES_MAX)
-        ),
+        all => format!("accepted differences: {}", differences::list(all, SUMMARY_BYTES_MAX)),
     };
     if !differences.unchecked.is_empty() {
-        let unchecked = format!(
-            "not checked: {}",
-            differences::list(&differences.unchecked, SUMMARY_BYTES_MAX)
-        );
+        let unchecked =
+            format!("not checked: {}", differences::list(&differences.unchecked, SUMMARY_BYTES_MAX));
         match differences.all() {
             [] => summary = format!("{summary}; {unchecked}"),
             _ => lines.push(unchecked),
         }
     }
     lines.push(summary);
-    Proof {
-        lines,
-        schema: None,
-        result: Some(v1::step_report::Result::DatabaseLoaded(loaded)),
-    }
+    Proof { lines, schema: None, result: Some(v1::step_report::Result::DatabaseLoaded(loaded)) }
 }
 
 /// The dump, and its manifest and repository if it is a backup.
@@ -275,12 +240,7 @@ async fn open_source(
     order: &LoadDatabase,
 ) -> Result<(Chunks<'static>, Option<(Manifest, Repository)>), Error> {
     match &order.source {
-        Some(
-            Source::Backup(backup)
-            | Source::Masked(v1::MaskedBackup {
-                backup: Some(backup), ..
-            }),
-        ) => {
+        Some(Source::Backup(backup) | Source::Masked(v1::MaskedBackup { backup: Some(backup), .. })) => {
             let repository = access::existing(&services.api, backup).await?;
             let manifest = repository.manifest(&backup.backup_id).await?;
             let parts = repository.read(&backup.backup_id, &manifest.parts);
@@ -294,19 +254,13 @@ async fn open_source(
 /// Counts PostgreSQL's work as progress, and returns if the disk is about to fill.
 async fn watch(context: &Context<'_>, side: &SideDatabase<'_>) -> Error {
     let data_dir = context.hosting.own().map(|host| &host.settings().data_dir);
-    let folders = Vec::from_iter(
-        data_dir
-            .into_iter()
-            .flat_map(|dir| [dir.clone(), dir.join("pg_wal")]),
-    );
+    let folders = Vec::from_iter(data_dir.into_iter().flat_map(|dir| [dir.clone(), dir.join("pg_wal")]));
     loop {
         if let Some(error) = folders.iter().find_map(|path| lacks_space(path)) {
             return error;
         }
-        if let Ok(true) = sqlx::query_scalar(IS_WORKING)
-            .bind(side.name())
-            .fetch_one(context.hosting.server())
-            .await
+        if let Ok(true) =
+            sqlx::query_scalar(IS_WORKING).bind(side.name()).fetch_one(context.hosting.server()).await
         {
             context.progress.keep_alive();
         }

@@ -20,40 +20,25 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
     let source = compare::Source {
         masked_rows: None,
         manifest: Some(&manifest),
-        recorded: manifest
-            .contents
-            .as_ref()
-            .filter(|recorded| recorded.version == contents::VERSION),
+        recorded: manifest.contents.as_ref().filter(|recorded| recorded.version == contents::VERSION),
     };
     let database = context.tenant.id.as_str();
     if !provision::exists(context.hosting.server(), &context.tenant.id).await? {
-        return Ok(Outcome::Done(Proof::of(
-            "not checked: the server lacks the tenant's database",
-        )));
+        return Ok(Outcome::Done(Proof::of("not checked: the server lacks the tenant's database")));
     }
     roles::admit_dump(context.hosting.server(), database).await?;
     context.progress.note("comparing");
     let mut found = Differences::default();
-    source
-        .compare_rows(context.hosting.server(), context.progress, database, &mut found)
-        .await?;
-    source
-        .compare_definitions(context.hosting.server(), database, &mut found)
-        .await?;
+    source.compare_rows(context.hosting.server(), context.progress, database, &mut found).await?;
+    source.compare_definitions(context.hosting.server(), database, &mut found).await?;
 
     let mut lines: Vec<String> = found.all().iter().take(LINES_MAX).cloned().collect();
     if !found.unchecked.is_empty() {
-        lines.push(format!(
-            "not checked: {}",
-            differences::list(&found.unchecked, UNCHECKED_BYTES_MAX)
-        ));
+        lines.push(format!("not checked: {}", differences::list(&found.unchecked, UNCHECKED_BYTES_MAX)));
     }
     lines.push(match found.all().len() {
         0 => "nothing that was checked has changed since the move's backup".to_owned(),
         count => format!("objects that have changed since the move's backup: {count}"),
     });
-    Ok(Outcome::Done(Proof {
-        lines,
-        ..Proof::default()
-    }))
+    Ok(Outcome::Done(Proof { lines, ..Proof::default() }))
 }

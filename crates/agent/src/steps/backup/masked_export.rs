@@ -27,21 +27,13 @@ const PIECE_BYTES: usize = 1 << 20;
 /// An operation keeps 64 lines of a proof.
 const LISTED_MAX: usize = 60;
 /// `-B` leaves out large objects. A masked row may belong in another partition than its original.
-const ARGS: [&str; 5] = [
-    "--no-privileges",
-    QUOTE_ALL,
-    "--compress=0",
-    "-B",
-    "--load-via-partition-root",
-];
+const ARGS: [&str; 5] = ["--no-privileges", QUOTE_ALL, "--compress=0", "-B", "--load-via-partition-root"];
 
 /// The client receives only once, so every failure is final.
 pub(super) async fn dump(services: &Services, context: &Context<'_>, order: &MaskedExport) -> StepResult {
     let warnings = transfer::left_to_do(context).await?;
     let proof = send_dump(services, context, order).await;
-    proof
-        .map(|proof| Outcome::Done(proof.with_warnings(&warnings)))
-        .map_err(Error::for_good)
+    proof.map(|proof| Outcome::Done(proof.with_warnings(&warnings))).map_err(Error::for_good)
 }
 
 pub(super) async fn draft(services: &Services, context: &Context<'_>, order: &MaskedExport) -> StepResult {
@@ -57,12 +49,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     // The bytes that were read until the table of contents ended.
     let start = Mutex::new(Some(Vec::new()));
     let chunks = chunks(stdout)
-        .inspect_ok(|chunk| {
-            start
-                .lock()
-                .iter_mut()
-                .for_each(|start| start.extend_from_slice(chunk))
-        })
+        .inspect_ok(|chunk| start.lock().iter_mut().for_each(|start| start.extend_from_slice(chunk)))
         .boxed();
     let mut archive = match Archive::open(chunks).await {
         Ok(archive) => archive,
@@ -74,9 +61,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     drop(session);
 
     let mut client = connect(services, context, order).await?;
-    client
-        .send(&contents(&start, &archive.entries, &entries)?)
-        .await?;
+    client.send(&contents(&start, &archive.entries, &entries)?).await?;
     loop {
         let block = match archive.next_block().await {
             Ok(Some(Block::Rows(id))) => send_block(&mut archive, &plan, id, &mut client, context).await,
@@ -95,34 +80,21 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     pg_dump.wait().await.map_err(dump_failed)?;
     let bytes = client.finish().await?;
     let mut summary = format!("sent a dump of {bytes} bytes with {} masked rows", plan.rows());
-    let mut lines: Vec<String> = plan
-        .unchecked
-        .iter()
-        .take(LISTED_MAX)
-        .map(|column| not_checked(column))
-        .collect();
+    let mut lines: Vec<String> =
+        plan.unchecked.iter().take(LISTED_MAX).map(|column| not_checked(column)).collect();
     if let more @ 1.. = plan.unchecked.len() - lines.len() {
-        lines.push(not_checked(&format!(
-            "{more} more, which `reeve mask check` names"
-        )));
+        lines.push(not_checked(&format!("{more} more, which `reeve mask check` names")));
     }
     if !lines.is_empty() {
         summary += "; some constraints were not checked";
     }
     lines.push(summary);
-    Ok(Proof {
-        lines,
-        schema: None,
-        result: None,
-    })
+    Ok(Proof { lines, schema: None, result: None })
 }
 
 /// The CLI knows these lines by their first two words.
 fn not_checked(column: &str) -> String {
-    format!(
-        "not checked: the constraints on {}",
-        column.replace(char::is_control, "?")
-    )
+    format!("not checked: the constraints on {}", column.replace(char::is_control, "?"))
 }
 
 async fn send_block(
@@ -142,11 +114,7 @@ async fn send_block(
         if !has_more {
             archive::strip_end_of_rows(&mut data);
         }
-        let rest = data.split_off(if has_more {
-            archive::whole_rows(&data)
-        } else {
-            data.len()
-        });
+        let rest = data.split_off(if has_more { archive::whole_rows(&data) } else { data.len() });
         gzip.write_all(&plan.mask(id, std::mem::replace(&mut data, rest)).await?)?;
         if !has_more {
             gzip.write_all(END_OF_ROWS)?;
@@ -220,14 +188,8 @@ async fn connect<'a>(
     context: &'a Context<'_>,
     order: &MaskedExport,
 ) -> Result<Sender<'a>, Error> {
-    let order = order
-        .transfer
-        .as_ref()
-        .ok_or_else(|| bad_order("it names no client"))?;
-    Ok(Sender::new(
-        transfer::accept(services, context, order).await?,
-        context.progress,
-    ))
+    let order = order.transfer.as_ref().ok_or_else(|| bad_order("it names no client"))?;
+    Ok(Sender::new(transfer::accept(services, context, order).await?, context.progress))
 }
 
 fn chunks(stdout: ChildStdout) -> Chunks<'static> {

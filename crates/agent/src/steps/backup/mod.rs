@@ -95,12 +95,8 @@ pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
 async fn read_back(services: &Services, context: &Context<'_>, backup: &BackupRef) -> StepResult {
     let (repository, id) = (access::existing(&services.api, backup).await?, &backup.backup_id);
     let parts = repository.manifest(id).await?.parts;
-    context
-        .progress
-        .begin("reading the backup", parts.dump_bytes, "bytes");
-    repository
-        .verify(id, &parts, |bytes| context.progress.advance(bytes))
-        .await?;
+    context.progress.begin("reading the backup", parts.dump_bytes, "bytes");
+    repository.verify(id, &parts, |bytes| context.progress.advance(bytes)).await?;
     Ok(Outcome::Done(Proof::of(format!(
         "the manifest and {} parts are intact{}",
         parts.count,
@@ -151,30 +147,16 @@ async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
 
 /// Rules with the caller's key, or with a random one.
 async fn masker(services: &Services, masking: Option<&v1::Masking>) -> Result<Masker, Error> {
-    let Some(v1::Masking {
-        rules: Some(rules),
-        key_of,
-    }) = masking
-    else {
+    let Some(v1::Masking { rules: Some(rules), key_of }) = masking else {
         return Err(bad_order("it has no masking rules"));
     };
     if key_of.is_empty() {
         return Masker::new(rules, &rand::random::<[u8; 32]>());
     }
-    let request = v1::GetMaskKeyRequest {
-        operation: key_of.clone(),
-    };
-    let response = services
-        .api
-        .masks()
-        .get_mask_key(request)
-        .await
-        .map_err(|status| {
-            let why = format!(
-                "cannot get the masking key from the registry: {}",
-                status.message()
-            );
-            Error::retry("REGISTRY", why)
-        })?;
+    let request = v1::GetMaskKeyRequest { operation: key_of.clone() };
+    let response = services.api.masks().get_mask_key(request).await.map_err(|status| {
+        let why = format!("cannot get the masking key from the registry: {}", status.message());
+        Error::retry("REGISTRY", why)
+    })?;
     Masker::new(rules, &Zeroizing::new(response.into_inner().secret_key))
 }

@@ -35,10 +35,8 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Ok(Outcome::AlreadyTrue(Proof::of("the databases are swapped")));
     }
     if !incoming.is_ready().await? {
-        let why = format!(
-            "database {} is gone or incomplete on this server; restore a backup",
-            incoming.name()
-        );
+        let why =
+            format!("database {} is gone or incomplete on this server; restore a backup", incoming.name());
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     if oid(hosting, tenant.as_str()).await?.is_none() {
@@ -54,11 +52,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     }
     let outgoing = oid(hosting, tenant.as_str()).await?;
 
-    let (live, incoming, kept) = (
-        quoted(tenant.as_str()),
-        quoted(incoming.name()),
-        quoted(kept.name()),
-    );
+    let (live, incoming, kept) = (quoted(tenant.as_str()), quoted(incoming.name()), quoted(kept.name()));
     // The first rename locks out new sessions, and then waits for the others to end.
     let renames = [
         format!("ALTER DATABASE {live} RENAME TO {kept}"),

@@ -47,10 +47,7 @@ struct Attempt<'a> {
 }
 
 pub(super) async fn take(services: &Services, context: &Context<'_>, order: &TakeBackup) -> StepResult {
-    let backup = order
-        .backup
-        .as_ref()
-        .ok_or_else(|| bad_order("it names no backup"))?;
+    let backup = order.backup.as_ref().ok_or_else(|| bad_order("it names no backup"))?;
     if order.is_final {
         unlisted::refuse_any(context.hosting.server(), &services.api, &context.tenant.id).await?;
     }
@@ -58,19 +55,14 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
     let (manifest, source) = match repository.find(&backup.backup_id).await? {
         Some(committed) => (committed, "an earlier attempt"),
         None => {
-            let now = SystemTime::now()
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .unwrap_or_default();
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             let attempt = Attempt {
                 context,
                 order,
                 repository: &repository,
                 backup,
                 server: context.hosting.server().clone(),
-                is_standby: context
-                    .hosting
-                    .own()
-                    .is_some_and(|host| host.mode() != Mode::Primary),
+                is_standby: context.hosting.own().is_some_and(|host| host.mode() != Mode::Primary),
                 is_point_in_time: false,
                 hash_rows: order.hash_rows,
                 data_time_micros: now.as_micros() as i64,
@@ -101,12 +93,7 @@ fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
 
 /// An earlier attempt may have committed the manifest, and a slot that was created since lacks the changes in between.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
-    let without = || {
-        Error::permanent(
-            slot::GAP,
-            "the backup was taken without the move's slot; start again",
-        )
-    };
+    let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;
     slot::check(source, &mut source.admin().await?, lsn).await
 }
@@ -148,12 +135,8 @@ impl Attempt<'_> {
 
     async fn prepare(&self) -> Result<(), Error> {
         let database = &self.backup.tenant_id;
-        let mut admin = connect(
-            &self
-                .server
-                .bulk_options(&self.server.connector().account, "postgres"),
-        )
-        .await?;
+        let mut admin =
+            connect(&self.server.bulk_options(&self.server.connector().account, "postgres")).await?;
         let Some(host) = self.context.hosting.own().filter(|_| self.is_standby) else {
             if !self.is_point_in_time && !provision::exists(&self.server, &self.context.tenant.id).await? {
                 let why = "the server lacks the tenant's database; restore a backup, or delete the tenant with --no-backup";
@@ -165,9 +148,7 @@ impl Attempt<'_> {
         catch_up(host).await?;
         match roles::is_dump_admitted(&mut admin, database).await? {
             true => Ok(()),
-            false => Err(needs_primary(
-                "the primary has not let the dump role into this database yet",
-            )),
+            false => Err(needs_primary("the primary has not let the dump role into this database yet")),
         }
     }
 
@@ -190,11 +171,8 @@ impl Attempt<'_> {
 
     /// Dumps the database into the store, and reads it back.
     async fn write(&self, parts: &mut Parts) -> Result<Manifest, Error> {
-        let (progress, id, database) = (
-            self.context.progress,
-            &self.backup.backup_id,
-            &self.backup.tenant_id,
-        );
+        let (progress, id, database) =
+            (self.context.progress, &self.backup.backup_id, &self.backup.tenant_id);
         progress.begin("dumping", 0, "bytes");
         let (mut snapshot, slot_lsn) = Box::pin(self.open_snapshot()).await?;
         if self.is_standby && snapshot.has_unlogged_tables {
@@ -205,10 +183,7 @@ impl Attempt<'_> {
             let why = format!("table {table} has lost pages, and their rows");
             // Nothing can be repaired on a scratch server, and the other tables may be what is needed.
             if !self.is_point_in_time {
-                return Err(Error::permanent(
-                    "DUMP_FAILED",
-                    format!("{why}; run `reeve integrity check`"),
-                ));
+                return Err(Error::permanent("DUMP_FAILED", format!("{why}; run `reeve integrity check`")));
             }
             warnings.push(why);
         }
@@ -222,9 +197,7 @@ impl Attempt<'_> {
         let relations = relations::list(&mut snapshot.session).await?;
         let (mut out, stored) = tokio::io::duplex(4 * record::PIECE_BYTES);
         let storing = async {
-            let written = self
-                .repository
-                .write(id, parts, stored, |bytes| progress.advance(bytes));
+            let written = self.repository.write(id, parts, stored, |bytes| progress.advance(bytes));
             written.await.map_err(Error::from)
         };
         let recording = async {
@@ -244,13 +217,7 @@ impl Attempt<'_> {
             let contents = recorded.finish(&mut snapshot, &mut out, &relations).await?;
             out.shutdown().await?;
             let tables = hashed.unwrap_or_else(|| recorded.tables(&relations));
-            Ok((
-                tables,
-                Contents {
-                    definitions,
-                    ..contents
-                },
-            ))
+            Ok((tables, Contents { definitions, ..contents }))
         };
         let ((), (tables, contents)) = tokio::select! {
             written = async { tokio::try_join!(storing, recording) } => written?,
@@ -273,15 +240,9 @@ impl Attempt<'_> {
 
         failpoint::at("take_backup", false, Failpoint::Midway).await;
         progress.begin("reading it back", parts.dump_bytes, "bytes");
-        let verified = self
-            .repository
-            .verify(id, parts, |bytes| progress.advance(bytes))
-            .await;
+        let verified = self.repository.verify(id, parts, |bytes| progress.advance(bytes)).await;
         verified.map_err(|error| {
-            Error::retry(
-                "BACKUP_STORE",
-                format!("the backup cannot be read back: {}", error.what),
-            )
+            Error::retry("BACKUP_STORE", format!("the backup cannot be read back: {}", error.what))
         })?;
         Ok(manifest)
     }
@@ -291,10 +252,7 @@ impl Attempt<'_> {
 async fn catch_up(host: &Host) -> Result<(), Error> {
     let mut psql = program::command(host.server(), "psql");
     psql.args(["-XAtwc", "SELECT pg_current_wal_flush_lsn()", "--dbname"]);
-    let output = psql
-        .arg(host.members().current().primary_conninfo)
-        .output()
-        .await?;
+    let output = psql.arg(host.members().current().primary_conninfo).output().await?;
     if !output.status.success() {
         return Err(needs_primary("it cannot reach the primary"));
     }
@@ -333,9 +291,7 @@ fn proof(manifest: &Manifest, source: &str, in_copy: bool) -> Proof {
     };
     Proof {
         result: Some(v1::step_report::Result::BackupTaken(v1::BackupTaken {
-            data_time: Some(time::timestamp(Stamp(
-                manifest.data_time_micros.unsigned_abs() / 1_000,
-            ))),
+            data_time: Some(time::timestamp(Stamp(manifest.data_time_micros.unsigned_abs() / 1_000))),
             size_bytes: manifest.parts.stored_bytes,
             database_bytes: manifest.database_bytes,
             rows,

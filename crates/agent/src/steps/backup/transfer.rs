@@ -44,9 +44,7 @@ static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 pub(super) async fn export(services: &Services, context: &Context<'_>, order: &Transfer) -> StepResult {
     let warnings = left_to_do(context).await?;
     let bytes = send(services, context, order).await.map_err(Error::for_good)?;
-    Ok(Outcome::Done(
-        Proof::of(format!("sent a dump of {bytes} bytes")).with_warnings(&warnings),
-    ))
+    Ok(Outcome::Done(Proof::of(format!("sent a dump of {bytes} bytes")).with_warnings(&warnings)))
 }
 
 /// The steps that the user must take when restoring an export. Only `pg_restore --create` applies a dump's settings.
@@ -57,14 +55,9 @@ pub(super) async fn left_to_do(context: &Context<'_>) -> Result<Vec<String>, Err
         warnings.push(format!("without pg_restore --create, create the database with: TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {}", literal(&tenant.locale)));
     }
     for (name, value) in &tenant.database_settings {
-        let value = if name == "search_path" {
-            value.clone()
-        } else {
-            literal(value)
-        };
-        warnings.push(format!(
-            "without pg_restore --create, also run: ALTER DATABASE NAME SET {name} = {value}"
-        ));
+        let value = if name == "search_path" { value.clone() } else { literal(value) };
+        warnings
+            .push(format!("without pg_restore --create, also run: ALTER DATABASE NAME SET {name} = {value}"));
     }
     let query = "SELECT string_agg(DISTINCT role::regrole::text, ', ') FROM pg_policy, unnest(polroles) AS role WHERE role <> 0";
     let roles: Option<String> = sqlx::query_scalar(query)
@@ -107,11 +100,7 @@ pub(super) struct Sender<'a> {
 impl<'a> Sender<'a> {
     pub(super) fn new(client: TlsStream<TcpStream>, progress: &'a Progress) -> Sender<'a> {
         progress.begin("sending", 0, "bytes");
-        Sender {
-            client,
-            progress,
-            sent: 0,
-        }
+        Sender { client, progress, sent: 0 }
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
@@ -201,11 +190,7 @@ async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u
             Err(error) => failure = error,
         }
     }
-    if listeners.is_empty() {
-        Err(failure)
-    } else {
-        Ok((listeners, port))
-    }
+    if listeners.is_empty() { Err(failure) } else { Ok((listeners, port)) }
 }
 
 /// Ignores every connection that does not prove to be `client`.
@@ -251,9 +236,7 @@ fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
 }
 
 fn cut(error: io::Error) -> Error {
-    failed(format!(
-        "the connection to the client ended before the dump did: {error}"
-    ))
+    failed(format!("the connection to the client ended before the dump did: {error}"))
 }
 
 fn failed(why: String) -> Error {

@@ -24,10 +24,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         None => finish::prepare(&side, edits, context.progress).await?,
     };
     failpoint::at("finish_copy", false, Failpoint::Midway).await;
-    let renames = SwapDatabase {
-        database: order.database.clone(),
-        keep_as: order.keep_as.clone(),
-    };
+    let renames = SwapDatabase { database: order.database.clone(), keep_as: order.keep_as.clone() };
     let (Outcome::Done(proof) | Outcome::AlreadyTrue(proof)) = swap::swap(context, &renames).await?;
     login::remove(&side).await?;
     Ok(Outcome::Done(proof.with_warnings(&warnings)))

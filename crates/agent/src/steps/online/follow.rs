@@ -48,11 +48,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     };
     let registry = Registry {
         api: &services.api,
-        request: Mutex::new(SyncMoveRequest {
-            key: Some(key.clone()),
-            epoch,
-            hold: false,
-        }),
+        request: Mutex::new(SyncMoveRequest { key: Some(key.clone()), epoch, hold: false }),
         latest: watch::Sender::new(Err(unreachable("it has not been asked"))),
     };
     let until = Instant::now() + REACH_WITHIN;
@@ -67,10 +63,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
         lines = follow_target(context, order, &services.transfer.tls, &registry) => lines?,
         never = registry.keep_syncing() => match never {},
     };
-    Ok(Outcome::Done(Proof {
-        lines,
-        ..Proof::default()
-    }))
+    Ok(Outcome::Done(Proof { lines, ..Proof::default() }))
 }
 
 /// The executor has stopped the forward attempt by now.
@@ -101,11 +94,7 @@ async fn follow_target(
             target: options,
             progress: context.progress.clone(),
             max_pause: order.max_pause.as_ref().and_then(length),
-            transaction_wait: order
-                .transaction_wait
-                .as_ref()
-                .and_then(length)
-                .unwrap_or_default(),
+            transaction_wait: order.transaction_wait.as_ref().and_then(length).unwrap_or_default(),
             accept_differences: order.accept_differences,
         };
         let lines = tokio::select! {
@@ -127,10 +116,7 @@ async fn reach(
 ) -> Result<(MoveTarget, PgConnectOptions), Error> {
     let until = Instant::now() + REACH_WITHIN;
     loop {
-        let target = registry
-            .latest()?
-            .and_then(|answer| answer.target)
-            .unwrap_or_default();
+        let target = registry.latest()?.and_then(|answer| answer.target).unwrap_or_default();
         let mut error = Error::retry("CONNECTION", "the registry names no primary of the target");
         for endpoint in &target.endpoints {
             let options = options(&target, endpoint, tls)?.password(password);
@@ -171,9 +157,7 @@ fn options(target: &MoveTarget, endpoint: &Endpoint, tls: &TlsFiles) -> Result<P
         .ssl_root_cert_from_pem(target.ca_pem.clone().into_bytes());
     Ok(match target.external {
         true => options,
-        false => options
-            .ssl_client_cert(&tls.agent_cert)
-            .ssl_client_key(&tls.agent_key),
+        false => options.ssl_client_cert(&tls.agent_cert).ssl_client_key(&tls.agent_key),
     })
 }
 
@@ -247,10 +231,9 @@ impl Switch for MoveSwitch<'_> {
                 force: answer.force,
                 waiting_for: answer.waiting_for,
             },
-            None => Permission {
-                waiting_for: "an answer of the registry".to_owned(),
-                ..Permission::default()
-            },
+            None => {
+                Permission { waiting_for: "an answer of the registry".to_owned(), ..Permission::default() }
+            }
         })
     }
 
@@ -265,26 +248,17 @@ impl Switch for MoveSwitch<'_> {
 
     /// The follower's sessions are not the tenant's, so none of them is ended.
     async fn close(&mut self, _own_pids: &[i32]) -> Result<(), Error> {
-        self.context
-            .hosting
-            .close_for_move(&self.context.tenant.id)
-            .await?;
+        self.context.hosting.close_for_move(&self.context.tenant.id).await?;
         failpoint::at(STEP, false, Failpoint::Closed).await;
         Ok(())
     }
 
     async fn reopen(&mut self) -> Result<(), Error> {
-        self.context
-            .hosting
-            .reopen_after_move(&self.context.tenant.id)
-            .await
+        self.context.hosting.reopen_after_move(&self.context.tenant.id).await
     }
 
     fn tenant_sessions(&self) -> String {
-        format!(
-            "usename ~ {}",
-            literal(&closing::logins_of(&self.context.tenant.id))
-        )
+        format!("usename ~ {}", literal(&closing::logins_of(&self.context.tenant.id)))
     }
 
     /// Heartbeats carry the step's own progress.

@@ -47,10 +47,7 @@ pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().into_string().ok();
-        files.extend(
-            name.filter(|name| source::is_name(name))
-                .map(|name| (name, entry.path())),
-        );
+        files.extend(name.filter(|name| source::is_name(name)).map(|name| (name, entry.path())));
     }
     Ok(files)
 }

@@ -30,32 +30,22 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
     loadable::check(&source, order).await?;
     if order.offline {
-        return Ok(done(
-            MovePlan::default(),
-            "nothing was found that the target would refuse".to_owned(),
-        ));
+        return Ok(done(MovePlan::default(), "nothing was found that the target would refuse".to_owned()));
     }
     let (plan, reached) = tokio::join!(plan::inspect(&source), reach(target));
     let mut plan = plan?;
     if let Err(why) = reached {
-        plan.obstacles
-            .push(format!("the source's agent cannot reach the target: {why}"));
+        plan.obstacles.push(format!("the source's agent cannot reach the target: {why}"));
     }
     let line = match plan.obstacles.is_empty() {
-        true => format!(
-            "the move can be online, with an expected pause of {} ms",
-            plan.expected_pause_ms
-        ),
+        true => format!("the move can be online, with an expected pause of {} ms", plan.expected_pause_ms),
         false => format!("the move cannot be online: {}", plan.obstacles.join("; ")),
     };
     Ok(done(plan, line))
 }
 
 fn done(plan: MovePlan, line: String) -> Outcome {
-    Outcome::Done(Proof {
-        result: Some(step_report::Result::MovePlanned(plan)),
-        ..Proof::of(line)
-    })
+    Outcome::Done(Proof { result: Some(step_report::Result::MovePlanned(plan)), ..Proof::of(line) })
 }
 
 /// Completes a TLS handshake with any of the target's endpoints. The move's login does not exist yet.

@@ -21,9 +21,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let verifier = verifier(&password::create(context, source.name())?);
     let changed = publication::create(&source, context.progress).await?.len();
     Ok(Outcome::Done(Proof {
-        result: Some(step_report::Result::ChangesPublished(ChangesPublished {
-            verifier,
-        })),
+        result: Some(step_report::Result::ChangesPublished(ChangesPublished { verifier })),
         ..Proof::of(format!(
             "all logged tables are published; tables that have REPLICA IDENTITY FULL for the move: {changed}"
         ))
@@ -58,9 +56,5 @@ fn source(context: &Context<'_>) -> Result<Source, Error> {
     let Some(Input::PublishChanges(order) | Input::UnpublishChanges(order)) = context.input else {
         return Err(bad_order("it lacks the step's input"));
     };
-    Ok(Source::of_tenant(
-        context.hosting.server(),
-        &context.tenant.id,
-        &order.name,
-    ))
+    Ok(Source::of_tenant(context.hosting.server(), &context.tenant.id, &order.name))
 }

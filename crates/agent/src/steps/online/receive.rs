@@ -32,10 +32,7 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::ReceiveChanges(order)), Some(services)) = (context.input, context.backups) else {
         return Err(bad_order("it lacks the step's input"));
     };
-    let client = order
-        .transfer
-        .as_ref()
-        .ok_or_else(|| bad_order("it names no client"))?;
+    let client = order.transfer.as_ref().ok_or_else(|| bad_order("it names no client"))?;
     let connection = transfer::accept(services, context, client).await?;
     let _ = connection.get_ref().0.set_nodelay(true);
     let received = receive(context, &order.database, Tunnel::new(connection)).await;
@@ -50,13 +47,7 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
         return Err(unexpected());
     };
     let password = random_password();
-    admit::create_login(
-        context,
-        database,
-        &quick_verifier(&password),
-        u64::from_be_bytes(lsn),
-    )
-    .await?;
+    admit::create_login(context, database, &quick_verifier(&password), u64::from_be_bytes(lsn)).await?;
     let answer = Zeroizing::new(format!("{database}\n{}", *password));
     tunnel.send(answer.as_bytes()).await;
     context.progress.note("following the source");
@@ -69,10 +60,7 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
     }
     let _ = session.close().await;
     lines.push("the client has closed the source, and the copy is marked complete".to_owned());
-    Ok(Proof {
-        lines,
-        ..Proof::default()
-    })
+    Ok(Proof { lines, ..Proof::default() })
 }
 
 /// Relays the client's sessions and shows its progress, until it is done. Returns its report.
@@ -91,16 +79,9 @@ async fn relay(context: &Context<'_>, database: &str, tunnel: &mut Tunnel) -> Re
                 }
                 Some((&DONE, report)) => {
                     let shown = |line: &str| -> String {
-                        line.chars()
-                            .filter(|c| !c.is_control())
-                            .take(LINE_CHARS_MAX)
-                            .collect()
+                        line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect()
                     };
-                    return Ok(String::from_utf8_lossy(report)
-                        .lines()
-                        .take(LINES_MAX)
-                        .map(shown)
-                        .collect());
+                    return Ok(String::from_utf8_lossy(report).lines().take(LINES_MAX).map(shown).collect());
                 }
                 _ => return Err(unexpected()),
             },

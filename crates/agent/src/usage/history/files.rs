@@ -22,10 +22,7 @@ pub(super) fn load(folder: &Path) -> Ring {
         let Some(number) = name.to_str().and_then(number_of) else {
             continue;
         };
-        match fs::read(entry.path())
-            .ok()
-            .and_then(|bytes| decode(&bytes, number))
-        {
+        match fs::read(entry.path()).ok().and_then(|bytes| decode(&bytes, number)) {
             Some(interval) => ring.insert(interval),
             None => {
                 ring.mark_changed(number);
@@ -88,11 +85,7 @@ mod tests {
             .collect();
         assert_eq!(
             points,
-            [
-                (false, 9, Some(23_353_397)),
-                (true, 6, Some(7_847_271)),
-                (true, 4, Some(7_847_271))
-            ]
+            [(false, 9, Some(23_353_397)), (true, 6, Some(7_847_271)), (true, 4, Some(7_847_271))]
         );
     }
 }

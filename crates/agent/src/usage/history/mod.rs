@@ -46,10 +46,7 @@ impl History {
     }
 
     fn open(folder: PathBuf) -> History {
-        History {
-            ring: Arc::new(Mutex::new(files::load(&folder))),
-            folder,
-        }
+        History { ring: Arc::new(Mutex::new(files::load(&folder))), folder }
     }
 
     /// The points of a tenant, or of all tenants together if `tenant` is empty.
@@ -63,10 +60,8 @@ impl History {
                     let taken = points.iter().filter(|point| point.has_primary == is_primary);
                     taken.map(convert::point).collect::<Vec<_>>()
                 };
-                answer.history = Some(MemberHistory {
-                    as_primary: taken_as(true),
-                    as_standby: taken_as(false),
-                });
+                answer.history =
+                    Some(MemberHistory { as_primary: taken_as(true), as_standby: taken_as(false) });
             }
             Err(error) => answer.error = error.to_string(),
         }
@@ -187,10 +182,7 @@ mod tests {
 
         reopened.ring.lock().expire(at(1_000));
         reopened.save().unwrap();
-        let left: Vec<_> = fs::read_dir(&folder)
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name())
-            .collect();
+        let left: Vec<_> = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["notes.txt"]);
     }
 

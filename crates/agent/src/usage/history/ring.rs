@@ -33,23 +33,16 @@ impl Ring {
         if before.report.connection_limit == 0 || sample.report.connection_limit == 0 {
             return;
         }
-        let mut total = Load {
-            size_bytes: Some(0),
-            ..Load::default()
-        };
+        let mut total = Load { size_bytes: Some(0), ..Load::default() };
         for (id, load) in &sample.report.databases {
             total.query_seconds += load.query_seconds;
             total.transactions += load.transactions;
             total.connections += load.connections;
             total.lock_waits += load.lock_waits;
-            total.size_bytes = total
-                .size_bytes
-                .zip(load.size_bytes)
-                .map(|(sum, size)| sum + size);
+            total.size_bytes = total.size_bytes.zip(load.size_bytes).map(|(sum, size)| sum + size);
             let oid = |sample: &Sample| sample.databases.get(id).map(|database| database.oid);
             if oid(before) == oid(sample) {
-                self.point(Some(id.clone()), interval_of(at))
-                    .add(at, load, is_primary, lag);
+                self.point(Some(id.clone()), interval_of(at)).add(at, load, is_primary, lag);
             }
         }
         self.point(None, interval_of(at)).add(at, &total, is_primary, lag);
@@ -66,14 +59,12 @@ impl Ring {
     /// The caller must fill a point that this has added.
     fn point(&mut self, subject: Subject, interval: u64) -> &mut Point {
         let points = self.series.entry(subject).or_default();
-        let index = points
-            .binary_search_by_key(&interval, Point::interval)
-            .unwrap_or_else(|index| {
-                // Doubling the capacity would nearly double the memory of a full ring.
-                points.reserve_exact(1);
-                points.insert(index, Point::default());
-                index
-            });
+        let index = points.binary_search_by_key(&interval, Point::interval).unwrap_or_else(|index| {
+            // Doubling the capacity would nearly double the memory of a full ring.
+            points.reserve_exact(1);
+            points.insert(index, Point::default());
+            index
+        });
         &mut points[index]
     }
 
@@ -101,9 +92,7 @@ impl Ring {
 
     pub(super) fn points(&self, subject: &Subject, now: Stamp) -> Vec<Point> {
         let all = self.series.get(subject).into_iter().flatten();
-        all.filter(|point| window(now).contains(&point.first))
-            .copied()
-            .collect()
+        all.filter(|point| window(now).contains(&point.first)).copied().collect()
     }
 
     pub(super) fn changed(&self) -> Vec<u64> {
@@ -145,11 +134,7 @@ pub(super) mod tests {
         let mut sample = Sample::default();
         sample.report.connection_limit = 100;
         for id in (0..tenants).map(tenant) {
-            let load = Load {
-                connections: 2,
-                size_bytes: Some(10),
-                ..Load::default()
-            };
+            let load = Load { connections: 2, size_bytes: Some(10), ..Load::default() };
             sample.report.databases.insert(id.clone(), load);
             sample.databases.insert(id, Database::default());
         }
@@ -164,11 +149,7 @@ pub(super) mod tests {
         assert!(ring.series.is_empty() && ring.changed.is_empty());
 
         ring.record(at(2), &sample(1), &sample(2), true, Some(1.0));
-        assert_eq!(
-            ring.tenants().collect::<Vec<_>>(),
-            [&tenant(0)],
-            "the other has no rates yet"
-        );
+        assert_eq!(ring.tenants().collect::<Vec<_>>(), [&tenant(0)], "the other has no rates yet");
         let mut unmeasured = sample(2);
         unmeasured.report.databases.insert(tenant(1), Load::default());
         ring.record(at(3), &sample(2), &unmeasured, true, None);

@@ -16,26 +16,20 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     // The table is larger than all buffers, so the snapshot waits for the sink with its lock.
     rig.consumer.set(Behaviour::Refuse);
     rig.until_error(StreamState::Failing, "503").await;
-    rig.sql("SET lock_timeout = '25s'; ALTER TABLE visits ADD ward int DEFAULT 1")
-        .await;
+    rig.sql("SET lock_timeout = '25s'; ALTER TABLE visits ADD ward int DEFAULT 1").await;
     rig.consumer.set(Behaviour::Store);
     let replica = rig.converge("a snapshot that gave way").await;
     assert_eq!(replica.announced("snapshot_begin").len(), 2);
     assert_eq!(replica.announced("snapshot_end")[0]["rows"], 4000);
     let (headers, body) = rig.consumer.received().last_request.clone();
     let time = headers["webhook-timestamp"].parse().unwrap();
-    assert_eq!(
-        headers["webhook-signature"],
-        sign(SIGNING_KEY, &headers["webhook-id"], time, &body)
-    );
+    assert_eq!(headers["webhook-signature"], sign(SIGNING_KEY, &headers["webhook-id"], time, &body));
 
     // Neither the end of a transaction nor its first batches leave early.
     rig.is_replicating = false;
     let before = rig.end_of_wal().await;
     rig.sql("UPDATE visits SET ward = 2 WHERE id <= 1500").await;
-    let report = rig
-        .until("a second of lag", |_, report| report.lag_seconds > 0)
-        .await;
+    let report = rig.until("a second of lag", |_, report| report.lag_seconds > 0).await;
     assert!(report.position <= before && report.lag_bytes > 0, "{report:?}");
     assert_eq!(rig.replica().events.len(), replica.events.len());
 
@@ -52,12 +46,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
 
     // Only another database writes.
     let neighbour = ["CREATE TABLE public.other AS SELECT generate_series(1, 1000)".to_owned()];
-    rig.bench
-        .host
-        .server()
-        .in_one_transaction("postgres", &neighbour)
-        .await
-        .unwrap();
+    rig.bench.host.server().in_one_transaction("postgres", &neighbour).await.unwrap();
     let end = rig.end_of_wal().await;
     rig.catch_up().await;
     while rig.number(confirmed).await < end {
@@ -66,20 +55,14 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     assert_eq!(rig.replica().events.len(), replica.events.len());
 
     // A lost session is no gap, and a lost slot is one.
-    rig.number("SELECT count(pg_terminate_backend(active_pid, 60000)) FROM pg_replication_slots")
-        .await;
+    rig.number("SELECT count(pg_terminate_backend(active_pid, 60000)) FROM pg_replication_slots").await;
     rig.sql("DELETE FROM visits WHERE id > 10").await;
     assert!(rig.converge("a new session").await.announced("gap").is_empty());
     rig.restart_agent();
-    while rig
-        .number("SELECT count(active_pid) FROM pg_replication_slots")
-        .await
-        > 0
-    {
+    while rig.number("SELECT count(active_pid) FROM pg_replication_slots").await > 0 {
         tokio::task::yield_now().await;
     }
-    rig.number("SELECT count(pg_drop_replication_slot(slot_name)::text) FROM pg_replication_slots")
-        .await;
+    rig.number("SELECT count(pg_drop_replication_slot(slot_name)::text) FROM pg_replication_slots").await;
     rig.sql("DELETE FROM visits WHERE id > 5").await;
     assert_eq!(rig.converge("a lost slot").await.announced("gap").len(), 1);
 
@@ -87,10 +70,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     rig.restart_agent();
     rig.order.position = 0;
     let replica = rig.converge("an unconfirmed snapshot").await;
-    assert_eq!(
-        replica.announced("gap")[1]["reason"],
-        "the snapshot was interrupted"
-    );
+    assert_eq!(replica.announced("gap")[1]["reason"], "the snapshot was interrupted");
 
     rig.tenant.undo_all().await;
     assert_eq!(rig.number("SELECT count(*) FROM pg_replication_slots").await, 0);

@@ -64,25 +64,17 @@ impl Rig {
             is_ordered: true,
             is_replicating: true,
             consumer,
-            session: bench
-                .host
-                .server()
-                .control(tenant.tenant.id.as_str())
-                .await
-                .unwrap(),
+            session: bench.host.server().control(tenant.tenant.id.as_str()).await.unwrap(),
             tenant,
             bench,
         };
         let id = rig.order.tenant_id.clone();
-        rig.sql(&format!("SET ROLE {id}_ddl; SET search_path = public; {schema}"))
-            .await;
+        rig.sql(&format!("SET ROLE {id}_ddl; SET search_path = public; {schema}")).await;
         rig
     }
 
     async fn sql(&mut self, sql: &str) {
-        let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-            .execute(&mut self.session)
-            .await;
+        let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut self.session).await;
         done.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
@@ -136,10 +128,7 @@ impl Rig {
     }
 
     async fn until_error(&mut self, state: StreamState, text: &str) -> StreamReport {
-        self.until(text, |_, report| {
-            report.state() == state && report.error.contains(text)
-        })
-        .await
+        self.until(text, |_, report| report.state() == state && report.error.contains(text)).await
     }
 
     /// Waits until the sink has all that is committed now.
@@ -175,22 +164,12 @@ impl Rig {
         let mut session = self.connect().await;
         for table in replica.tables() {
             let query = format!("SELECT (to_jsonb(t) - 'derived')::text FROM ONLY {table} t");
-            let rows: Vec<String> = sqlx::query_scalar(AssertSqlSafe(query))
-                .fetch_all(&mut session)
-                .await
-                .unwrap();
-            let rows = sorted(
-                rows.iter()
-                    .map(|row| serde_json::from_str(row).unwrap())
-                    .collect(),
-            );
+            let rows: Vec<String> =
+                sqlx::query_scalar(AssertSqlSafe(query)).fetch_all(&mut session).await.unwrap();
+            let rows = sorted(rows.iter().map(|row| serde_json::from_str(row).unwrap()).collect());
             let streamed = sorted(replica.rows(&table));
             let difference = rows.iter().zip(&streamed).find(|(row, other)| row != other);
-            assert_eq!(
-                (streamed.len(), difference),
-                (rows.len(), None),
-                "{what}: {table}"
-            );
+            assert_eq!((streamed.len(), difference), (rows.len(), None), "{what}: {table}");
         }
     }
 
@@ -206,12 +185,7 @@ impl Rig {
 
     /// Another session in the tenant's database, as the superuser.
     async fn connect(&self) -> PgConnection {
-        self.bench
-            .host
-            .server()
-            .control(&self.order.tenant_id)
-            .await
-            .unwrap()
+        self.bench.host.server().control(&self.order.tenant_id).await.unwrap()
     }
 
     /// As after a crash of the agent.

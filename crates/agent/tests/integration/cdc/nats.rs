@@ -33,17 +33,11 @@ async fn api(client: &Client, call: &str, request: Value) -> Value {
 /// Applies the tenant's messages in the order in which the stream has them.
 async fn replica(client: &Client) -> Replica {
     let mut replica = Replica::default();
-    let last = api(client, "INFO", json!({})).await["state"]["last_seq"]
-        .as_u64()
-        .unwrap();
+    let last = api(client, "INFO", json!({})).await["state"]["last_seq"].as_u64().unwrap();
     for sequence in 1..=last {
         let reply = api(client, "MSG.GET", json!({"seq": sequence})).await;
         if reply["message"]["subject"] == "ehr.changes" {
-            let decoded = |field: &str| {
-                STANDARD
-                    .decode(reply["message"][field].as_str().unwrap())
-                    .unwrap()
-            };
+            let decoded = |field: &str| STANDARD.decode(reply["message"][field].as_str().unwrap()).unwrap();
             let event: Value = serde_json::from_slice(&decoded("data")).unwrap();
             let header = format!("Nats-Msg-Id: {}", event["id"].as_str().unwrap());
             assert!(String::from_utf8(decoded("hdrs")).unwrap().contains(&header));
@@ -74,19 +68,15 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
     )
     .await;
     rig.order.sink_url = format!("nats://billing:a%40b@127.0.0.1:{port}/ehr.changes");
-    let report = rig
-        .until_error(StreamState::Failing, "no JetStream stream has the subject")
-        .await;
+    let report = rig.until_error(StreamState::Failing, "no JetStream stream has the subject").await;
     assert!(!report.error.contains("billing"), "{report:?}");
     let stream = |limit: i64| json!({"name": "EHR", "subjects": ["ehr.>"], "max_msg_size": limit, "duplicate_window": 3_600_000_000_000_u64});
     api(&client, "CREATE", stream(2_000)).await;
     rig.catch_up().await;
 
     // The stream would accept the events after the large one.
-    rig.sql("UPDATE visits SET note = repeat('x', CASE id WHEN 50 THEN 3000 ELSE 1 END)")
-        .await;
-    rig.until_error(StreamState::Failing, "message size exceeds")
-        .await;
+    rig.sql("UPDATE visits SET note = repeat('x', CASE id WHEN 50 THEN 3000 ELSE 1 END)").await;
+    rig.until_error(StreamState::Failing, "message size exceeds").await;
     let stalled = replica(&client).await;
     assert_eq!(stalled.events.last().unwrap()["key"]["id"], 49);
 
@@ -107,8 +97,7 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
     rig.compare(&complete, "JetStream").await;
     assert_eq!((complete.duplicates, complete.events.len()), (0, 303));
 
-    rig.sql("UPDATE visits SET note = repeat('x', 9000) WHERE id = 1")
-        .await;
+    rig.sql("UPDATE visits SET note = repeat('x', 9000) WHERE id = 1").await;
     rig.until_error(StreamState::Failing, "max_payload is 8192").await;
 }
 
@@ -116,13 +105,8 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
 fn jwt(issuer: &KeyPair, subject: &KeyPair, nats: Value) -> String {
     let claims = json!({"jti": "test", "iat": 1, "iss": issuer.public_key(), "sub": subject.public_key(), "nats": nats});
     let header = json!({"typ": "JWT", "alg": "ed25519-nkey"});
-    let signed = [header, claims]
-        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
-        .join(".");
-    format!(
-        "{signed}.{}",
-        URL_SAFE_NO_PAD.encode(issuer.sign(signed.as_bytes()).unwrap())
-    )
+    let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(issuer.sign(signed.as_bytes()).unwrap()))
 }
 
 fn credentials_file(account: &KeyPair, publish: Value) -> String {
@@ -184,16 +168,12 @@ async fn a_cluster_with_tls_and_credentials_files_gets_every_row_when_a_server_d
         let options = async_nats::ConnectOptions::with_credentials(&creds)?.tls_client_config(tls.config());
         let client = options.connect(format!("localhost:{}", members[2].1)).await?;
         let stream = json!({"name": "EHR", "subjects": ["ehr.>"], "num_replicas": 3});
-        let reply = client
-            .request("$JS.API.STREAM.CREATE.EHR", stream.to_string().into())
-            .await?;
+        let reply = client.request("$JS.API.STREAM.CREATE.EHR", stream.to_string().into()).await?;
         let reply: Value = serde_json::from_slice(&reply.payload)?;
         anyhow::ensure!(reply["error"].is_null(), "{reply}");
         Ok(Some(client))
     };
-    let client = reeve_local::until("a JetStream cluster", TIMEOUT, connect)
-        .await
-        .unwrap();
+    let client = reeve_local::until("a JetStream cluster", TIMEOUT, connect).await.unwrap();
 
     let mut rig = Rig::new(
         "CREATE TABLE visits (id int PRIMARY KEY, note text); INSERT INTO visits SELECT generate_series(1, 100)",
@@ -205,16 +185,14 @@ async fn a_cluster_with_tls_and_credentials_files_gets_every_row_when_a_server_d
     rig.until_error(StreamState::Failing, "--ca-file").await;
     given.ca_pem = ca.pem();
     rig.order.credentials = Some(given.clone());
-    rig.until_error(StreamState::Failing, "asks for a client certificate")
-        .await;
+    rig.until_error(StreamState::Failing, "asks for a client certificate").await;
     (given.client_cert_pem, given.client_key_pem) = (own.cert, own.key);
     given.nats_credentials = credentials_file(&KeyPair::new_account(), json!({}));
     rig.order.credentials = Some(given.clone());
     rig.until_error(StreamState::Failing, "check --nats-creds").await;
     given.nats_credentials = credentials_file(&account, json!({"deny": ["ehr.>"]}));
     rig.order.credentials = Some(given.clone());
-    rig.until_error(StreamState::Failing, "Permissions Violation")
-        .await;
+    rig.until_error(StreamState::Failing, "Permissions Violation").await;
     given.nats_credentials = creds;
     rig.order.credentials = Some(given);
     rig.catch_up().await;

@@ -17,9 +17,7 @@ const OBJECTS_0_2: &str = include_str!("../../../../../tests/releases/a5b9de59-s
 const OBJECTS_0_3: &str = include_str!("../../../../../tests/releases/36594f30-streams.sql");
 
 async fn run(session: &mut PgConnection, sql: &str) {
-    let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .execute(session)
-        .await;
+    let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(session).await;
     done.unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
@@ -38,11 +36,8 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     let mut neighbour = rig.bench.host.server().control("postgres").await.unwrap();
     run(&mut neighbour, "BEGIN; SELECT pg_current_xact_id()").await;
     rig.sql("ALTER TABLE visits ADD ward int DEFAULT 1").await;
-    rig.sql("INSERT INTO bills (payer) VALUES ('meanwhile'); UPDATE visits SET ward = 2 WHERE id = 1")
-        .await;
-    let report = rig
-        .until("the wait", |_, report| report.waiting.contains("session"))
-        .await;
+    rig.sql("INSERT INTO bills (payer) VALUES ('meanwhile'); UPDATE visits SET ward = 2 WHERE id = 1").await;
+    let report = rig.until("the wait", |_, report| report.waiting.contains("session")).await;
     assert!(
         report.waiting.contains("in database postgres")
             && report.lag_seconds >= 5
@@ -51,19 +46,12 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     );
     let last = rig.replica().events.pop().unwrap();
     assert_eq!(
-        json!([
-            last["after"]["payer"],
-            last["last_in_transaction"],
-            last["held_back"]
-        ]),
+        json!([last["after"]["payer"], last["last_in_transaction"], last["held_back"]]),
         json!(["meanwhile", true, ["public.visits"]])
     );
     rig.restart_agent();
     run(&mut neighbour, "COMMIT").await;
-    assert_eq!(
-        read_rows(&rig.converge("a resend that waited").await, "visits"),
-        6000
-    );
+    assert_eq!(read_rows(&rig.converge("a resend that waited").await, "visits"), 6000);
 
     let (is_writing, mut session) = (Arc::new(AtomicBool::new(true)), rig.connect().await);
     let goes_on = is_writing.clone();
@@ -83,14 +71,9 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
         received.replicas[&rig.order.tenant_id].announced(kind).len()
     };
     for interruption in ["none", "a crash", "a migration", "the sink"] {
-        let (begun, ended) = (
-            count(&rig, "table_snapshot_begin"),
-            count(&rig, "table_snapshot_end"),
-        );
-        rig.sql("ALTER TABLE visits ALTER ward TYPE int USING ward + 1")
-            .await;
-        rig.until("the resend", |rig, _| count(rig, "table_snapshot_begin") > begun)
-            .await;
+        let (begun, ended) = (count(&rig, "table_snapshot_begin"), count(&rig, "table_snapshot_end"));
+        rig.sql("ALTER TABLE visits ALTER ward TYPE int USING ward + 1").await;
+        rig.until("the resend", |rig, _| count(rig, "table_snapshot_begin") > begun).await;
         match interruption {
             "a crash" => rig.restart_agent(),
             "a migration" => rig.sql("ALTER TABLE visits ADD fee int").await,
@@ -101,26 +84,19 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
             }
             _ => {}
         }
-        rig.until(interruption, |rig, _| count(rig, "table_snapshot_end") > ended)
-            .await;
+        rig.until(interruption, |rig, _| count(rig, "table_snapshot_end") > ended).await;
         rig.catch_up().await;
     }
     is_writing.store(false, Ordering::SeqCst);
     writer.await.unwrap();
     let replica = rig.converge("resends under load").await;
-    assert_eq!(
-        (read_rows(&replica, "bills"), replica.announced("gap").len()),
-        (1, 0)
-    );
+    assert_eq!((read_rows(&replica, "bills"), replica.announced("gap").len()), (1, 0));
 
     // Only a transaction's last event is marked, also when it fills several batches.
-    rig.sql("UPDATE visits SET note = repeat('y', 1000); DELETE FROM bills")
-        .await;
+    rig.sql("UPDATE visits SET note = repeat('y', 1000); DELETE FROM bills").await;
     let events = rig.converge("a large transaction").await.events;
     let events = &events[replica.events.len()..];
-    let last = events
-        .iter()
-        .position(|event| event["last_in_transaction"] == true);
+    let last = events.iter().position(|event| event["last_in_transaction"] == true);
     assert_eq!((events.len(), last), (3002, Some(3001)));
 }
 
@@ -148,26 +124,17 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
 
     for (proposal, table, error) in [(1, "loose", "no primary key"), (2, "visits", "")] {
         rig.order.proposal = proposal;
-        rig.order.proposed_rules = Some(StreamRules {
-            tables: vec![format!("public.{table}")],
-            mask: rules("keep"),
-        });
-        let report = rig
-            .until("the check", |_, report| report.checked_proposal == proposal)
-            .await;
+        rig.order.proposed_rules =
+            Some(StreamRules { tables: vec![format!("public.{table}")], mask: rules("keep") });
+        let report = rig.until("the check", |_, report| report.checked_proposal == proposal).await;
         let found = &report.proposal_error;
-        assert!(
-            found.contains(error) && found.is_empty() == error.is_empty(),
-            "{report:?}"
-        );
+        assert!(found.contains(error) && found.is_empty() == error.is_empty(), "{report:?}");
     }
 
     // The stream is behind, and must not send what the table was before it joined.
     rig.order.paused = true;
-    rig.until("the pause", |_, report| report.state() == StreamState::Paused)
-        .await;
-    rig.sql("INSERT INTO visits VALUES (0, 'early'); ALTER TABLE visits ALTER id TYPE bigint")
-        .await;
+    rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
+    rig.sql("INSERT INTO visits VALUES (0, 'early'); ALTER TABLE visits ALTER id TYPE bigint").await;
     rig.edit(&["bills", "visits"], rules("keep"));
     rig.order.paused = false;
     rig.catch_up().await;
@@ -175,48 +142,33 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
     rig.catch_up().await;
     let replica = rig.replica();
     assert_eq!(replica.rows("public.visits").len(), 3001);
-    assert!(
-        replica
-            .rows("public.visits")
-            .contains(&json!({"id": 0, "note": "later"}))
-    );
+    assert!(replica.rows("public.visits").contains(&json!({"id": 0, "note": "later"})));
 
     rig.edit(&["bills", "visits"], rules("null"));
     rig.sync().await;
     rig.restart_agent();
-    rig.sql("UPDATE visits SET note = 'secret'; INSERT INTO bills (payer) VALUES ('first')")
-        .await;
+    rig.sql("UPDATE visits SET note = 'secret'; INSERT INTO bills (payer) VALUES ('first')").await;
     rig.catch_up().await;
     let replica = rig.replica();
     let (visits, bills) = (replica.rows("public.visits"), replica.rows("public.bills"));
     assert!(visits.len() == 3001 && visits.iter().all(|row| row["note"].is_null()));
-    assert!(
-        bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first",
-        "{bills:?}"
-    );
+    assert!(bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first", "{bills:?}");
 
     // The registry leaves out rules that the agent has.
     rig.edit(&["bills"], rules("null"));
     rig.catch_up().await;
     (rig.order.rules_omitted, rig.order.tables, rig.order.mask) = (true, Vec::new(), None);
-    rig.sql("UPDATE visits SET note = 'secret'; UPDATE bills SET payer = 'secret'")
-        .await;
+    rig.sql("UPDATE visits SET note = 'secret'; UPDATE bills SET payer = 'secret'").await;
     rig.catch_up().await;
     let replica = rig.replica();
-    assert_eq!(
-        (replica.tables(), read_rows(&replica, "bills")),
-        (vec!["public.bills".into()], 1)
-    );
+    assert_eq!((replica.tables(), read_rows(&replica, "bills")), (vec!["public.bills".into()], 1));
     assert_eq!(replica.errors, [""; 0]);
     assert!(!json!(replica.events).to_string().contains("secret"));
 
     (rig.order.end_reason, rig.order.generation) = ("tenant_deleted".into(), 2);
     rig.until("the last event", |_, report| report.ended).await;
     let last = rig.replica().events.pop().unwrap();
-    assert_eq!(
-        json!([last["event"], last["reason"]]),
-        json!(["end", "tenant_deleted"])
-    );
+    assert_eq!(json!([last["event"], last["reason"]]), json!(["end", "tenant_deleted"]));
     while rig.number("SELECT count(*) FROM pg_replication_slots").await > 0 {
         rig.sync().await;
     }
@@ -228,36 +180,25 @@ async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_s
     for first in (0..2000).step_by(250) {
         let create =
             |n| format!("CREATE TABLE t{n} (id int PRIMARY KEY, ward int); INSERT INTO t{n} VALUES ({n});");
-        rig.sql(&(first..first + 250).map(create).collect::<String>())
-            .await;
+        rig.sql(&(first..first + 250).map(create).collect::<String>()).await;
     }
     // As a long `VACUUM` holds it.
     let mut other = rig.connect().await;
-    run(
-        &mut other,
-        "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE",
-    )
-    .await;
+    run(&mut other, "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE").await;
     rig.order.tables = vec!["public.t7".into()];
     rig.converge("one table").await;
     run(&mut other, "COMMIT").await;
 
-    rig.sql("INSERT INTO scans VALUES (1, repeat('x', 70000000)); UPDATE t7 SET ward = 1")
-        .await;
-    rig.sql("ALTER TABLE t8 ADD fee int DEFAULT 1; TRUNCATE scans")
-        .await;
+    rig.sql("INSERT INTO scans VALUES (1, repeat('x', 70000000)); UPDATE t7 SET ward = 1").await;
+    rig.sql("ALTER TABLE t8 ADD fee int DEFAULT 1; TRUNCATE scans").await;
     assert_eq!(rig.converge("a row that is too large").await.events.len(), 5);
 
     rig.edit(&[], None);
     rig.catch_up().await;
-    rig.sql("UPDATE t1999 SET ward = 2; ALTER TABLE t9 RENAME ward TO room")
-        .await;
+    rig.sql("UPDATE t1999 SET ward = 2; ALTER TABLE t9 RENAME ward TO room").await;
     let replica = rig.converge("all tables").await;
     assert_eq!(replica.tables().len(), 2001);
-    assert_eq!(
-        ["t7", "t8", "t9"].map(|table| read_rows(&replica, table)),
-        [1, 1, 2]
-    );
+    assert_eq!(["t7", "t8", "t9"].map(|table| read_rows(&replica, table)), [1, 1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,8 +217,7 @@ async fn a_stream_continues_with_the_objects_of_releases_without_a_gap() {
 
     rig.order.paused = false;
     rig.converge("the conversion").await;
-    rig.sql("ALTER TABLE visits ADD ward int; UPDATE lines SET no = no + 1")
-        .await;
+    rig.sql("ALTER TABLE visits ADD ward int; UPDATE lines SET no = no + 1").await;
     let replica = rig.converge("the new objects").await;
     let read = ["visits", "bills", "lines"].map(|table| read_rows(&replica, table));
     assert_eq!((read, replica.announced("gap").len()), ([3000, 2, 4], 0));
@@ -293,17 +233,13 @@ async fn a_stream_continues_with_the_objects_of_releases_without_a_gap() {
     .await;
     rig.order.paused = false;
     let replica = rig.converge("the objects of release 0.3").await;
-    assert_eq!(
-        (read_rows(&replica, "visits"), replica.announced("gap").len()),
-        (3000, 0)
-    );
+    assert_eq!((read_rows(&replica, "visits"), replica.announced("gap").len()), (3000, 0));
 }
 
 /// Pauses the stream, and replaces the agent's objects in the database with those of a release.
 async fn pause_with_objects(rig: &mut Rig, objects: &str) {
     rig.order.paused = true;
-    rig.until("the pause", |_, report| report.state() == StreamState::Paused)
-        .await;
+    rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     let mut session = rig.connect().await;
     let remove = "DO $$ DECLARE one text; BEGIN
         FOR one IN SELECT type || ' ' || identity FROM pg_depend, pg_identify_object(classid, objid, 0)
@@ -361,10 +297,7 @@ async fn a_migration_that_would_unmask_a_column_fails_the_stream() {
         rig.edit(&[], repaired);
         rig.catch_up().await;
         let replica = rig.replica();
-        assert_eq!(
-            (replica.rows("public.closed").len(), &replica.errors[..]),
-            (1, &[][..])
-        );
+        assert_eq!((replica.rows("public.closed").len(), &replica.errors[..]), (1, &[][..]));
         assert!(!json!(replica.events).to_string().contains("secret"), "{sql}");
     }
 }

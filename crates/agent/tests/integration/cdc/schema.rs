@@ -19,16 +19,10 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
          CREATE UNLOGGED TABLE scratch (id int PRIMARY KEY)"
     ))
     .await;
-    let report = rig
-        .until_error(StreamState::Refused, "public.log (it has no primary key)")
-        .await;
-    assert!(
-        report.error.contains("public.scratch (it is unlogged)"),
-        "{report:?}"
-    );
+    let report = rig.until_error(StreamState::Refused, "public.log (it has no primary key)").await;
+    assert!(report.error.contains("public.scratch (it is unlogged)"), "{report:?}");
     assert_eq!(rig.number("SELECT count(*) FROM pg_replication_slots").await, 0);
-    rig.sql("DROP TABLE scratch; ALTER TABLE log REPLICA IDENTITY FULL")
-        .await;
+    rig.sql("DROP TABLE scratch; ALTER TABLE log REPLICA IDENTITY FULL").await;
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.log", "public.visits"]);
 
@@ -155,8 +149,7 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
         assert_eq!(replica.tables().len(), tables, "{sql}: {:?}", replica.tables());
     }
     if rig.number("current_setting('server_version_num')").await >= 180_000 {
-        rig.sql("ALTER TABLE stays ADD twice int GENERATED ALWAYS AS (id * 2) VIRTUAL")
-            .await;
+        rig.sql("ALTER TABLE stays ADD twice int GENERATED ALWAYS AS (id * 2) VIRTUAL").await;
         rig.sql("ALTER TABLE stays ALTER twice SET EXPRESSION AS (id + id); ALTER TABLE stays DROP twice")
             .await;
         rig.sql("UPDATE stays SET fee = 4").await;
@@ -167,17 +160,11 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
         event["table"]["not_streamed"] == "it has no primary key" && event["table"]["table"] == "loose"
     };
     assert!(replica.announced("schema_change").iter().any(is_loose));
-    assert!(
-        replica
-            .events
-            .iter()
-            .any(|event| event["source"]["partition_of"] == "public.labs")
-    );
+    assert!(replica.events.iter().any(|event| event["source"]["partition_of"] == "public.labs"));
 
     // The catalog is ahead of a stream that was paused.
     rig.order.paused = true;
-    rig.until("the pause", |_, report| report.state() == StreamState::Paused)
-        .await;
+    rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     rig.sql(
         "UPDATE stays SET fee = 2; ALTER TABLE stays DROP fee; INSERT INTO low VALUES (5); DROP TABLE labs",
     )
@@ -210,8 +197,7 @@ async fn children_are_selected_and_the_report_names_the_tables_that_are_not_stre
     )
     .await;
     rig.order.tables = vec!["public.a".into(), "public.b".into()];
-    rig.until_error(StreamState::Refused, "the index of a UNIQUE constraint works")
-        .await;
+    rig.until_error(StreamState::Refused, "the index of a UNIQUE constraint works").await;
     rig.sql("ALTER TABLE b ADD UNIQUE USING INDEX by_id").await;
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.a", "public.b", "public.early"]);
@@ -224,16 +210,8 @@ async fn children_are_selected_and_the_report_names_the_tables_that_are_not_stre
             "not streamed: public.kid (it has no primary key)",
             3,
         ),
-        (
-            "ALTER TABLE kid ADD PRIMARY KEY (id); UPDATE a SET id = id + 10",
-            "",
-            4,
-        ),
-        (
-            "ALTER TABLE kid SET UNLOGGED",
-            "not streamed: public.kid (it is unlogged)",
-            3,
-        ),
+        ("ALTER TABLE kid ADD PRIMARY KEY (id); UPDATE a SET id = id + 10", "", 4),
+        ("ALTER TABLE kid SET UNLOGGED", "not streamed: public.kid (it is unlogged)", 3),
         ("ALTER TABLE kid NO INHERIT early", "", 3),
         ("ALTER TABLE b RENAME TO c", gone, 2),
         ("ALTER TABLE c RENAME TO b", "", 3),
@@ -274,12 +252,7 @@ async fn a_snapshot_and_a_change_encode_alike_and_masking_covers_keys_and_before
         "client_encoding = 'LATIN1'",
     ] {
         let alter = format!("ALTER DATABASE {id} SET {setting}");
-        rig.bench
-            .host
-            .server()
-            .execute_outside_transaction(alter)
-            .await
-            .unwrap();
+        rig.bench.host.server().execute_outside_transaction(alter).await.unwrap();
     }
     rig.order.tables = vec!["public.kinds".into()];
     rig.catch_up().await;
@@ -291,59 +264,37 @@ async fn a_snapshot_and_a_change_encode_alike_and_masking_covers_keys_and_before
         "d": "2024-02-29T00:00:00.5Z", "e": "P1MT2S", "f": "AP8=", "g": ["Chợ \"Rẫy\"", null], "h": "{\"a\": 1.10}",
     });
     let events = rig.replica().events;
-    let rows: Vec<&Value> = events
-        .iter()
-        .filter(|event| event["op"] != "m")
-        .map(|event| &event["after"])
-        .collect();
+    let rows: Vec<&Value> =
+        events.iter().filter(|event| event["op"] != "m").map(|event| &event["after"]).collect();
     assert_eq!(rows, [&expected, &expected]);
 
-    let rule = |column: &str| MaskColumn {
-        column: column.into(),
-        rule: "hash".into(),
-        ..MaskColumn::default()
-    };
+    let rule =
+        |column: &str| MaskColumn { column: column.into(), rule: "hash".into(), ..MaskColumn::default() };
     let table = |table: &str, columns: Vec<MaskColumn>| MaskTable {
         table: format!("public.{table}"),
         empty: columns.is_empty(),
         columns,
     };
     let rules = |patients: Vec<MaskColumn>| MaskRules {
-        tables: vec![
-            table("kinds", vec![]),
-            table("notes", vec![]),
-            table("patients", patients),
-        ],
+        tables: vec![table("kinds", vec![]), table("notes", vec![]), table("patients", patients)],
     };
     rig.order.stream_id = "cdc_000000000002".into();
     (rig.order.position, rig.order.accepted, rig.order.tables) = (0, false, Vec::new());
     (rig.order.mask, rig.order.mask_key) = (Some(rules(vec![rule("card")])), vec![7; 32]);
     rig.restart_agent();
-    rig.until_error(StreamState::Refused, "public.patients.name")
-        .await;
+    rig.until_error(StreamState::Refused, "public.patients.name").await;
     rig.order.mask = Some(rules(vec![rule("card"), rule("name")]));
     rig.catch_up().await;
     rig.sql("UPDATE patients SET name = 'secret-5'; UPDATE patients SET card = 'secret-6'; INSERT INTO notes VALUES ('secret-7')").await;
     rig.catch_up().await;
-    rig.sql("ALTER TABLE patients ADD phone text; UPDATE patients SET phone = 'secret-8'")
-        .await;
-    let report = rig
-        .until_error(StreamState::Failing, "public.patients.phone")
-        .await;
+    rig.sql("ALTER TABLE patients ADD phone text; UPDATE patients SET phone = 'secret-8'").await;
+    let report = rig.until_error(StreamState::Failing, "public.patients.phone").await;
 
     let replica = rig.replica();
     assert_eq!(replica.errors, [""; 0]);
     assert_eq!(replica.tables(), ["public.patients"]);
     let all = format!("{report:?} {:?}", replica.events);
     assert!(!all.contains("secret-"), "{all}");
-    let masked = replica
-        .events
-        .iter()
-        .filter(|event| event["source"]["table"] == "patients");
-    assert_eq!(
-        masked
-            .map(|event| event["op"].as_str().unwrap())
-            .collect::<String>(),
-        "rudc"
-    );
+    let masked = replica.events.iter().filter(|event| event["source"]["table"] == "patients");
+    assert_eq!(masked.map(|event| event["op"].as_str().unwrap()).collect::<String>(), "rudc");
 }

@@ -44,30 +44,22 @@ type Shared = Arc<Mutex<Receiver>>;
 async fn receive(State(shared): State<Shared>, headers: HeaderMap, body: Bytes) -> Response {
     let mut receiver = shared.lock();
     let header = |name: &str| headers.get(name).map_or("", |value| value.to_str().unwrap());
-    let signature = sign(
-        &receiver.key,
-        header("webhook-id"),
-        header("webhook-timestamp").parse().unwrap(),
-        &body,
-    );
+    let signature =
+        sign(&receiver.key, header("webhook-id"), header("webhook-timestamp").parse().unwrap(), &body);
     let is_signed = header("webhook-signature").split(' ').any(|one| one == signature);
     if !is_signed || header("authorization") != format!("Bearer {TOKEN}") {
         return StatusCode::UNAUTHORIZED.into_response();
     }
     let events: Vec<Value> = serde_json::from_slice(&body).unwrap();
     let ids: Vec<Value> = events.iter().map(|event| event["id"].clone()).collect();
-    let earlier = receiver
-        .batches
-        .insert(header("webhook-id").to_owned(), ids.clone());
+    let earlier = receiver.batches.insert(header("webhook-id").to_owned(), ids.clone());
     receiver.reused_ids += usize::from(earlier.is_some_and(|earlier| earlier != ids));
     let waited = receiver.paused_at.take().map(|since| since.elapsed());
     receiver.pauses.extend(waited);
     if let Some((_, status)) = receiver.limit.filter(|(limit, _)| body.len() > *limit) {
         receiver.refused += 1;
         // Unwinding ends the connection's task without a response.
-        return status
-            .unwrap_or_else(|| std::panic::resume_unwind(Box::new(())))
-            .into_response();
+        return status.unwrap_or_else(|| std::panic::resume_unwind(Box::new(()))).into_response();
     }
     match receiver.pause.take() {
         Some((0, headers)) => {
@@ -105,11 +97,7 @@ async fn converge(rig: &mut Rig, shared: &Shared, what: &str) -> u64 {
         replica.apply(event);
     }
     rig.compare(&replica, what).await;
-    assert_eq!(
-        (replica.rows("public.visits").len(), shared.lock().reused_ids),
-        (2_000, 0),
-        "{what}"
-    );
+    assert_eq!((replica.rows("public.visits").len(), shared.lock().reused_ids), (2_000, 0), "{what}");
     replica.duplicates
 }
 
@@ -121,8 +109,7 @@ async fn an_https_sink_gets_its_credentials_and_both_signatures() {
     rig.until_error(StreamState::Failing, "--ca-file").await;
     given.ca_pem = all.ca_pem.clone();
     rig.order.credentials = Some(given.clone());
-    rig.until_error(StreamState::Failing, "asks for a client certificate")
-        .await;
+    rig.until_error(StreamState::Failing, "asks for a client certificate").await;
     (given.client_cert_pem, given.client_key_pem) = (all.client_cert_pem.clone(), all.client_key_pem.clone());
     rig.order.credentials = Some(given);
     rig.until_error(StreamState::Failing, "--bearer-token-file").await;
@@ -151,10 +138,7 @@ async fn batches_shrink_to_what_the_receiver_accepts_and_no_part_is_repeated() {
     assert_eq!(converge(&mut rig, &shared, "413").await, 0);
     assert!((1..=6).contains(&shared.lock().refused));
 
-    let dated = [
-        ("retry-after", "Sun, 06 Nov 1994 08:49:39 GMT"),
-        ("date", "Sun, 06 Nov 1994 08:49:37 GMT"),
-    ];
+    let dated = [("retry-after", "Sun, 06 Nov 1994 08:49:39 GMT"), ("date", "Sun, 06 Nov 1994 08:49:37 GMT")];
     shared.lock().pause = Some((1, dated));
     for (limit, status) in [(30_000, None), (10_000, Some(StatusCode::GATEWAY_TIMEOUT))] {
         shared.lock().limit = Some((limit, status));
@@ -162,10 +146,7 @@ async fn batches_shrink_to_what_the_receiver_accepts_and_no_part_is_repeated() {
         assert_eq!(converge(&mut rig, &shared, &format!("{status:?}")).await, 0);
     }
     let pauses = shared.lock().pauses.clone();
-    assert!(
-        pauses.len() == 2 && pauses.iter().all(|pause| pause.as_secs() >= 2),
-        "{pauses:?}"
-    );
+    assert!(pauses.len() == 2 && pauses.iter().all(|pause| pause.as_secs() >= 2), "{pauses:?}");
 
     shared.lock().limit = Some((102_400, too_large));
     rig.sql("UPDATE visits SET note = repeat('x', CASE id WHEN 5 THEN 200000 ELSE 1 END) WHERE id < 10")

@@ -69,19 +69,13 @@ impl TwoTenants {
     /// The findings of one round of the isolation check.
     async fn audit(&self) -> Vec<ObservedFinding> {
         let checker = IsolationChecker::new(self.host().clone(), plan(), Arc::new(IdleTenants(self.known())));
-        checker
-            .round(&mut IsolationSchedule::default())
-            .await
-            .unwrap()
-            .found
+        checker.round(&mut IsolationSchedule::default()).await.unwrap().found
     }
 
     /// Runs SQL as the superuser.
     async fn run(&self, database: &str, sql: &str) {
         let mut session = self.host().server().control(database).await.unwrap();
-        let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()))
-            .execute(&mut session)
-            .await;
+        let result = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned())).execute(&mut session).await;
         result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
@@ -109,8 +103,7 @@ impl TwoTenants {
     }
 
     fn named(&self, text: &str) -> String {
-        text.replace("{a}", self.a.tenant.id.as_str())
-            .replace("{b}", self.b.tenant.id.as_str())
+        text.replace("{a}", self.a.tenant.id.as_str()).replace("{b}", self.b.tenant.id.as_str())
     }
 
     /// Injects a violation and checks its finding. Then undoes it, and checks that the findings are `before` again.
@@ -140,11 +133,7 @@ impl TwoTenants {
             // `pg_hba.conf` admits every role, so only privileges separate the tenants. One violation grants the
             // access.
             let tenant_name = self.a.tenant.id.as_str();
-            let entered = self
-                .bench
-                .enter(&self.b, &self.b.login, tenant_name)
-                .await
-                .map(drop);
+            let entered = self.bench.enter(&self.b, &self.b.login, tenant_name).await.map(drop);
             let expected = match seed.grants_access() {
                 true => Ok(()),
                 false => Err(FORBIDDEN.to_owned()),
@@ -194,10 +183,7 @@ impl TwoTenants {
 
     /// An executor whose registry returns the first tenant's login for every tenant.
     fn executor(&self, folder: &Path) -> Arc<StepExecutor> {
-        let login = Login {
-            slot: Slot::A,
-            password: self.a.login.password.clone(),
-        };
+        let login = Login { slot: Slot::A, password: self.a.login.password.clone() };
         Arc::new(StepExecutor::new(
             self.host().clone(),
             Journal::open(folder).unwrap(),
@@ -277,17 +263,14 @@ async fn with_open_hba_rules_each_violation_is_found_and_privileges_still_isolat
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenants_finding_blocks_only_that_tenant() {
     let pair = TwoTenants::new().await;
-    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
-        .await;
+    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a")).await;
     let error = pair.a.forward("audit").await.unwrap_err();
     assert!(!error.is_permanent() && error.code() == "FINDING", "{error}");
     assert!(error.to_string().contains("F1: database"), "{error}");
     assert!(matches!(pair.b.forward("audit").await.unwrap(), Outcome::Done(_)));
     // An instance-wide finding blocks every tenant.
     pair.run("postgres", "CREATE ROLE intruder SUPERUSER").await;
-    let found = check_tenant(&pair.a.hosting, &allowed(), &pair.b.tenant.id)
-        .await
-        .unwrap();
+    let found = check_tenant(&pair.a.hosting, &allowed(), &pair.b.tenant.id).await.unwrap();
     assert_eq!(found.len(), 1, "{found:#?}");
     assert!(pair.b.forward("audit").await.is_err());
 }
@@ -297,8 +280,7 @@ async fn a_session_in_another_tenants_database_is_found_and_ended() {
     let pair = TwoTenants::new().await;
     let (a, b) = (pair.a.tenant.id.clone(), pair.b.tenant.id.clone());
     // Bypass both layers, as a superuser could: the CONNECT privilege and the HBA rules.
-    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a"))
-        .await;
+    pair.run("postgres", &pair.named("GRANT CONNECT ON DATABASE {a} TO {b}_a")).await;
     let hba = pair.bench.settings.data_dir.join("pg_hba.conf");
     let before = std::fs::read_to_string(&hba).unwrap();
     std::fs::write(&hba, format!("host all all 127.0.0.1/32 scram-sha-256\n{before}")).unwrap();
@@ -320,36 +302,21 @@ async fn a_session_in_another_tenants_database_is_found_and_ended() {
     };
     let found = pair.audit().await;
     let has = |rule: Rule, subject: &str| {
-        let is = found
-            .iter()
-            .any(|f| f.rule == rule && f.subject.contains(subject));
+        let is = found.iter().any(|f| f.rule == rule && f.subject.contains(subject));
         assert!(is, "{rule} {subject}: {found:#?}");
     };
-    has(
-        Rule::Session,
-        &format!("role {b}_a: is connected to database {a}"),
-    );
-    has(
-        Rule::Clear,
-        &format!("role {b}_a: connected from 127.0.0.1 without TLS"),
-    );
+    has(Rule::Session, &format!("role {b}_a: is connected to database {a}"));
+    has(Rule::Clear, &format!("role {b}_a: connected from 127.0.0.1 without TLS"));
     has(Rule::Hba, "pg_hba.conf differs from what the agent wrote");
-    has(
-        Rule::Hba,
-        "host all all 127.0.0.1 scram-sha-256: allows connections without TLS",
-    );
+    has(Rule::Hba, "host all all 127.0.0.1 scram-sha-256: allows connections without TLS");
     has(Rule::Hba, "host all all 127.0.0.1 scram-sha-256: allows any role");
     has(Rule::Grant, "CONNECT");
 
     // The HBA rules, the grant and the session can all be repaired automatically.
     let every = REPAIRABLE.into();
-    repair::instance(&pair.a.hosting, &allowed(), &every)
-        .await
-        .unwrap();
+    repair::instance(&pair.a.hosting, &allowed(), &every).await.unwrap();
     for tenant in [&a, &b] {
-        repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, None)
-            .await
-            .unwrap();
+        repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, None).await.unwrap();
     }
     drop(session);
     let left = pair.audit().await;
@@ -414,13 +381,9 @@ async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
 
     // The repair terminates all of them, whether or not their role is a tenant's.
     let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
-    repair::instance(&pair.a.hosting, &allowed(), &rules)
-        .await
-        .unwrap();
+    repair::instance(&pair.a.hosting, &allowed(), &rules).await.unwrap();
     for tenant in pair.known() {
-        repair::tenant(&pair.a.hosting, &allowed(), &tenant, &rules, None)
-            .await
-            .unwrap();
+        repair::tenant(&pair.a.hosting, &allowed(), &tenant, &rules, None).await.unwrap();
     }
     pair.until_sessions(&BTreeSet::new()).await;
     drop(streams.stdin.take());
@@ -434,26 +397,17 @@ async fn a_scan_does_not_wait_for_a_running_step() {
     let executor = pair.executor(folder.path());
     for tenant in pair.known() {
         let executor = executor.clone();
-        tokio::spawn(async move {
-            executor
-                .with_tenant_lock(&tenant, std::future::pending::<()>())
-                .await
-        });
+        tokio::spawn(async move { executor.with_tenant_lock(&tenant, std::future::pending::<()>()).await });
     }
     // Each round probes and repairs both tenants, which waits for their locks.
-    let plan = IsolationPlan {
-        every: Duration::from_millis(100),
-        probes: 2,
-        repair: REPAIRABLE.into(),
-        ..plan()
-    };
+    let plan =
+        IsolationPlan { every: Duration::from_millis(100), probes: 2, repair: REPAIRABLE.into(), ..plan() };
     let tenants = Arc::new(IdleTenants(pair.known()));
     let checker = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
     tokio::spawn(isolation_loop::run(checker.clone(), executor, tenants));
-    for (rule, sql) in [
-        (Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"),
-        (Rule::Membership, "GRANT {a} TO {b}_b"),
-    ] {
+    for (rule, sql) in
+        [(Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"), (Rule::Membership, "GRANT {a} TO {b}_b")]
+    {
         pair.run("postgres", &pair.named(sql)).await;
         // Shorter than one blocked probe's timeout.
         let until = Instant::now() + Duration::from_secs(20);
@@ -472,38 +426,23 @@ async fn a_scan_does_not_wait_for_a_running_step() {
 async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
     let pair = TwoTenants::new().await;
     let tenant = &pair.a.tenant.id;
-    let mut own = pair
-        .host()
-        .as_tenant(tenant, RoleSuffix::A, &pair.a.login.password)
-        .await
-        .unwrap();
-    for sql in [
-        "ALTER ROLE CURRENT_USER PASSWORD 'mine'",
-        "ALTER ROLE CURRENT_USER SET work_mem = '1GB'",
-    ] {
+    let mut own = pair.host().as_tenant(tenant, RoleSuffix::A, &pair.a.login.password).await.unwrap();
+    for sql in ["ALTER ROLE CURRENT_USER PASSWORD 'mine'", "ALTER ROLE CURRENT_USER SET work_mem = '1GB'"] {
         sqlx::raw_sql(sql).execute(&mut own).await.unwrap();
     }
     let rules = |found: Vec<ObservedFinding>| found.iter().map(|f| f.rule).collect::<BTreeSet<_>>();
     let found = pair.audit().await;
-    assert!(
-        found.iter().all(|f| f.tenant.as_ref() == Some(tenant)),
-        "{found:#?}"
-    );
+    assert!(found.iter().all(|f| f.tenant.as_ref() == Some(tenant)), "{found:#?}");
     assert_eq!(rules(found), [Rule::RoleSetting, Rule::Password].into());
 
     let every = REPAIRABLE.into();
-    repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, Some(&pair.a.login))
-        .await
-        .unwrap();
+    repair::tenant(&pair.a.hosting, &allowed(), tenant, &every, Some(&pair.a.login)).await.unwrap();
     let left = pair.audit().await;
     assert!(left.is_empty(), "{left:#?}");
     pair.a.forward("probe").await.unwrap();
 
     // Another verifier of the right password is a finding too.
-    let other = format!(
-        "ALTER ROLE {tenant}_a PASSWORD {}",
-        literal(&verifier(&pair.a.login.password))
-    );
+    let other = format!("ALTER ROLE {tenant}_a PASSWORD {}", literal(&verifier(&pair.a.login.password)));
     pair.run("postgres", &other).await;
     assert_eq!(rules(pair.audit().await), [Rule::Password].into());
 }
@@ -512,15 +451,9 @@ async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
 async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     let pair = TwoTenants::new().await;
     let only_a = BTreeSet::from([pair.a.tenant.id.clone()]);
-    let found = check(pair.host(), &allowed(), CheckTarget::All(&only_a))
-        .await
-        .unwrap();
+    let found = check(pair.host(), &allowed(), CheckTarget::All(&only_a)).await.unwrap();
     let b = &pair.b.tenant.id;
-    assert_eq!(
-        found.len(),
-        7,
-        "five roles, a database, and what the agent keeps: {found:#?}"
-    );
+    assert_eq!(found.len(), 7, "five roles, a database, and what the agent keeps: {found:#?}");
     for found in &found {
         assert_eq!((found.rule, found.tenant.as_ref()), (Rule::Unknown, Some(b)));
         assert!(found.subject.starts_with("nobody's "), "{found:?}");
@@ -531,99 +464,39 @@ async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     }
     // Until then both are unknown, the database is open to PUBLIC, and it has another owner.
     let mut configured = allowed();
-    assert_eq!(
-        check(pair.host(), &configured, CheckTarget::All(&pair.known()))
-            .await
-            .unwrap()
-            .len(),
-        5
-    );
+    assert_eq!(check(pair.host(), &configured, CheckTarget::All(&pair.known())).await.unwrap().len(), 5);
     configured.roles.push("monitoring".into());
     configured.databases.push("house".into());
-    let left = check(pair.host(), &configured, CheckTarget::All(&pair.known()))
-        .await
-        .unwrap();
+    let left = check(pair.host(), &configured, CheckTarget::All(&pair.known())).await.unwrap();
     let subjects: BTreeSet<&str> = left.iter().map(|f| f.subject.as_str()).collect();
     assert_eq!(
         subjects,
-        [
-            "database house: CONNECT to PUBLIC",
-            "database house: TEMPORARY to PUBLIC"
-        ]
-        .into(),
+        ["database house: CONNECT to PUBLIC", "database house: TEMPORARY to PUBLIC"].into(),
         "an allowed database must still be closed to PUBLIC"
     );
     // The standbys' role may have REPLICATION, and no other attribute.
     configured.roles.push(STANDBY.into());
     pair.run("postgres", "CREATE ROLE ctl_standby REPLICATION").await;
     let known = pair.known();
-    let all = check(pair.host(), &configured, CheckTarget::All(&known))
-        .await
-        .unwrap();
+    let all = check(pair.host(), &configured, CheckTarget::All(&known)).await.unwrap();
     assert_eq!(all.len(), 2, "{all:#?}");
     pair.run("postgres", "ALTER ROLE ctl_standby CREATEDB").await;
-    let all = check(pair.host(), &configured, CheckTarget::All(&known))
-        .await
-        .unwrap();
+    let all = check(pair.host(), &configured, CheckTarget::All(&known)).await.unwrap();
     let privileged = all.iter().find(|found| found.rule == Rule::Attribute);
     let subject = privileged.map(|found| found.subject.as_str());
-    assert_eq!(
-        subject,
-        Some("role ctl_standby: CREATEDB REPLICATION"),
-        "{all:#?}"
-    );
+    assert_eq!(subject, Some("role ctl_standby: CREATEDB REPLICATION"), "{all:#?}");
 }
 
 /// Unsafe HBA rules: the type, database and role; the address; the method; and the expected finding.
 const ODD_HBA_RULES: [(&str, &str, &str, &str); 8] = [
-    (
-        "hostssl {a} trusted",
-        "10.1.0.0/16",
-        "trust",
-        "uses an insecure authentication method",
-    ),
-    (
-        "hostssl {a} hashed",
-        "10.1.0.0/16",
-        "md5",
-        "uses an insecure authentication method",
-    ),
-    (
-        "host {a} clear",
-        "10.1.0.0/16",
-        "scram-sha-256",
-        "allows connections without TLS",
-    ),
-    (
-        "hostssl {a} far",
-        "0.0.0.0/0",
-        "scram-sha-256",
-        "allows any address",
-    ),
-    (
-        "hostssl {a} farther",
-        "all",
-        "scram-sha-256",
-        "allows any address",
-    ),
-    (
-        "hostssl {a} all",
-        "10.1.0.0/16",
-        "scram-sha-256",
-        "allows any role",
-    ),
-    (
-        "hostssl replication {a}_a",
-        "10.1.0.0/16",
-        "scram-sha-256",
-        "allows replication",
-    ),
-    (
-        "local {a} {a}_a",
-        "",
-        "scram-sha-256",
-        "allows Unix socket connections",
-    ),
+    ("hostssl {a} trusted", "10.1.0.0/16", "trust", "uses an insecure authentication method"),
+    ("hostssl {a} hashed", "10.1.0.0/16", "md5", "uses an insecure authentication method"),
+    ("host {a} clear", "10.1.0.0/16", "scram-sha-256", "allows connections without TLS"),
+    ("hostssl {a} far", "0.0.0.0/0", "scram-sha-256", "allows any address"),
+    ("hostssl {a} farther", "all", "scram-sha-256", "allows any address"),
+    ("hostssl {a} all", "10.1.0.0/16", "scram-sha-256", "allows any role"),
+    ("hostssl replication {a}_a", "10.1.0.0/16", "scram-sha-256", "allows replication"),
+    ("local {a} {a}_a", "", "scram-sha-256", "allows Unix socket connections"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -635,9 +508,8 @@ async fn unsafe_hba_rules_are_found_and_repaired_even_if_they_lock_the_agent_out
 
     let mut lines = "nonsense\n".to_owned();
     let files = ["pg_hba.conf", "pg_ident.conf", "postgresql.conf"];
-    let mut expected: BTreeSet<String> = files
-        .map(|file| format!("{file} differs from what the agent wrote"))
-        .into();
+    let mut expected: BTreeSet<String> =
+        files.map(|file| format!("{file} differs from what the agent wrote")).into();
     expected.insert("pg_hba.conf has lines that cannot be read".to_owned());
     for (target, from, how, why) in ODD_HBA_RULES {
         lines += &pair.named(&format!("{target} {from} {how}\n"));
@@ -661,9 +533,7 @@ async fn unsafe_hba_rules_are_found_and_repaired_even_if_they_lock_the_agent_out
         assert!(Instant::now() < until, "the agent was not locked out");
     }
     assert_eq!(pair.host().config_files().foreign_files().await, files);
-    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into())
-        .await
-        .unwrap();
+    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into()).await.unwrap();
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), before);
     let left = pair.audit().await;
     assert!(left.is_empty(), "{left:#?}");
@@ -676,24 +546,16 @@ async fn many_findings_of_one_tenant_do_not_hide_those_of_another() {
     let (noisy, hidden) = (known.next().unwrap(), known.next().unwrap());
     let heap = "DO $$ BEGIN FOR i IN 1..2001 LOOP EXECUTE format('CREATE ROLE s_%s IN ROLE {t}', i); END LOOP; END $$";
     pair.run("postgres", &heap.replace("{t}", noisy.as_str())).await;
-    pair.run("postgres", &format!("CREATE ROLE behind IN ROLE {hidden}"))
-        .await;
+    pair.run("postgres", &format!("CREATE ROLE behind IN ROLE {hidden}")).await;
 
     let found = pair.audit().await;
     let of = |tenant: &TenantId| {
         let is_of = |f: &&ObservedFinding| f.rule == Rule::Membership && f.tenant.as_ref() == Some(tenant);
         found.iter().filter(is_of).count()
     };
-    assert_eq!(
-        (of(&noisy), of(&hidden)),
-        (1999, 1),
-        "of each tenant and of all there are bounds"
-    );
+    assert_eq!((of(&noisy), of(&hidden)), (1999, 1), "of each tenant and of all there are bounds");
     let again = pair.audit().await;
-    assert!(
-        found.iter().all(|one| again.contains(one)),
-        "the next round reports different findings"
-    );
+    assert!(found.iter().all(|one| again.contains(one)), "the next round reports different findings");
 }
 
 /// A new instance has no statistics for its catalogs, so it gets the plans of a busy one whose statistics are outdated.
@@ -718,22 +580,13 @@ async fn no_query_scans_all_roles_for_each_membership() {
 fn inner_sides(plan: &str) -> Vec<&str> {
     let lines: Vec<&str> = plan.lines().collect();
     let depth = |line: &str| line.find("->");
-    let loops = lines
-        .iter()
-        .enumerate()
-        .filter(|(_, line)| line.contains("Nested Loop"));
+    let loops = lines.iter().enumerate().filter(|(_, line)| line.contains("Nested Loop"));
     let sides = loops.filter_map(|(at, line)| {
         let (own, rest) = (depth(line).map_or(-1, |depth| depth as isize), &lines[at + 1..]);
-        let below = rest
-            .iter()
-            .filter_map(|line| Some((depth(line)? as isize, *line)));
+        let below = rest.iter().filter_map(|line| Some((depth(line)? as isize, *line)));
         let below: Vec<(isize, &str)> = below.take_while(|(depth, _)| *depth > own).collect();
         let first = below.first()?.0;
-        below
-            .iter()
-            .filter(|(depth, _)| *depth == first)
-            .nth(1)
-            .map(|(_, line)| *line)
+        below.iter().filter(|(depth, _)| *depth == first).nth(1).map(|(_, line)| *line)
     });
     sides.collect()
 }
@@ -746,23 +599,11 @@ async fn names_with_sql_in_them_break_no_check_or_repair() {
     assert_eq!(odd.len(), 63);
     let quoted = odd.replace('"', "\"\"");
     pair.run("postgres", &format!("CREATE ROLE \"{quoted}\"")).await;
-    pair.run(
-        "postgres",
-        &pair.named(&format!("GRANT CONNECT ON DATABASE {{a}} TO \"{quoted}\"")),
-    )
-    .await;
+    pair.run("postgres", &pair.named(&format!("GRANT CONNECT ON DATABASE {{a}} TO \"{quoted}\""))).await;
     let found = pair.audit().await;
     let reported = found.iter().filter(|f| f.subject.contains("DROP ROLE"));
     assert_eq!(reported.count(), 2, "{found:#?}");
-    repair::tenant(
-        &pair.a.hosting,
-        &allowed(),
-        &pair.a.tenant.id,
-        &REPAIRABLE.into(),
-        None,
-    )
-    .await
-    .unwrap();
+    repair::tenant(&pair.a.hosting, &allowed(), &pair.a.tenant.id, &REPAIRABLE.into(), None).await.unwrap();
     let left = pair.audit().await;
     assert_eq!(left.len(), 1, "{left:#?}");
     assert_eq!(left[0].rule, Rule::Unknown);
@@ -773,9 +614,7 @@ async fn names_with_sql_in_them_break_no_check_or_repair() {
     );
     pair.run(pair.a.tenant.id.as_str(), &inside).await;
     let found = pair.audit().await;
-    let reported = found
-        .iter()
-        .filter(|f| f.rule == Rule::Object && f.subject.contains("DROP ROLE"));
+    let reported = found.iter().filter(|f| f.rule == Rule::Object && f.subject.contains("DROP ROLE"));
     assert_eq!(reported.count(), 2, "{found:#?}");
     pair.a.undo_all().await;
 }
@@ -784,16 +623,8 @@ async fn names_with_sql_in_them_break_no_check_or_repair() {
 async fn a_probe_reports_each_leak_and_changes_nothing() {
     let pair = TwoTenants::new().await;
     let leaks = [
-        (
-            "ALTER ROLE {a}_a CREATEDB",
-            "CREATE DATABASE postgres",
-            "ALTER ROLE {a}_a NOCREATEDB",
-        ),
-        (
-            "ALTER ROLE {a}_a CREATEROLE",
-            "CREATE ROLE ctl_owner",
-            "ALTER ROLE {a}_a NOCREATEROLE",
-        ),
+        ("ALTER ROLE {a}_a CREATEDB", "CREATE DATABASE postgres", "ALTER ROLE {a}_a NOCREATEDB"),
+        ("ALTER ROLE {a}_a CREATEROLE", "CREATE ROLE ctl_owner", "ALTER ROLE {a}_a NOCREATEROLE"),
         (
             "GRANT ALTER SYSTEM ON PARAMETER work_mem TO {a}_a",
             "ALTER SYSTEM",
@@ -804,11 +635,7 @@ async fn a_probe_reports_each_leak_and_changes_nothing() {
             "CREATE SCHEMA reeve_probe",
             "REVOKE CREATE ON DATABASE {a} FROM {a}_a",
         ),
-        (
-            "GRANT {a}_ddl TO {a}_a",
-            "SET ROLE {a}_ddl",
-            "REVOKE {a}_ddl FROM {a}_a",
-        ),
+        ("GRANT {a}_ddl TO {a}_a", "SET ROLE {a}_ddl", "REVOKE {a}_ddl FROM {a}_a"),
     ];
     for (given, way, taken) in leaks {
         pair.run("postgres", &pair.named(given)).await;
@@ -830,11 +657,8 @@ async fn a_probe_reports_each_leak_and_changes_nothing() {
     assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
     pair.run(home, "ALTER SCHEMA elsewhere RENAME TO public").await;
     // A tenant's own settings and functions do not affect the probe.
-    let mut own = pair
-        .host()
-        .as_tenant(&pair.a.tenant.id, RoleSuffix::A, &pair.a.login.password)
-        .await
-        .unwrap();
+    let mut own =
+        pair.host().as_tenant(&pair.a.tenant.id, RoleSuffix::A, &pair.a.login.password).await.unwrap();
     for sql in [
         "ALTER ROLE CURRENT_USER SET default_transaction_read_only = on",
         "ALTER ROLE CURRENT_USER SET search_path = public, pg_catalog",
@@ -876,11 +700,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     let executor = pair.executor(folder.path());
     let tenants = Arc::new(IdleTenants(pair.known()));
     let start_loop = |probes| {
-        let plan = IsolationPlan {
-            every: Duration::from_millis(100),
-            probes,
-            ..plan()
-        };
+        let plan = IsolationPlan { every: Duration::from_millis(100), probes, ..plan() };
         let checker = IsolationChecker::new(pair.host().clone(), plan, tenants.clone());
         let rounds = isolation_loop::run(checker.clone(), executor.clone(), tenants.clone());
         (checker, tokio::spawn(rounds))
@@ -905,13 +725,8 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
     until_reported(&checker, "a leak", |round| reports(round, Rule::Leak, leak)).await;
     let unproved = "tenant {b}: its isolation could not be verified";
-    until_reported(&checker, "no proof", |round| {
-        reports(round, Rule::Unproved, unproved)
-    })
-    .await;
-    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into())
-        .await
-        .unwrap();
+    until_reported(&checker, "no proof", |round| reports(round, Rule::Unproved, unproved)).await;
+    repair::instance(&pair.a.hosting, &allowed(), &[Rule::Hba].into()).await.unwrap();
     until_reported(&checker, "a repaired leak", |round| {
         round.scope.probed.contains(a) && !reports(round, Rule::Leak, leak)
     })

@@ -34,9 +34,7 @@ async fn tenant(bench: &TestInstance, schema: &str) -> TestTenant {
 }
 
 async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
-    let session = case
-        .host
-        .as_tenant(&case.tenant.id, login.slot.ending(), &login.password);
+    let session = case.host.as_tenant(&case.tenant.id, login.slot.ending(), &login.password);
     let mut session = session.await.ok()?;
     let for_ever =
         "SET lock_timeout = 0; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0";
@@ -46,11 +44,8 @@ async fn log_in(case: &TestTenant, login: &Login) -> Option<PgConnection> {
 
 /// Runs SQL, and returns the SQLSTATE of its error. A closed socket counts as a terminated session.
 async fn run(session: &mut PgConnection, sql: &str) -> Result<(), String> {
-    let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .execute(session)
-        .await;
-    sql.map(drop)
-        .map_err(|error| error::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
+    let sql = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(session).await;
+    sql.map(drop).map_err(|error| error::sqlstate_of(&error).unwrap_or_else(|| ENDED.to_owned()))
 }
 
 fn rule_on(catalog: &str) -> String {
@@ -60,12 +55,9 @@ fn rule_on(catalog: &str) -> String {
 /// A session whose open transaction has read several catalogs.
 async fn reader(case: &TestTenant) -> PgConnection {
     let mut reader = log_in(case, &case.login).await.unwrap();
-    run(
-        &mut reader,
-        "BEGIN; SELECT FROM pg_roles; SELECT FROM pg_database; SELECT FROM pg_class",
-    )
-    .await
-    .unwrap();
+    run(&mut reader, "BEGIN; SELECT FROM pg_roles; SELECT FROM pg_database; SELECT FROM pg_class")
+        .await
+        .unwrap();
     reader
 }
 
@@ -73,9 +65,7 @@ async fn reader(case: &TestTenant) -> PgConnection {
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
-    result
-        .expect("it still waits, and blocks other sessions")
-        .unwrap_err()
+    result.expect("it still waits, and blocks other sessions").unwrap_err()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,19 +83,12 @@ async fn a_session_is_ended_for_locking_a_catalog_but_not_for_awaiting_a_row() {
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
     let mut first = log_in(&neighbour, &neighbour.login).await.unwrap();
     let mut second = log_in(&neighbour, &neighbour.login).await.unwrap();
-    run(&mut first, "BEGIN; UPDATE public.beds SET id = 2")
-        .await
-        .unwrap();
+    run(&mut first, "BEGIN; UPDATE public.beds SET id = 2").await.unwrap();
     let meanwhile = async {
         let trigger = "CREATE TRIGGER t BEFORE UPDATE ON pg_catalog.pg_authid \
                        EXECUTE FUNCTION suppress_redundant_updates_trigger()";
         let mut writer = log_in(&hostile, &hostile.login).await.unwrap();
-        run(
-            &mut writer,
-            "BEGIN; PREPARE p AS DELETE FROM pg_catalog.pg_authid",
-        )
-        .await
-        .unwrap();
+        run(&mut writer, "BEGIN; PREPARE p AS DELETE FROM pg_catalog.pg_authid").await.unwrap();
         assert_eq!(outcome_of(&hostile, trigger).await, ENDED);
         for catalog in ["pg_authid", "pg_database", "pg_class"] {
             assert_eq!(outcome_of(&hostile, &rule_on(catalog)).await, ENDED, "{catalog}");
@@ -123,10 +106,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let mut locker = log_in(&case, &case.login).await.unwrap();
     let mut control = bench.host.server().control("postgres").await.unwrap();
-    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(&mut locker)
-        .await
-        .unwrap();
+    let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut locker).await.unwrap();
     // The error repeats the text, which is more than sockets hold.
     let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
@@ -136,11 +116,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
     // Send the statement, and stop reading as soon as PostgreSQL has all of it.
     let held = async {
         loop {
-            let active: i64 = sqlx::query_scalar(has_it)
-                .bind(pid)
-                .fetch_one(&mut control)
-                .await
-                .unwrap();
+            let active: i64 = sqlx::query_scalar(has_it).bind(pid).fetch_one(&mut control).await.unwrap();
             if active > 0 || !is_there() {
                 break;
             }
@@ -154,9 +130,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, held)
-        .await
-        .expect("it keeps its lock");
+    tokio::time::timeout(TIMEOUT, held).await.expect("it keeps its lock");
     bench.host.server().control("postgres").await.unwrap();
 }
 
@@ -165,10 +139,7 @@ async fn a_leaked_login_that_keeps_locking_catalogs_is_still_retired() {
     let bench = TestInstance::new().await;
     let mut case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let _reader = reader(&case).await;
-    let next = Login {
-        slot: Slot::B,
-        password: random_password(),
-    };
+    let next = Login { slot: Slot::B, password: random_password() };
     let stolen = std::mem::replace(&mut case.login, next);
     let thief = async |catalog| loop {
         if let Some(mut session) = log_in(&case, &stolen).await {
@@ -182,11 +153,7 @@ async fn a_leaked_login_that_keeps_locking_catalogs_is_still_retired() {
         let mut published = case.tenant.clone();
         published.active_slot = Slot::B;
         for (step, tenant) in [("prepare_login", &case.tenant), ("retire_login", &published)] {
-            let context = Context {
-                tenant,
-                leaked: true,
-                ..case.context()
-            };
+            let context = Context { tenant, leaked: true, ..case.context() };
             // Retry, as the registry would.
             while let Err(error) = forward(step, &context).await {
                 assert!(!error.is_permanent(), "{step}: {error}");
@@ -212,26 +179,17 @@ async fn an_agent_can_start_while_a_catalog_lock_blocks_all_logins() {
     bench.host = other.host.clone();
     drop(case);
     let left = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'reeve-agent %'";
-    while sqlx::query_scalar::<_, i64>(left)
-        .fetch_one(&mut control)
-        .await
-        .unwrap()
-        > 1
-    {}
+    while sqlx::query_scalar::<_, i64>(left).fetch_one(&mut control).await.unwrap() > 1 {}
     let rule = rule_on("pg_authid");
     let starts = async {
         let options = sqlx::postgres::PgConnectOptions::new_without_pgpass();
-        let options = options
-            .socket(&bench.settings.socket_dir)
-            .port(bench.settings.port);
+        let options = options.socket(&bench.settings.socket_dir).port(bench.settings.port);
         let options = options.username("ctl_agent").database("postgres");
         let connect = async || {
             tokio::time::timeout(Duration::from_secs(2), sqlx::ConnectOptions::connect(&options)).await
         };
         while connect().await.is_ok() {}
-        Host::start(bench.settings.clone(), Tasks::default())
-            .await
-            .unwrap()
+        Host::start(bench.settings.clone(), Tasks::default()).await.unwrap()
     };
     let both = async { tokio::join!(run(&mut locker, &rule), starts) };
     let (result, host) = tokio::time::timeout(TIMEOUT, both).await.unwrap();
@@ -253,11 +211,7 @@ async fn a_neighbours_indirect_or_repeated_grants_do_not_block_dropping_roles() 
         ("EXECUTE", r#"FUNCTION "odd ""one".f("odd ""one".e)"#),
         ("CREATE, USAGE", r#"SCHEMA "odd ""one""#),
     ];
-    let to = |grantee: &str| {
-        objects
-            .map(|(what, on)| format!("GRANT {what} ON {on} TO {grantee};"))
-            .concat()
-    };
+    let to = |grantee: &str| objects.map(|(what, on)| format!("GRANT {what} ON {on} TO {grantee};")).concat();
     let schema = format!(
         r#"CREATE SCHEMA "odd ""one"; CREATE TABLE "odd ""one"."a; b" ("c d" int); CREATE SEQUENCE "odd ""one".s;
         CREATE TYPE "odd ""one".e AS ENUM (); CREATE FUNCTION "odd ""one".f("odd ""one".e) RETURNS int RETURN 1;
@@ -301,16 +255,8 @@ async fn a_neighbours_indirect_or_repeated_grants_do_not_block_dropping_roles() 
     }
     // The neighbour's own privileges are unchanged.
     let mut session = log_in(&neighbour, &neighbour.login).await.unwrap();
-    run(
-        &mut session,
-        r#"SELECT FROM "odd ""one"."a; b", public.lost, public.shared"#,
-    )
-    .await
-    .unwrap();
-    assert_eq!(
-        run(&mut session, "SELECT FROM pg_authid").await.unwrap_err(),
-        fixture::FORBIDDEN
-    );
+    run(&mut session, r#"SELECT FROM "odd ""one"."a; b", public.lost, public.shared"#).await.unwrap();
+    assert_eq!(run(&mut session, "SELECT FROM pg_authid").await.unwrap_err(), fixture::FORBIDDEN);
     let may = "SELECT has_column_privilege('public.lost', 'c', 'SELECT WITH GRANT OPTION')::text";
     assert_eq!(neighbour.query(may).await, ["false"]);
     neighbour.undo_all().await;

@@ -31,10 +31,7 @@ impl CredentialSource for EmptyRegistry {
 
 async fn run(bench: &TestInstance, database: &str, sql: String) {
     let mut session = bench.host.server().control(database).await.unwrap();
-    sqlx::raw_sql(sqlx::AssertSqlSafe(sql))
-        .execute(&mut session)
-        .await
-        .unwrap();
+    sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut session).await.unwrap();
 }
 
 /// Runs a counting query in one database.
@@ -93,74 +90,37 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     assert!(kept > 0, "it has tables");
 
     // An operator keeps the tenant's data under another name, and a new database has its old name.
-    run(
-        &bench,
-        "postgres",
-        format!("ALTER DATABASE {name} RENAME TO kept"),
-    )
-    .await;
-    run(
-        &bench,
-        "postgres",
-        format!("CREATE DATABASE {name} OWNER {owner}"),
-    )
-    .await;
-    for why in [
-        "objects in database kept",
-        "database kept, objects in database kept",
-    ] {
+    run(&bench, "postgres", format!("ALTER DATABASE {name} RENAME TO kept")).await;
+    run(&bench, "postgres", format!("CREATE DATABASE {name} OWNER {owner}")).await;
+    for why in ["objects in database kept", "database kept, objects in database kept"] {
         let refused = executor.reap(&id).await.unwrap_err();
         assert_eq!(refused.code(), "OWNS");
-        assert_eq!(
-            refused.to_string(),
-            format!("its roles own objects outside its database: {why}")
-        );
+        assert_eq!(refused.to_string(), format!("its roles own objects outside its database: {why}"));
         assert_eq!(count(&bench, "kept", OWNED, &owner).await, kept, "its tables");
         assert_eq!(count(&bench, "postgres", ROLES, name).await, 5);
         assert_eq!(count(&bench, "postgres", DATABASES, name).await, 1);
-        assert!(
-            bench.host.hba().allowlist_of(&id).is_some(),
-            "it was not begun at all"
-        );
-        run(
-            &bench,
-            "postgres",
-            format!("ALTER DATABASE kept OWNER TO {owner}"),
-        )
-        .await;
+        assert!(bench.host.hba().allowlist_of(&id).is_some(), "it was not begun at all");
+        run(&bench, "postgres", format!("ALTER DATABASE kept OWNER TO {owner}")).await;
     }
 
     // With another owner, the privileges that remain in the kept database do not block the removal.
-    run(
-        &bench,
-        "postgres",
-        "ALTER DATABASE kept OWNER TO ctl_owner".to_owned(),
-    )
-    .await;
+    run(&bench, "postgres", "ALTER DATABASE kept OWNER TO ctl_owner".to_owned()).await;
     run(&bench, "kept", format!("REASSIGN OWNED BY {owner} TO ctl_owner")).await;
     executor.reap(&id).await.unwrap();
     assert_eq!(count(&bench, "postgres", ROLES, name).await, 0);
     assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
-    assert_eq!(
-        count(&bench, "kept", OWNED, "ctl_owner").await,
-        kept,
-        "its tables"
-    );
+    assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept, "its tables");
 
     // An old copy of the agent's disk brings back the tenant's HBA rules, and a login that has no role.
     let host = &bench.host;
     let reported = async || {
         let none = BTreeSet::new();
         let found = check(host, &allowed(), CheckTarget::All(&none)).await.unwrap();
-        let its = found
-            .into_iter()
-            .filter(|found| found.tenant.as_ref() == Some(&id));
+        let its = found.into_iter().filter(|found| found.tenant.as_ref() == Some(&id));
         its.map(|found| found.subject).collect::<Vec<String>>()
     };
     let expected = format!("nobody's HBA rules or login of {id}, in the agent's own files");
-    host.desired_logins()
-        .allow(&id, RoleSuffix::B, "its verifier")
-        .unwrap();
+    host.desired_logins().allow(&id, RoleSuffix::B, "its verifier").unwrap();
     assert_eq!(reported().await, [expected.as_str()]);
     host.hba().set_allowlist(&id, Some(vec![])).await.unwrap();
     assert_eq!(reported().await, [expected.as_str()]);

@@ -12,10 +12,7 @@ use crate::fixture::{FORBIDDEN, TestInstance, TestTenant, allowed};
 
 async fn run(bench: &TestInstance, database: &str, sql: String) {
     let mut session = bench.host.server().control(database).await.unwrap();
-    sqlx::raw_sql(AssertSqlSafe(sql))
-        .execute(&mut session)
-        .await
-        .unwrap();
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut session).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,18 +27,11 @@ async fn privileges_alone_keep_each_tenant_in_its_own_database() {
     let elsewhere = [other.tenant.id.as_str(), "postgres", "template1", CANARY];
     for database in elsewhere {
         let refused = bench.enter(&one, &one.login, database).await.map(drop);
-        assert_eq!(
-            refused,
-            Err(FORBIDDEN.to_owned()),
-            "{database}: expected a refusal for lack of CONNECT"
-        );
+        assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{database}: expected a refusal for lack of CONNECT");
     }
     let refused = bench.enter(&one, &one.login, "template0").await.map(drop);
     assert_eq!(refused, Err("55000".to_owned()), "template0 takes no connections");
-    let own = bench
-        .enter(&one, &one.login, one.tenant.id.as_str())
-        .await
-        .unwrap();
+    let own = bench.enter(&one, &one.login, one.tenant.id.as_str()).await.unwrap();
     own.close().await.unwrap();
 
     // Grant each privilege that isolation depends on, to show that this test would notice.
@@ -51,27 +41,14 @@ async fn privileges_alone_keep_each_tenant_in_its_own_database() {
             format!("GRANT CONNECT ON DATABASE {} TO PUBLIC", other.tenant.id),
             other.tenant.id.as_str(),
         ),
-        (
-            "postgres",
-            format!("GRANT {} TO {}_a", other.tenant.id, one.tenant.id),
-            other.tenant.id.as_str(),
-        ),
-        (
-            "postgres",
-            "GRANT CONNECT ON DATABASE postgres TO PUBLIC".to_owned(),
-            "postgres",
-        ),
+        ("postgres", format!("GRANT {} TO {}_a", other.tenant.id, one.tenant.id), other.tenant.id.as_str()),
+        ("postgres", "GRANT CONNECT ON DATABASE postgres TO PUBLIC".to_owned(), "postgres"),
     ];
     for (database, does, target) in given {
         run(&bench, database, does.clone()).await;
         let entered = bench.enter(&one, &one.login, target).await;
         assert!(entered.is_ok(), "{does}: {:?}", entered.err());
-        run(
-            &bench,
-            database,
-            does.replace("GRANT", "REVOKE").replace(" TO ", " FROM "),
-        )
-        .await;
+        run(&bench, database, does.replace("GRANT", "REVOKE").replace(" TO ", " FROM ")).await;
         let refused = bench.enter(&one, &one.login, target).await.map(drop);
         assert_eq!(refused, Err(FORBIDDEN.to_owned()), "{does} was taken back");
     }
@@ -86,9 +63,7 @@ fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
     );
     let mut psql = Command::new("psql");
     psql.args(["-X", "-d", &from, "-c", "BASE_BACKUP (CHECKPOINT 'fast')"]);
-    psql.env("PGPASSWORD", case.login.password.as_str())
-        .output()
-        .unwrap()
+    psql.env("PGPASSWORD", case.login.password.as_str()).output().unwrap()
 }
 
 /// A base backup holds every tenant's data.
@@ -98,21 +73,14 @@ async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     let mut case = TestTenant::onboarded(&bench).await;
     let closed = copy(&bench, &case, "true");
     let stderr = String::from_utf8_lossy(&closed.stderr).into_owned();
-    assert!(
-        !closed.status.success() && stderr.contains("pg_hba.conf rejects"),
-        "{stderr}"
-    );
+    assert!(!closed.status.success() && stderr.contains("pg_hba.conf rejects"), "{stderr}");
     bench.allow_all_tenants().await;
     let refused = || {
         for way in ["true", "database"] {
             let tried = copy(&bench, &case, way);
-            let stderr = String::from_utf8_lossy(&tried.stderr)
-                .to_lowercase()
-                .replace("wal sender", "walsender");
-            assert!(
-                !tried.status.success() && stderr.contains("to start walsender"),
-                "{way}: {stderr}"
-            );
+            let stderr =
+                String::from_utf8_lossy(&tried.stderr).to_lowercase().replace("wal sender", "walsender");
+            assert!(!tried.status.success() && stderr.contains("to start walsender"), "{way}: {stderr}");
         }
     };
     refused();
@@ -120,12 +88,9 @@ async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
     run(&bench, "postgres", alter("REPLICATION")).await;
     let taken = copy(&bench, &case, "database").stdout.len();
     assert!(taken > 10 << 20, "{taken} bytes: then nothing was tried above");
-    let found = check_tenant(&case.hosting, &allowed(), &case.tenant.id)
-        .await
-        .unwrap();
-    let is_found = found
-        .iter()
-        .any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));
+    let found = check_tenant(&case.hosting, &allowed(), &case.tenant.id).await.unwrap();
+    let is_found =
+        found.iter().any(|one| one.rule == Rule::Attribute && one.subject.ends_with("_a: REPLICATION"));
     assert!(is_found, "{found:#?}");
     run(&bench, "postgres", alter("NOREPLICATION")).await;
     refused();

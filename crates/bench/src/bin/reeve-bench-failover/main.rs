@@ -160,12 +160,8 @@ async fn compare(args: &Args, reeve: &Reeve) -> Result<Vec<Measured>> {
         reeve.choose_lease(fault == Fault::HostLostShortLease).await?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for number in 1..=args.trials {
-            let our_gap = trial(reeve, fault)
-                .await
-                .with_context(|| format!("Reeve: {name}"))?;
-            let their_gap = trial(&patroni, fault)
-                .await
-                .with_context(|| format!("Patroni: {name}"))?;
+            let our_gap = trial(reeve, fault).await.with_context(|| format!("Reeve: {name}"))?;
+            let their_gap = trial(&patroni, fault).await.with_context(|| format!("Patroni: {name}"))?;
             eprintln!("{name}, trial {number}: Reeve {our_gap:.2} s, Patroni {their_gap:.2} s");
             ours.push(our_gap);
             theirs.push(their_gap);
@@ -180,10 +176,7 @@ async fn compare(args: &Args, reeve: &Reeve) -> Result<Vec<Measured>> {
 async fn compare_grown(args: &Args, reeve: &Reeve, tenants: u32, before: &[Measured]) -> Result<()> {
     reeve.choose_lease(false).await?;
     reeve.add_tenants(args.tenants..tenants).await?;
-    let mut table = table(
-        &format!("{tenants} tenants"),
-        &format!("{} tenants", args.tenants),
-    );
+    let mut table = table(&format!("{tenants} tenants"), &format!("{} tenants", args.tenants));
     for (fault, name, smaller) in before {
         reeve.choose_lease(*fault == Fault::HostLostShortLease).await?;
         let mut gaps = Vec::new();
@@ -223,13 +216,7 @@ async fn compare_distant(args: &Args, reeve: &Reeve) -> Result<()> {
 fn table(measured: &str, baseline: &str) -> Table {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header([
-        "Write gap: median (min to max)",
-        measured,
-        baseline,
-        "Ratio",
-        "Target",
-    ]);
+    table.set_header(["Write gap: median (min to max)", measured, baseline, "Ratio", "Target"]);
     table
 }
 
@@ -237,13 +224,7 @@ fn row(name: &str, gaps: &[f64], baseline: &[f64], aim: f64) -> Result<[String; 
     let [(median, gaps), (baseline_median, baseline)] = [summarize(gaps)?, summarize(baseline)?];
     let ratio = median / baseline_median;
     let verdict = if ratio <= aim { "met" } else { "missed" };
-    Ok([
-        name.to_owned(),
-        gaps,
-        baseline,
-        format!("{ratio:.2}"),
-        format!("{aim}: {verdict}"),
-    ])
+    Ok([name.to_owned(), gaps, baseline, format!("{ratio:.2}"), format!("{aim}: {verdict}")])
 }
 
 /// Returns the longest time between two acknowledged writes, in seconds. A lost row is an error.
@@ -256,11 +237,7 @@ async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
     cluster.inject(fault, old).await?;
     let new = writer.wait_for_successor(old, injected).await?;
     let (acknowledged, lost) = writer.finish(new).await?;
-    ensure!(
-        lost == 0,
-        "{lost} of {} acknowledged rows were lost",
-        acknowledged.len()
-    );
+    ensure!(lost == 0, "{lost} of {} acknowledged rows were lost", acknowledged.len());
     if matches!(fault, Fault::HostLost | Fault::HostLostShortLease) {
         cluster.reboot(old).await?;
     }

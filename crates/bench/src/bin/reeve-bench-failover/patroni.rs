@@ -40,9 +40,7 @@ struct Member {
 
 impl Patroni {
     pub async fn start(bin_dir: &Path, etcd: &Path, postgres_bin_dir: &Path) -> Result<Patroni> {
-        let dir = tempfile::Builder::new()
-            .prefix("reeve-bench-patroni-")
-            .tempdir()?;
+        let dir = tempfile::Builder::new().prefix("reeve-bench-patroni-").tempdir()?;
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o711))?;
         let (root, ports) = (dir.path().canonicalize()?, free_ports(4 * MEMBERS)?);
         let address = |kind: usize, index: usize| format!("127.0.0.1:{}", ports[kind * MEMBERS + index]);
@@ -69,10 +67,7 @@ impl Patroni {
             // JSON is valid YAML.
             fs::write(member.dir.join(CONFIG), config.to_string())?;
             if geteuid().is_root() {
-                let status = Command::new("chown")
-                    .arg(UNPRIVILEGED_USER)
-                    .arg(&member.dir)
-                    .status()?;
+                let status = Command::new("chown").arg(UNPRIVILEGED_USER).arg(&member.dir).status()?;
                 ensure!(status.success(), "chown {} failed", member.dir.display());
             }
             patroni.start_member(member)?;
@@ -84,10 +79,7 @@ impl Patroni {
     }
 
     async fn start_etcd(&self, program: &Path, clients: &[String], peers: &[String]) -> Result<()> {
-        let cluster = peers
-            .iter()
-            .enumerate()
-            .map(|(index, peer)| format!("e{index}=http://{peer}"));
+        let cluster = peers.iter().enumerate().map(|(index, peer)| format!("e{index}=http://{peer}"));
         let cluster = cluster.collect::<Vec<_>>().join(",");
         for (index, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let mut command = Command::new(program);
@@ -101,10 +93,7 @@ impl Patroni {
             ]);
             self.spawn(command, &format!("e{index}"))?;
         }
-        until("etcd", TIMEOUT, async || {
-            http::get(&clients[0], "/health").await.map(|_| Some(()))
-        })
-        .await
+        until("etcd", TIMEOUT, async || http::get(&clients[0], "/health").await.map(|_| Some(()))).await
     }
 
     fn config(&self, member: &Member, etcd: &[String], postgres_bin_dir: &Path) -> Value {
@@ -154,32 +143,19 @@ impl Patroni {
     /// Variables such as `PATRONI_*` and `PG*` would override the configuration, so none is inherited.
     fn command(&self, program: &str, member: &Member) -> Command {
         let program = self.bin_dir.join(program);
-        let mut command = Command::new(if geteuid().is_root() {
-            Path::new("setpriv")
-        } else {
-            &program
-        });
+        let mut command = Command::new(if geteuid().is_root() { Path::new("setpriv") } else { &program });
         if geteuid().is_root() {
             let user = UNPRIVILEGED_USER;
-            command
-                .args(["--reuid", user, "--regid", user, "--init-groups", "--"])
-                .arg(program);
+            command.args(["--reuid", user, "--regid", user, "--init-groups", "--"]).arg(program);
         }
-        command
-            .env_clear()
-            .env("PATH", "/usr/bin:/bin")
-            .env("HOME", &member.dir);
+        command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", &member.dir);
         command.current_dir(&member.dir);
         command
     }
 
     fn spawn(&self, mut command: Command, name: &str) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(name))?;
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .process_group(0);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("starting {command:?}"))?;
         self.children.lock().push(child);
         Ok(())
@@ -195,21 +171,15 @@ impl Patroni {
         let listed = cluster["members"].as_array().context("no members are listed")?;
         let index_of = |role: &str| {
             let found = listed.iter().find(|member| member["role"] == role);
-            let index = found.and_then(|found| {
-                self.members
-                    .iter()
-                    .position(|member| found["name"] == member.name)
-            });
+            let index =
+                found.and_then(|found| self.members.iter().position(|member| found["name"] == member.name));
             index.with_context(|| format!("no {role}: {cluster}"))
         };
         let (primary, synchronous) = (index_of("leader")?, index_of("sync_standby")?);
         // What etcd says of a member that has just failed is out of date, so the primary is asked too.
         let status: Value = serde_json::from_str(&http::get(&self.members[primary].api, "/primary").await?)?;
         let streaming = |members: &[Value]| members.iter().filter(|one| one["state"] == "streaming").count();
-        let counts = [
-            streaming(listed),
-            status["replication"].as_array().map_or(0, |all| streaming(all)),
-        ];
+        let counts = [streaming(listed), status["replication"].as_array().map_or(0, |all| streaming(all))];
         ensure!(counts == [MEMBERS - 1; 2], "not all standbys stream: {cluster}");
         Ok((primary, synchronous))
     }
@@ -223,25 +193,16 @@ impl Cluster for Patroni {
             .username("postgres")
             .password(&self.password)
             .ssl_mode(PgSslMode::Disable);
-        self.members
-            .iter()
-            .map(|member| login.clone().port(member.port))
-            .collect()
+        self.members.iter().map(|member| login.clone().port(member.port)).collect()
     }
 
     async fn wait_healthy(&self) -> Result<usize> {
-        let healthy = until("a healthy Patroni cluster", TIMEOUT, async || {
-            Ok(Some(self.roles().await?.0))
-        });
+        let healthy = until("a healthy Patroni cluster", TIMEOUT, async || Ok(Some(self.roles().await?.0)));
         healthy.await.with_context(|| {
             let tails = self.members.iter().map(|member| {
                 let log = fs::read_to_string(self.log(&member.name)).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
-                format!(
-                    "{}:\n{}\n",
-                    member.name,
-                    lines[lines.len().saturating_sub(10)..].join("\n")
-                )
+                format!("{}:\n{}\n", member.name, lines[lines.len().saturating_sub(10)..].join("\n"))
             });
             tails.collect::<String>()
         })
@@ -262,11 +223,7 @@ impl Cluster for Patroni {
                 let mut command = self.command("patronictl", member);
                 command.args(["-c", CONFIG, "switchover", "--force", "--candidate", candidate]);
                 let output = tokio::process::Command::from(command).output().await?;
-                ensure!(
-                    output.status.success(),
-                    "patronictl: {}",
-                    String::from_utf8_lossy(&output.stderr)
-                );
+                ensure!(output.status.success(), "patronictl: {}", String::from_utf8_lossy(&output.stderr));
             }
         }
         Ok(())
@@ -300,9 +257,7 @@ fn processes(dir: &Path) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let inside =
         entries.filter(|entry| fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir)));
-    inside
-        .filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
-        .collect()
+    inside.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
 /// Stops them all, also those that are forked meanwhile.

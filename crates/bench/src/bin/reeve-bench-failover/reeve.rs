@@ -35,16 +35,8 @@ impl Reeve {
         let tenant = tenants::wait_resolved(&service, DOMAIN).await?;
         let primary = fleet.primary(GROUP).await?;
         primary.postgres().ask(tenant.database(), CREATE_TABLE).await?;
-        let request = GetCredentialRequest {
-            tenant_id: tenant.tenant.to_string(),
-            ..Default::default()
-        };
-        let credential = service
-            .api()
-            .resolver()
-            .get_credential(request)
-            .await?
-            .into_inner();
+        let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
+        let credential = service.api().resolver().get_credential(request).await?.into_inner();
         let login = PgConnectOptions::new_without_pgpass()
             .host("127.0.0.1")
             .database(tenant.database())
@@ -113,10 +105,7 @@ async fn onboard(fleet: &Fleet, slug: &str, domain: &str) -> Result<()> {
     let order = tenants::order(slug, domain, REGION, EXAMPLE_CHANNELS[0]);
     let onboarding = tenants::create(fleet.api(), order).await?;
     let ended = tenants::ended(fleet.api(), &onboarding.id, TIMEOUT).await?;
-    ensure!(
-        ended.state() == operation::State::Done,
-        "onboarding failed: {ended:?}"
-    );
+    ensure!(ended.state() == operation::State::Done, "onboarding failed: {ended:?}");
     Ok(())
 }
 
@@ -134,9 +123,7 @@ impl Cluster for Reeve {
         })
         .await?;
         let mut agents = self.fleet.agents().iter();
-        agents
-            .position(|agent| agent.name() == primary)
-            .context("the primary is not a member")
+        agents.position(|agent| agent.name() == primary).context("the primary is not a member")
     }
 
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()> {

@@ -38,12 +38,8 @@ pub struct Writer {
 impl Writer {
     /// Returns once the primary has acknowledged some rows.
     pub async fn start(logins: Vec<PgConnectOptions>, primary: usize) -> Result<Writer> {
-        let mut writer = Writer {
-            logins,
-            began: Instant::now(),
-            rows: Arc::default(),
-            tasks: JoinSet::new(),
-        };
+        let mut writer =
+            Writer { logins, began: Instant::now(), rows: Arc::default(), tasks: JoinSet::new() };
         for (member, login) in writer.logins.iter().cloned().enumerate() {
             let (began, rows) = (writer.began, writer.rows.clone());
             writer.tasks.spawn(async move {
@@ -64,18 +60,13 @@ impl Writer {
 
     /// Returns the member that takes the writes after a fault. It may be the old primary, restarted.
     pub async fn wait_for_successor(&self, old: usize, fault: Duration) -> Result<usize> {
-        self.wait_for_rows(|row| row.member != old || row.connected > fault)
-            .await
+        self.wait_for_rows(|row| row.member != old || row.connected > fault).await
     }
 
     async fn wait_for_rows(&self, counts: impl Fn(&Row) -> bool) -> Result<usize> {
         until("acknowledged writes", TIMEOUT, async || {
             let rows = self.rows.lock();
-            Ok(rows
-                .iter()
-                .filter(|row| counts(row))
-                .nth(ROWS_AROUND)
-                .map(|row| row.member))
+            Ok(rows.iter().filter(|row| counts(row)).nth(ROWS_AROUND).map(|row| row.member))
         })
         .await
     }
@@ -84,9 +75,7 @@ impl Writer {
     pub async fn finish(mut self, primary: usize) -> Result<(Vec<Duration>, usize)> {
         self.tasks.shutdown().await;
         let mut session = PgConnection::connect_with(&self.logins[primary]).await?;
-        let ids = sqlx::query_scalar("SELECT id FROM bench.write")
-            .fetch_all(&mut session)
-            .await?;
+        let ids = sqlx::query_scalar("SELECT id FROM bench.write").fetch_all(&mut session).await?;
         let present: BTreeSet<i64> = ids.into_iter().collect();
         let rows = self.rows.lock();
         let lost = rows.iter().filter(|row| !present.contains(&row.id)).count();
@@ -107,12 +96,7 @@ async fn write(
         let id: i64 = rand::random();
         let insert = sqlx::query("INSERT INTO bench.write VALUES ($1)").bind(id);
         match insert.execute(&mut session).await {
-            Ok(_) => rows.lock().push(Row {
-                id,
-                member,
-                connected,
-                acknowledged: began.elapsed(),
-            }),
+            Ok(_) => rows.lock().push(Row { id, member, connected, acknowledged: began.elapsed() }),
             Err(sqlx::Error::Database(_)) => {}
             Err(error) => return Err(error.into()),
         }

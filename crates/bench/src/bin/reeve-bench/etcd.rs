@@ -26,19 +26,11 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// What it calls itself: `3.4.23`.
 pub fn version(program: &Path) -> Result<String> {
     let output = command(program).arg("--version").output();
-    let output = output.with_context(|| {
-        format!(
-            "cannot run {}; name the etcd binary with --etcd",
-            program.display()
-        )
-    })?;
+    let output = output
+        .with_context(|| format!("cannot run {}; name the etcd binary with --etcd", program.display()))?;
     let output = String::from_utf8_lossy(&output.stdout).into_owned();
-    let version = output
-        .lines()
-        .find_map(|line| line.strip_prefix("etcd Version: "));
-    Ok(version
-        .with_context(|| format!("{} did not print an etcd version", program.display()))?
-        .to_owned())
+    let version = output.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    Ok(version.with_context(|| format!("{} did not print an etcd version", program.display()))?.to_owned())
 }
 
 pub struct Etcd {
@@ -68,20 +60,11 @@ impl Etcd {
         let ports = free_ports(2 * NODES)?;
         let (clients, peers) = ports.split_at(NODES);
         let url = |port: &u16| format!("https://127.0.0.1:{port}");
-        let cluster: Vec<_> = peers
-            .iter()
-            .enumerate()
-            .map(|(i, port)| format!("m{i}={}", url(port)))
-            .collect();
+        let cluster: Vec<_> =
+            peers.iter().enumerate().map(|(i, port)| format!("m{i}={}", url(port))).collect();
         let members = (0..NODES).map(|i| Member {
             program: program.to_owned(),
-            args: arguments(
-                dir.path(),
-                i,
-                &url(&clients[i]),
-                &url(&peers[i]),
-                &cluster.join(","),
-            ),
+            args: arguments(dir.path(), i, &url(&clients[i]), &url(&peers[i]), &cluster.join(",")),
             address: format!("127.0.0.1:{}", clients[i]),
             log: dir.path().join(format!("m{i}.log")),
             child: Mutex::new(None),
@@ -89,9 +72,7 @@ impl Etcd {
         let etcd = Etcd {
             members: members.collect(),
             connector: connector(&credentials, ExpectedNode::AnyNode)?,
-            keys: (registry.tenants.iter())
-                .map(|tenant| format!("tenant/{}", tenant.id))
-                .collect(),
+            keys: (registry.tenants.iter()).map(|tenant| format!("tenant/{}", tenant.id)).collect(),
             change: registry.changed(),
             _dir: dir,
         };
@@ -119,13 +100,8 @@ impl Etcd {
 
     /// Its processes.
     pub fn pids(&self) -> Vec<i32> {
-        let running = |member: &Member| {
-            member
-                .child
-                .lock()
-                .as_ref()
-                .and_then(|child| child.id().try_into().ok())
-        };
+        let running =
+            |member: &Member| member.child.lock().as_ref().and_then(|child| child.id().try_into().ok());
         self.members.iter().filter_map(running).collect()
     }
 
@@ -147,11 +123,7 @@ impl Etcd {
     async fn leader(&self) -> Result<usize> {
         until("an etcd leader", READY_TIMEOUT, async || {
             for (i, member) in self.members.iter().enumerate() {
-                if self
-                    .opinion(member)
-                    .await
-                    .is_ok_and(|(own, leader)| own == leader)
-                {
+                if self.opinion(member).await.is_ok_and(|(own, leader)| own == leader) {
                     return Ok(Some(i));
                 }
             }
@@ -197,14 +169,8 @@ impl Member {
     fn start(&self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
         let mut command = command(&self.program);
-        command
-            .args(&self.args)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let child = command
-            .spawn()
-            .with_context(|| format!("starting {}", self.program.display()))?;
+        command.args(&self.args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let child = command.spawn().with_context(|| format!("starting {}", self.program.display()))?;
         *self.child.lock() = Some(child);
         Ok(())
     }
@@ -246,13 +212,8 @@ pub async fn get(clients: &[Client], keys: &[String], serializable: bool, load: 
             let key = keys[number as usize % keys.len()].clone();
             let options = serializable.then(|| GetOptions::new().with_serializable());
             async move {
-                let got = client
-                    .get(key, options)
-                    .await
-                    .map_err(|error| reason_of(&error))?;
-                (got.count() == 1)
-                    .then_some(())
-                    .ok_or_else(|| "NOT_FOUND".to_owned())
+                let got = client.get(key, options).await.map_err(|error| reason_of(&error))?;
+                (got.count() == 1).then_some(()).ok_or_else(|| "NOT_FOUND".to_owned())
             }
         }
     })
@@ -324,10 +285,7 @@ fn arguments(dir: &Path, number: usize, client: &str, peer: &str, cluster: &str)
         ("peer-cert-file", cert),
         ("peer-key-file", key),
     ];
-    settings
-        .iter()
-        .map(|(name, value)| format!("--{name}={value}"))
-        .collect()
+    settings.iter().map(|(name, value)| format!("--{name}={value}")).collect()
 }
 
 /// A CA, a certificate for each member, and one for us.
@@ -338,9 +296,7 @@ fn certify(dir: &Path) -> Result<Credentials> {
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
     fs::write(dir.join("root.crt"), &root.cert_pem)?;
     for number in 0..NODES {
-        let usage = Usage::Node {
-            hosts: vec!["127.0.0.1".to_owned()],
-        };
+        let usage = Usage::Node { hosts: vec!["127.0.0.1".to_owned()] };
         let id = SpiffeId::new(TRUST, Kind::Node(number as u64 + 1))?;
         let (chain, key) = leaf(&issuer, &id, &usage, now)?;
         fs::write(dir.join(format!("m{number}.crt")), chain)?;

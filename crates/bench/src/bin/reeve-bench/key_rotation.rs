@@ -30,10 +30,7 @@ pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
     scale::load(&fleet, 0, 1, &mut OnboardingTimes::default()).await?;
     scale::copy(&mut fleet, 1, tenants).await?;
     say(&format!("{tenants} tenants are loaded; timing a first rotation"));
-    let claim = |number| v1::Claim {
-        kind: v1::claim::Kind::Domain.into(),
-        key: domain(number),
-    };
+    let claim = |number| v1::Claim { kind: v1::claim::Kind::Domain.into(), key: domain(number) };
     let claims: Arc<[v1::Claim]> = (0..tenants).map(claim).collect();
     let channels = Target::new(fleet.addresses(), fleet.admin().clone())?.channels(CONNECTIONS)?;
     let load = Load {
@@ -74,19 +71,12 @@ pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
 /// Returns how long it took until every secret was under the new key.
 async fn rotate(fleet: &Fleet) -> Result<Duration> {
     let (began, mut keys) = (Instant::now(), fleet.api().keys());
-    let request = v1::RotateKeyRequest {
-        request_id: reeve_client::request_id(),
-        root: true,
-        ..Default::default()
-    };
+    let request =
+        v1::RotateKeyRequest { request_id: reeve_client::request_id(), root: true, ..Default::default() };
     keys.rotate_key(request).await?;
     loop {
         tokio::time::sleep(POLL).await;
-        let waits = keys
-            .list_keys(v1::ListKeysRequest {})
-            .await?
-            .into_inner()
-            .waiting_for;
+        let waits = keys.list_keys(v1::ListKeysRequest {}).await?.into_inner().waiting_for;
         if waits.is_empty() {
             return Ok(began.elapsed());
         }

@@ -54,32 +54,20 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         gaps.ours.push(writes.as_secs_f64());
         gaps.reads.push(reads.as_secs_f64());
     }
-    let settings = Settings {
-        connections: NODES,
-        kills: Some(plan.kills),
-        ..plan.settings()
-    };
+    let settings = Settings { connections: NODES, kills: Some(plan.kills), ..plan.settings() };
     // The range is that of the trials; the ratio that of the quantiles.
     let trials = Comparison::of(&gaps.ours, &gaps.peer)?;
     let row = |part| {
         let of = |gaps: &[f64]| quantile(gaps, part).context("no kill was timed");
         let (ours, peer) = (of(&gaps.ours)?, of(&gaps.peer)?);
-        let pairing = Comparison {
-            ours,
-            peer,
-            ratio: ours / peer,
-            ..trials.clone()
-        };
+        let pairing = Comparison { ours, peer, ratio: ours / peer, ..trials.clone() };
         anyhow::Ok(Row::paired(pairing, Unit::Seconds, settings.clone()))
     };
     let longest_read = quantile(&gaps.reads, 1.0).context("no kill was timed")?;
     Ok(vec![
         ("leader_kill_gap_p50_s", row(0.5)?),
         ("leader_kill_gap_p99_s", row(0.99)?),
-        (
-            "leader_kill_read_gap_max_s",
-            Row::unpaired(longest_read, Unit::Seconds, settings.clone()),
-        ),
+        ("leader_kill_read_gap_max_s", Row::unpaired(longest_read, Unit::Seconds, settings.clone())),
     ])
 }
 
@@ -88,11 +76,8 @@ async fn of_etcd(etcd: &Etcd) -> Result<Duration> {
     let put = |client: Client| {
         let (keys, value) = (keys.clone(), etcd.change.clone());
         move |number: usize| {
-            let (mut client, key, value) = (
-                client.kv_client(),
-                keys[number % keys.len()].clone(),
-                value.clone(),
-            );
+            let (mut client, key, value) =
+                (client.kv_client(), keys[number % keys.len()].clone(), value.clone());
             async move { client.put(key, value, None).await.is_ok() }
         }
     };
@@ -110,17 +95,8 @@ async fn of_etcd(etcd: &Etcd) -> Result<Duration> {
 async fn of_registry(registry: &Registry, writer: &str) -> Result<(Duration, Duration)> {
     let (changes, claims) = (registry.changes.clone(), registry.claims.clone());
     let channels = registry.target_as(writer).await?.channels(NODES)?;
-    let writes = Probe::begin(
-        channels
-            .iter()
-            .cloned()
-            .map(|channel| change(channel, changes.clone())),
-    );
-    let reads = Probe::begin(
-        channels
-            .into_iter()
-            .map(|channel| read_probe(channel, claims.clone())),
-    );
+    let writes = Probe::begin(channels.iter().cloned().map(|channel| change(channel, changes.clone())));
+    let reads = Probe::begin(channels.into_iter().map(|channel| read_probe(channel, claims.clone())));
     tokio::time::sleep(CALM).await;
     let leader = registry.leader().await?;
     leader.kill9()?;
@@ -143,10 +119,8 @@ fn read_probe(channel: Channel, claims: Arc<[Claim]>) -> impl Fn(usize) -> Probe
     let client = ResolverServiceClient::new(channel);
     move |number| {
         let mut client = client.clone();
-        let request = ResolveRequest {
-            claim: claims.get(number % claims.len()).cloned(),
-            ..Default::default()
-        };
+        let request =
+            ResolveRequest { claim: claims.get(number % claims.len()).cloned(), ..Default::default() };
         Box::pin(async move { client.resolve(request).await.is_ok() })
     }
 }
@@ -166,11 +140,7 @@ impl Probe {
         C: Fn(usize) -> F + Send + 'static,
         F: Future<Output = bool> + Send + 'static,
     {
-        let mut probe = Probe {
-            begun: Instant::now(),
-            answered: Arc::default(),
-            callers: JoinSet::new(),
-        };
+        let mut probe = Probe { begun: Instant::now(), answered: Arc::default(), callers: JoinSet::new() };
         for call in callers {
             let (begun, answered) = (probe.begun, probe.answered.clone());
             probe.callers.spawn(keep_calling(call, begun, answered));
@@ -184,13 +154,7 @@ impl Probe {
         until("calls to be answered again", BACK_TIMEOUT, async || {
             let now = self.begun.elapsed();
             let since = now.saturating_sub(CALM).max(from);
-            let mut late: Vec<_> = self
-                .answered
-                .lock()
-                .iter()
-                .copied()
-                .filter(|at| *at >= since)
-                .collect();
+            let mut late: Vec<_> = self.answered.lock().iter().copied().filter(|at| *at >= since).collect();
             late.extend([since, now]);
             let is_calm = now >= from + CALM && longest(late).is_some_and(|gap| gap < CALM / 5);
             Ok(is_calm.then_some(()))

@@ -200,11 +200,7 @@ fn aside(out: &Path, part: Part) -> PathBuf {
 
 async fn beside_etcd(args: &Args, plan: &Plan, program: PathBuf) -> Result<Vec<(&'static str, Row)>> {
     let registry = Registry::start(program, plan.tenants).await?;
-    say(&format!(
-        "a registry of {} nodes, {} tenants",
-        plan::NODES,
-        plan.tenants
-    ));
+    say(&format!("a registry of {} nodes, {} tenants", plan::NODES, plan.tenants));
     let etcd = Etcd::start(&args.etcd, &registry).await?;
     say(&format!("etcd {} with {} nodes", plan.etcd_version, plan::NODES));
 

@@ -45,9 +45,7 @@ impl Perf {
         // Calls that were built into others stay hidden: to look each of them up takes minutes.
         let data = self.data(name);
         let mut script = Command::new("perf");
-        script
-            .args(["script", "--no-inline", "-F", FIELDS, "-i"])
-            .arg(&data);
+        script.args(["script", "--no-inline", "-F", FIELDS, "-i"]).arg(&data);
         let output = good(script, "perf script").await?;
         // It is large, and everything that counts is in the text.
         std::fs::remove_file(&data).with_context(|| format!("removing {}", data.display()))?;
@@ -62,15 +60,7 @@ impl Perf {
         let frequency = FREQUENCY.to_string();
         let mut record = Command::new("perf");
         record
-            .args([
-                "record",
-                "-F",
-                &frequency,
-                "-g",
-                "--call-graph",
-                &self.call_graph,
-                "-o",
-            ])
+            .args(["record", "-F", &frequency, "-g", "--call-graph", &self.call_graph, "-o"])
             .arg(self.data(name))
             .args(what);
         good(record, "perf record").await.map(drop)
@@ -85,11 +75,6 @@ async fn good(mut command: Command, what: &str) -> Result<Output> {
     let output = command.kill_on_drop(true).output().await;
     let output = output.with_context(|| format!("cannot run {what}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "{what} exited with {}: {}",
-        output.status,
-        stderr.trim()
-    );
+    ensure!(output.status.success(), "{what} exited with {}: {}", output.status, stderr.trim());
     Ok(output)
 }

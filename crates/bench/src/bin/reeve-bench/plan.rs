@@ -79,11 +79,7 @@ impl Plan {
 
     /// The same cut into turns of a second, and how many they are.
     pub fn reading_interleaved(&self) -> (Load, u64) {
-        let slice = Load {
-            warm_up: self.warm_up / 10,
-            measured: Duration::from_secs(1),
-            ..self.reading()
-        };
+        let slice = Load { warm_up: self.warm_up / 10, measured: Duration::from_secs(1), ..self.reading() };
         (slice, self.seconds)
     }
 
@@ -110,18 +106,12 @@ impl Plan {
     }
 
     pub fn profiled_reading(&self) -> Load {
-        Load {
-            measured: self.profiling().1,
-            ..self.load(READING, None)
-        }
+        Load { measured: self.profiling().1, ..self.load(READING, None) }
     }
 
     /// As many as one principal's changes are remembered.
     pub fn profiled_writing(&self) -> Load {
-        Load {
-            calls_max: Some(PROFILED_CHANGES_MAX),
-            ..self.profiled_reading()
-        }
+        Load { calls_max: Some(PROFILED_CHANGES_MAX), ..self.profiled_reading() }
     }
 
     pub fn writing(&self, in_flight: usize) -> Load {

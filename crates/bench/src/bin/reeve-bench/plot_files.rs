@@ -29,11 +29,7 @@ pub fn run(summary: &Path, to: &Path) -> Result<()> {
     }
     std::fs::write(to.join("plots.md"), markdown(&plots)).with_context(at)?;
     let drawn = plots.iter().filter(|plot| plot.drawn.is_ok()).count();
-    say(&format!(
-        "{drawn} of {} plots are in {}",
-        plots.len(),
-        to.display()
-    ));
+    say(&format!("{drawn} of {} plots are in {}", plots.len(), to.display()));
     Ok(())
 }
 

@@ -16,16 +16,8 @@ use crate::say;
 /// In the order in which they are put: a column of the table, and the end of a file's name.
 const LOADS: [(Workload, &str, &str); 3] = [
     (Workload::Write, "write", "write"),
-    (
-        Workload::Resolve(resolve::Level::Bounded),
-        "resolve, bounded",
-        "resolve-bounded",
-    ),
-    (
-        Workload::Resolve(resolve::Level::Linearizable),
-        "resolve, linearizable",
-        "resolve-linearizable",
-    ),
+    (Workload::Resolve(resolve::Level::Bounded), "resolve, bounded", "resolve-bounded"),
+    (Workload::Resolve(resolve::Level::Linearizable), "resolve, linearizable", "resolve-linearizable"),
 ];
 
 const ATTEMPTS_MAX: usize = 3;
@@ -50,10 +42,7 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
     let mut profiles = Vec::new();
     for (what, load, file) in LOADS {
         say(&format!("profile of {load}, {READING} in flight"));
-        let profile = Profile {
-            load,
-            stacks: recorded(&perf, plan, &registry, what, file).await?,
-        };
+        let profile = Profile { load, stacks: recorded(&perf, plan, &registry, what, file).await? };
         let stacks = to.join(format!("stacks-{file}.txt"));
         std::fs::write(&stacks, profile.stacks.folded())
             .with_context(|| format!("writing {}", stacks.display()))?;
@@ -62,10 +51,7 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
     registry.shutdown().await?;
     let page = page(&profiles, plan, call_graph);
     std::fs::write(to.join("profile.md"), page).with_context(|| format!("writing into {}", to.display()))?;
-    say(&format!(
-        "profile.md and the folded stacks are in {}",
-        to.display()
-    ));
+    say(&format!("profile.md and the folded stacks are in {}", to.display()));
     Ok(())
 }
 
@@ -103,11 +89,7 @@ async fn once(
     };
     let (tally, script) = tokio::join!(loaded(plan, registry, what, attempt), recording);
     let (tally, script) = (tally?, script?);
-    ensure!(
-        tally.count() > 0,
-        "{file}: no call succeeded: {:?}",
-        tally.errors()
-    );
+    ensure!(tally.count() > 0, "{file}: no call succeeded: {:?}", tally.errors());
     tokio::task::spawn_blocking(move || Stacks::of_perf(&script)).await?
 }
 
@@ -121,30 +103,14 @@ async fn loaded(plan: &Plan, registry: &Registry, what: Workload, attempt: usize
         }
         Workload::Resolve(level) => {
             let channels = registry.target().await?.channels(CONNECTIONS)?;
-            resolve::measure(
-                &channels,
-                registry.claims.clone(),
-                level,
-                &plan.profiled_reading(),
-            )
-            .await
+            resolve::measure(&channels, registry.claims.clone(), level, &plan.profiled_reading()).await
         }
     })
 }
 
 fn circumstances(plan: &Plan) -> String {
-    let Settings {
-        commit,
-        cores,
-        quick,
-        tenants,
-        ..
-    } = plan.settings();
-    let quick = if quick {
-        "SMOKE TEST, NOT A VALID MEASUREMENT; "
-    } else {
-        ""
-    };
+    let Settings { commit, cores, quick, tenants, .. } = plan.settings();
+    let quick = if quick { "SMOKE TEST, NOT A VALID MEASUREMENT; " } else { "" };
     format!("{quick}commit {commit}, {cores} cores, {tenants} tenants, {CONNECTIONS} connections")
 }
 

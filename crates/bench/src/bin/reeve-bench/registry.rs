@@ -41,11 +41,7 @@ impl Registry {
         onboard(&fleet, count).await?;
         let target = Target::new(fleet.addresses(), fleet.admin().clone())?;
         let tenants = target.tenants().await?;
-        ensure!(
-            tenants.len() == count,
-            "{} of {count} tenants exist",
-            tenants.len()
-        );
+        ensure!(tenants.len() == count, "{} of {count} tenants exist", tenants.len());
         Ok(Registry {
             claims: resolve::claims(&tenants),
             changes: write::changes(tenants.clone()),
@@ -95,10 +91,7 @@ impl Registry {
 
     /// What one resolve brings, in bytes, to a caller that has the CA.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
-        let request = ResolveRequest {
-            claim: self.claims.first().cloned(),
-            ..Default::default()
-        };
+        let request = ResolveRequest { claim: self.claims.first().cloned(), ..Default::default() };
         let mut answer = self.fleet.api().resolver().resolve(request).await?.into_inner();
         let resolution = answer.resolution.as_mut().context("no resolution")?;
         resolution.server_ca_pem.clear();
@@ -122,11 +115,7 @@ pub async fn fleet(program: &Path, cluster: &str) -> Result<Fleet> {
 
 /// The same, and so many of the nodes are yet to join.
 pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet> {
-    ensure!(
-        program.is_file(),
-        "there is no {}; build it first",
-        program.display()
-    );
+    ensure!(program.is_file(), "there is no {}; build it first", program.display());
     let no_agents: [&str; 0] = [];
     let binaries = Binaries {
         registry: program.to_owned(),
@@ -156,18 +145,12 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
 
 /// With more patience than a fleet has of itself.
 pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
-    until("every node to become a voter", WHOLE_TIMEOUT, async || {
-        fleet.wait_whole().await.map(Some)
-    })
-    .await
+    until("every node to become a voter", WHOLE_TIMEOUT, async || fleet.wait_whole().await.map(Some)).await
 }
 
 /// Room for what a row says of failures.
 pub fn failed(settings: Settings, ours: u64, peer: u64) -> Settings {
-    Settings {
-        failed: [ours, peer],
-        ..settings
-    }
+    Settings { failed: [ours, peer], ..settings }
 }
 
 fn settings() -> Table {
@@ -186,10 +169,7 @@ async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
     // Hands that only say so bear more at once than an instance does.
     let limits = v1::SetOperationLimitsRequest {
         request_id: reeve_client::request_id(),
-        limits: Some(v1::OperationLimits {
-            per_server: 64,
-            per_region: 1_000,
-        }),
+        limits: Some(v1::OperationLimits { per_server: 64, per_region: 1_000 }),
         instead_of: None,
         ..Default::default()
     };
@@ -211,10 +191,7 @@ async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
             }
         }
     };
-    stream::iter((0..count).map(create))
-        .buffer_unordered(CREATING)
-        .try_collect::<()>()
-        .await?;
+    stream::iter((0..count).map(create)).buffer_unordered(CREATING).try_collect::<()>().await?;
     let target = Target::new(fleet.addresses(), fleet.admin().clone())?;
     until("every tenant to be active", ONBOARD_TIMEOUT, async || {
         let active = target.tenants().await?.len();

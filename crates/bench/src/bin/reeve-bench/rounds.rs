@@ -142,9 +142,7 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
         let (mut interleaved, (resolving, nothing)) = (RoundSamples::default(), interleaved_series(ours));
         for _ in 0..count {
             interleaved.enter(&resolving, &pids, resolves(&slice)).await?;
-            interleaved
-                .enter(&nothing, &pids, empty::measure(&channels, &slice))
-                .await?;
+            interleaved.enter(&nothing, &pids, empty::measure(&channels, &slice)).await?;
         }
         book.sum_up(&resolving, &interleaved);
         book.sum_up(&nothing, &interleaved);
@@ -196,10 +194,7 @@ async fn write_by_the_clock(
 
 /// The resolves and the empty calls that took turns.
 fn interleaved_series(ours: &str) -> (String, String) {
-    (
-        format!("{ours}, interleaved"),
-        format!("{EMPTY}, interleaved with {ours}"),
-    )
+    (format!("{ours}, interleaved"), format!("{EMPTY}, interleaved with {ours}"))
 }
 
 async fn rows(
@@ -208,14 +203,10 @@ async fn rows(
     registry: &Registry,
     etcd: &Etcd,
 ) -> Result<Vec<(&'static str, Row)>> {
-    let reading = Settings {
-        value_bytes: Some(registry.resolved().await?.len()),
-        ..plan.settings_of_rounds(READING)
-    };
-    let changing = |in_flight| Settings {
-        value_bytes: Some(etcd.change.len()),
-        ..plan.settings_of_rounds(in_flight)
-    };
+    let reading =
+        Settings { value_bytes: Some(registry.resolved().await?.len()), ..plan.settings_of_rounds(READING) };
+    let changing =
+        |in_flight| Settings { value_bytes: Some(etcd.change.len()), ..plan.settings_of_rounds(in_flight) };
     let beside_empty = |ours| {
         let (resolving, nothing) = interleaved_series(ours);
         book.row(&resolving, &nothing, reading.clone())
@@ -223,14 +214,8 @@ async fn rows(
     let mut rows = vec![
         ("resolve_bounded_vs_empty", beside_empty(BOUNDED)?),
         ("resolve_linearizable_vs_empty", beside_empty(LINEARIZABLE)?),
-        (
-            "resolve_bounded_vs_etcd",
-            book.row(BOUNDED, SERIALIZABLE_GET, reading.clone())?,
-        ),
-        (
-            "resolve_linearizable_vs_etcd",
-            book.row(LINEARIZABLE, LINEARIZABLE_GET, reading.clone())?,
-        ),
+        ("resolve_bounded_vs_etcd", book.row(BOUNDED, SERIALIZABLE_GET, reading.clone())?),
+        ("resolve_linearizable_vs_etcd", book.row(LINEARIZABLE, LINEARIZABLE_GET, reading.clone())?),
     ];
     let keys = [
         "write_1_vs_etcd",
@@ -244,10 +229,7 @@ async fn rows(
         rows.push((key, row));
     }
     let one = book.median_ms.pair(&writing(1), &putting(1))?;
-    rows.push((
-        "write_1_latency_vs_etcd",
-        Row::paired(one, Unit::Milliseconds, changing(1)),
-    ));
+    rows.push(("write_1_latency_vs_etcd", Row::paired(one, Unit::Milliseconds, changing(1))));
     rows.extend(latencies(book, changing)?);
     rows.extend(open_rows(book, plan)?);
     Ok(rows)
@@ -273,32 +255,18 @@ fn latencies(book: &RoundSamples, settings: impl Fn(usize) -> Settings) -> Resul
 
 fn open_rows(book: &RoundSamples, plan: &Plan) -> Result<Vec<(&'static str, Row)>> {
     let keys = [
-        [
-            "open_loop_resolve_70_p50_ms",
-            "open_loop_resolve_70_p99_ms",
-            "open_loop_resolve_70_p999_ms",
-        ],
-        [
-            "open_loop_write_70_p50_ms",
-            "open_loop_write_70_p99_ms",
-            "open_loop_write_70_p999_ms",
-        ],
+        ["open_loop_resolve_70_p50_ms", "open_loop_resolve_70_p99_ms", "open_loop_resolve_70_p999_ms"],
+        ["open_loop_write_70_p50_ms", "open_loop_write_70_p99_ms", "open_loop_write_70_p999_ms"],
     ];
     let mut rows = Vec::new();
-    for (keys, (ours, peer)) in keys
-        .into_iter()
-        .zip([(OPEN_RESOLVE, OPEN_GET), (OPEN_WRITE, OPEN_PUT)])
-    {
+    for (keys, (ours, peer)) in keys.into_iter().zip([(OPEN_RESOLVE, OPEN_GET), (OPEN_WRITE, OPEN_PUT)]) {
         let throughput = book.per_second.pair(ours, peer)?;
         let settings = Settings {
             rates: Some([throughput.ours as u32, throughput.peer as u32]),
             ..plan.settings_of_rounds(OPEN_LOOP_IN_FLIGHT)
         };
         let settings = failed(settings, book.failures(ours), book.failures(peer));
-        for (key, samples) in keys
-            .into_iter()
-            .zip([&book.median_ms, &book.p99_ms, &book.p999_ms])
-        {
+        for (key, samples) in keys.into_iter().zip([&book.median_ms, &book.p99_ms, &book.p999_ms]) {
             let pairing = samples.pair(ours, peer)?;
             rows.push((key, Row::paired(pairing, Unit::Milliseconds, settings.clone())));
         }

@@ -78,10 +78,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
     } else {
         load(&fleet, small_set, count, &mut onboarded).await?;
     }
-    say(&format!(
-        "{count} tenants in {:.0} s",
-        began.elapsed().as_secs_f64()
-    ));
+    say(&format!("{count} tenants in {:.0} s", began.elapsed().as_secs_f64()));
     let loaded = resident(&fleet)?;
     let [resolves_of_small_set, resolves_of_all] = resolves(&fleet, plan, [small_set, count]).await?;
     let listed = list(&fleet, count).await?;
@@ -116,62 +113,28 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
         in_flight: Some(WRITING),
         ..settings.clone()
     };
-    let operated = Settings {
-        in_flight: Some(ONBOARDING),
-        ..settings.clone()
-    };
+    let operated = Settings { in_flight: Some(ONBOARDING), ..settings.clone() };
     let queued = |part| {
         let ms = onboarded.waited.quantile_ms(part);
         Row::unpaired(ms, Unit::Milliseconds, operated.clone())
     };
     let longest = Comparison::of(&[stall.with.max_ms()], &[stall.without.max_ms()])?;
     let beside = |ours: f64, peer: f64, unit| {
-        anyhow::Ok(Row::paired(
-            Comparison::of(&[ours], &[peer])?,
-            unit,
-            settings.clone(),
-        ))
+        anyhow::Ok(Row::paired(Comparison::of(&[ours], &[peer])?, unit, settings.clone()))
     };
     let mut rows = vec![
-        (
-            "operations_per_s",
-            Row::unpaired(onboarded.per_second(), Unit::PerSecond, operated.clone()),
-        ),
+        ("operations_per_s", Row::unpaired(onboarded.per_second(), Unit::PerSecond, operated.clone())),
         ("operations_queued_p50_ms", queued(0.5)),
         ("operations_queued_p99_ms", queued(0.99)),
-        (
-            "tenants_100k_bytes_per_tenant",
-            row(per_tenant(loaded), Unit::Bytes),
-        ),
-        (
-            "tenants_100k_restarted_bytes_per_tenant",
-            row(per_tenant(restarted), Unit::Bytes),
-        ),
-        (
-            "tenants_100k_cold_start_s",
-            row(start.as_secs_f64(), Unit::Seconds),
-        ),
-        (
-            "tenants_100k_first_start_s",
-            row(first_start.as_secs_f64(), Unit::Seconds),
-        ),
+        ("tenants_100k_bytes_per_tenant", row(per_tenant(loaded), Unit::Bytes)),
+        ("tenants_100k_restarted_bytes_per_tenant", row(per_tenant(restarted), Unit::Bytes)),
+        ("tenants_100k_cold_start_s", row(start.as_secs_f64(), Unit::Seconds)),
+        ("tenants_100k_first_start_s", row(first_start.as_secs_f64(), Unit::Seconds)),
         ("tenants_100k_snapshot_s", row(stall.snapshot_s, Unit::Seconds)),
-        (
-            "tenants_100k_snapshot_write_stall_max_ms",
-            Row::paired(longest, Unit::Milliseconds, stalled),
-        ),
-        (
-            "tenants_100k_list_all_s",
-            row(listed.all.as_secs_f64(), Unit::Seconds),
-        ),
-        (
-            "tenants_100k_catch_up_s",
-            row(catch_up.as_secs_f64(), Unit::Seconds),
-        ),
-        (
-            "tenants_100k_resolve_vs_1k",
-            beside(resolves_of_all, resolves_of_small_set, Unit::PerSecond)?,
-        ),
+        ("tenants_100k_snapshot_write_stall_max_ms", Row::paired(longest, Unit::Milliseconds, stalled)),
+        ("tenants_100k_list_all_s", row(listed.all.as_secs_f64(), Unit::Seconds)),
+        ("tenants_100k_catch_up_s", row(catch_up.as_secs_f64(), Unit::Seconds)),
+        ("tenants_100k_resolve_vs_1k", beside(resolves_of_all, resolves_of_small_set, Unit::PerSecond)?),
     ];
     rows.retain(|(key, _)| !(plan.is_copied && OF_ONBOARDED.contains(key)));
     Ok(rows)
@@ -181,10 +144,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<Vec<(&'static str, Row)>
 fn resident(fleet: &Fleet) -> Result<f64> {
     let pids = fleet.nodes().iter().filter_map(|node| node.pid());
     let all: Vec<u64> = pids.map(process_stats::resident).collect::<Result<_>>()?;
-    all.into_iter()
-        .max()
-        .map(|most| most as f64)
-        .context("no node is running")
+    all.into_iter().max().map(|most| most as f64).context("no node is running")
 }
 
 /// Gives the first node copies; the others join, and are sent its snapshot.
@@ -195,10 +155,7 @@ pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
         let began = Instant::now();
         let id = fleet.add_node().await?.id();
         wait_whole(fleet).await?;
-        say(&format!(
-            "node {id} became a voter after {:.1} s",
-            began.elapsed().as_secs_f64()
-        ));
+        say(&format!("node {id} became a voter after {:.1} s", began.elapsed().as_secs_f64()));
     }
     Ok(())
 }
@@ -220,9 +177,7 @@ impl OnboardingTimes {
 /// Brings the tenants of these numbers in, each to its end.
 pub async fn load(fleet: &Fleet, from: usize, to: usize, onboarded: &mut OnboardingTimes) -> Result<()> {
     for begin in (from..to).step_by(PER_PRINCIPAL) {
-        let loader = fleet
-            .enroll(Role::Operator, &format!("loader-{begin}"), &[])
-            .await?;
+        let loader = fleet.enroll(Role::Operator, &format!("loader-{begin}"), &[]).await?;
         let api = Api::connect(&fleet.addresses(), &loader)?;
         let onboard = |number| onboard(&api, number);
         let began = Instant::now();
@@ -243,17 +198,9 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     let order = tenants::order(&slug(number), &domain(number), REGION, "ehr");
     let mut operation = tenants::create(api, order).await?;
     until_precisely("an onboarding to end", TIMEOUT, async || {
-        let request = WaitOperationRequest {
-            operation: operation.id.clone(),
-            timeout: None,
-        };
-        operation = api
-            .operations()
-            .wait_operation(request)
-            .await?
-            .into_inner()
-            .operation
-            .context("no operation")?;
+        let request = WaitOperationRequest { operation: operation.id.clone(), timeout: None };
+        operation =
+            api.operations().wait_operation(request).await?.into_inner().operation.context("no operation")?;
         Ok(tenants::has_ended(&operation).then_some(()))
     })
     .await?;
@@ -267,10 +214,7 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
 /// Resolves a second over the first so many tenants, each number in turns with the other. Each turn goes on where the
 /// last one of its kind ended.
 async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
-    let claim = |number| v1::Claim {
-        kind: claim::Kind::Domain.into(),
-        key: domain(number),
-    };
+    let claim = |number| v1::Claim { kind: claim::Kind::Domain.into(), key: domain(number) };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
     let channels = Target::new(fleet.addresses(), fleet.admin().clone())?.channels(CONNECTIONS)?;
     let ((slice, slices), mut means) = (plan.reading_interleaved(), [0.0; 2]);
@@ -297,11 +241,7 @@ async fn list(fleet: &Fleet, count: usize) -> Result<ListingTimes> {
     let began = Instant::now();
     let (mut pages, mut seen, mut first, mut page_token) = (Vec::new(), 0, Vec::new(), String::new());
     loop {
-        let request = ListTenantsRequest {
-            page_size: PAGE,
-            page_token,
-            ..Default::default()
-        };
+        let request = ListTenantsRequest { page_size: PAGE, page_token, ..Default::default() };
         let page_began = Instant::now();
         let page = fleet.api().tenants().list_tenants(request).await?.into_inner();
         pages.push(page_began.elapsed());
@@ -339,20 +279,13 @@ async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Snapsho
     let with = writes(fleet, plan, "busy", tenants).await?;
     let after = snapshots(fleet).await?;
     let made = after.1 - before.1;
-    ensure!(
-        made >= fleet.nodes().len() as f64,
-        "only {made} snapshots were written meanwhile"
-    );
+    ensure!(made >= fleet.nodes().len() as f64, "only {made} snapshots were written meanwhile");
     say(&format!(
         "{made} snapshots; longest write {:.1} ms without and {:.1} ms with",
         without.max_ms(),
         with.max_ms()
     ));
-    Ok(SnapshotStall {
-        without,
-        with,
-        snapshot_s: (after.0 - before.0) / made,
-    })
+    Ok(SnapshotStall { without, with, snapshot_s: (after.0 - before.0) / made })
 }
 
 async fn writes(fleet: &Fleet, plan: &Plan, who: &str, tenants: &[Tenant]) -> Result<Tally> {
@@ -381,24 +314,15 @@ async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
 /// The same of one node, and of those that it has written or installed.
 async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     let page = http::get(node.http(), "/metrics").await?;
-    let of = |name| {
-        process_stats::metric(
-            &page,
-            &format!("reeve_raft_snapshot_duration_seconds_{name}"),
-            work,
-        )
-    };
+    let of =
+        |name| process_stats::metric(&page, &format!("reeve_raft_snapshot_duration_seconds_{name}"), work);
     Ok((of("sum"), of("count")))
 }
 
 /// How long until a follower that was away has caught up by a snapshot: the log it lacks is gone.
 async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     let leader = fleet.leader().await?.id();
-    let away = fleet
-        .nodes()
-        .iter()
-        .find(|node| node.id() != leader)
-        .context("one node only")?;
+    let away = fleet.nodes().iter().find(|node| node.id() != leader).context("one node only")?;
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
@@ -419,10 +343,7 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     wait_for(away, revision).await?;
     let took = began.elapsed();
     let (_, installed) = snapshots_of(away, "install").await?;
-    ensure!(
-        installed > 0.0,
-        "it has caught up from the log, not by a snapshot"
-    );
+    ensure!(installed > 0.0, "it has caught up from the log, not by a snapshot");
     Ok(took)
 }
 
@@ -438,12 +359,7 @@ async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<Str
         calls_max: Some(CHANGES),
     };
     let tally = write::measure(&channels, write::changes(tenants.to_vec()), &load).await;
-    ensure!(
-        tally.count() == CHANGES,
-        "{} of {CHANGES} changes: {:?}",
-        tally.count(),
-        tally.errors()
-    );
+    ensure!(tally.count() == CHANGES, "{} of {CHANGES} changes: {:?}", tally.count(), tally.errors());
     Ok(())
 }
 
@@ -463,16 +379,11 @@ async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
     for node in fleet.nodes() {
         node.start()?;
     }
-    let level = ReadLevel {
-        level: Some(Level::Linearizable(Default::default())),
-    };
+    let level = ReadLevel { level: Some(Level::Linearizable(Default::default())) };
     for node in fleet.nodes() {
         until_precisely("a restarted node to answer", TIMEOUT, async || {
             let request = ResolveRequest {
-                claim: Some(v1::Claim {
-                    kind: claim::Kind::Domain.into(),
-                    key: domain(count - 1),
-                }),
+                claim: Some(v1::Claim { kind: claim::Kind::Domain.into(), key: domain(count - 1) }),
                 read: Some(level),
                 ..Default::default()
             };
@@ -513,9 +424,7 @@ fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> 
         let file = fleet.dir().join(format!("n{}/registry.toml", node.id()));
         let mut settings: toml::Table = toml::from_str(&std::fs::read_to_string(&file)?)?;
         let part = settings.entry(table).or_insert_with(|| toml::Table::new().into());
-        let part = part
-            .as_table_mut()
-            .context("expected a configuration table, found a value")?;
+        let part = part.as_table_mut().context("expected a configuration table, found a value")?;
         match value {
             Some(value) => part.insert(key.into(), i64::try_from(value)?.into()),
             None => part.remove(key),
@@ -526,10 +435,7 @@ fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> 
 }
 
 async fn revision(node: &Node, level: Level) -> Result<u64> {
-    let request = GetClusterRequest {
-        read: Some(ReadLevel { level: Some(level) }),
-        ..Default::default()
-    };
+    let request = GetClusterRequest { read: Some(ReadLevel { level: Some(level) }), ..Default::default() };
     let cluster = node.api().cluster().get_cluster(request).await?.into_inner();
     Ok(cluster.freshness.unwrap_or_default().revision)
 }

@@ -57,10 +57,7 @@ pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
     for old in REPLACED.map(|name| folder.join(name)) {
         fs::remove_dir_all(&old).or_else(|_| fs::remove_file(&old))?;
     }
-    let own = state
-        .nodes
-        .get(&NodeId(node.id()))
-        .context("it is not in the tenant catalog")?;
+    let own = state.nodes.get(&NodeId(node.id())).context("it is not in the tenant catalog")?;
     plant(folder, cluster, node.id(), &own.peer, sealer, &state).await?;
     node.start()
 }
@@ -98,24 +95,11 @@ fn enter(state: &mut State, model: &TenantId, tenant: Tenant) -> Result<()> {
 }
 
 fn remember(state: &mut State, number: usize, tenant: &TenantId) -> Result<()> {
-    let key = Key {
-        id: RequestId::parse(&reeve_client::request_id())?,
-        hash: digest::of(&number),
-    };
-    let answer = Answer::Operation {
-        operation: OperationId::from_random(number as u64),
-        tenant: tenant.clone(),
-    };
-    let remembered = SavedResult {
-        hash: key.hash,
-        outcome: Ok(answer),
-        revision: state.revision,
-    };
-    let who = format!(
-        "spiffe://{}/person/copier-{}",
-        state.cluster.name,
-        number / PER_PRINCIPAL
-    );
+    let key = Key { id: RequestId::parse(&reeve_client::request_id())?, hash: digest::of(&number) };
+    let answer =
+        Answer::Operation { operation: OperationId::from_random(number as u64), tenant: tenant.clone() };
+    let remembered = SavedResult { hash: key.hash, outcome: Ok(answer), revision: state.revision };
+    let who = format!("spiffe://{}/person/copier-{}", state.cluster.name, number / PER_PRINCIPAL);
     state.requests.remember(state.clock, &who, &key, remembered);
     Ok(())
 }

@@ -28,10 +28,7 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     ];
     let mut rows = Vec::new();
     for (watchers, keys) in WATCHERS.into_iter().zip(keys) {
-        rows.extend(
-            keys.into_iter()
-                .zip(so_many(watchers, plan, registry, etcd).await?),
-        );
+        rows.extend(keys.into_iter().zip(so_many(watchers, plan, registry, etcd).await?));
     }
     Ok(rows)
 }
@@ -45,10 +42,7 @@ async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd)
         let watcher = registry.target_as(&format!("watcher-{watchers}-{round}")).await?;
         let channels = watcher.channels(watcher_connections(watchers))?;
         let tenants = registry.tenants.clone();
-        book.enter(
-            "ours",
-            &watch::measure(&channels, tenants, &plan.watching(watchers)).await?,
-        )?;
+        book.enter("ours", &watch::measure(&channels, tenants, &plan.watching(watchers)).await?)?;
     }
     let settings = Settings {
         note: Some(format!("resolution {RESOLUTION_MS} ms")),
@@ -73,10 +67,7 @@ struct WatchSamples {
 impl WatchSamples {
     fn enter(&mut self, who: &str, watched: &WatchLatencies) -> Result<()> {
         let errors = watched.from_ack.errors();
-        ensure!(
-            watched.from_ack.count() > 0,
-            "{who}: no watcher received a change: {errors:?}"
-        );
+        ensure!(watched.from_ack.count() > 0, "{who}: no watcher received a change: {errors:?}");
         let p99 = |tally: &Tally| no_finer_than(RESOLUTION_MS, tally.quantile_ms(0.99));
         self.from_ack.push(who, p99(&watched.from_ack));
         self.from_call.push(who, p99(&watched.from_call));
@@ -117,10 +108,7 @@ async fn open(clients: &[Client], count: usize) -> Result<Vec<(Watcher, WatchStr
             anyhow::Ok(client.watch("changed/", Some(options)).await?)
         }
     });
-    stream::iter(opening)
-        .buffer_unordered(OPENING)
-        .try_collect()
-        .await
+    stream::iter(opening).buffer_unordered(OPENING).try_collect().await
 }
 
 /// The watcher is held while the stream is: dropping it would cancel the watch.

@@ -84,18 +84,15 @@ pub(super) fn copy_files(
     let definitions = entries.iter().filter(|entry| entry.kind.starts_with("BLOB"));
     let defined = definitions.map(|entry| entry.definition.matches("lo_create(").count());
     match large_objects {
-        Some(copied) if copied < defined.sum::<usize>() => Err(invalid(
-            "its list of large objects is incomplete; make the dump again".to_owned(),
-        )),
+        Some(copied) if copied < defined.sum::<usize>() => {
+            Err(invalid("its list of large objects is incomplete; make the dump again".to_owned()))
+        }
         _ => Ok(()),
     }
 }
 
 fn incomplete(entry: &Entry) -> io::Error {
-    invalid(format!(
-        "the rows of table {} are incomplete; make the dump again",
-        entry.qualified_name()
-    ))
+    invalid(format!("the rows of table {} are incomplete; make the dump again", entry.qualified_name()))
 }
 
 /// Returns the number of empty lines at the end, outside quotes.
@@ -170,11 +167,7 @@ impl Source {
 
     /// One table's rows or one large object. The caller must read it to its end.
     fn data(&mut self) -> BufReader<Data<'_>> {
-        BufReader::new(Data {
-            source: self,
-            decoded: Cursor::default(),
-            has_more: true,
-        })
+        BufReader::new(Data { source: self, decoded: Cursor::default(), has_more: true })
     }
 }
 
@@ -190,9 +183,7 @@ impl Read for Data<'_> {
             self.decoded.set_position(0);
             let (decoded, wanted) = (self.decoded.get_mut(), out.len());
             decoded.clear();
-            self.has_more = self
-                .source
-                .decode(|blocks, input| blocks.read(input, decoded, wanted))?;
+            self.has_more = self.source.decode(|blocks, input| blocks.read(input, decoded, wanted))?;
         }
         self.decoded.read(out)
     }
@@ -216,11 +207,7 @@ impl Files {
             if offset.saturating_add(member.size()) > size {
                 return Err(cut_short());
             }
-            let name = path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let is_toc = name == "toc.dat";
             if members.insert(name, (offset, member.size())).is_some() && is_toc {
                 return Err(invalid("it holds several dumps; unpack it, and import one"));
@@ -284,19 +271,10 @@ mod tests {
             let insert = format!("INSERT INTO {schema}\"it's\" VALUES");
             format!("{insert} ('a\nINSERT INTO b \"\n''c');\n{insert} (1);\n")
         };
-        let entry = Entry {
-            schema: "s".to_owned(),
-            ..Entry::default()
-        };
+        let entry = Entry { schema: "s".to_owned(), ..Entry::default() };
         let (encoding, mut out) = (Encoding::choose(None, None).unwrap(), Vec::<u8>::new());
         let given = rows("");
-        copy_rows(
-            &entry,
-            encoding,
-            &mut given.as_bytes(),
-            &mut Writer::new(&mut out),
-        )
-        .unwrap();
+        copy_rows(&entry, encoding, &mut given.as_bytes(), &mut Writer::new(&mut out)).unwrap();
         // The rows are between their length and a length of 0.
         assert_eq!(String::from_utf8_lossy(&out[5..out.len() - 5]), rows("\"s\"."));
     }

@@ -47,10 +47,7 @@ impl Encoding {
     pub(super) fn choose(declared: Option<&str>, given: Option<Encoding>) -> io::Result<Encoding> {
         let declared = Encoding::parse(declared.unwrap_or("SQL_ASCII")).map_err(invalid)?;
         match given {
-            Some(given) if declared.name == "SQL_ASCII" => Ok(Encoding {
-                is_given: true,
-                ..given
-            }),
+            Some(given) if declared.name == "SQL_ASCII" => Ok(Encoding { is_given: true, ..given }),
             Some(given) if given != declared => Err(invalid(format!(
                 "it says that it is in {}; --encoding is only for a dump in SQL_ASCII",
                 declared.name
@@ -67,19 +64,13 @@ impl Encoding {
         if self.may_be_mixed() && str::from_utf8(bytes).is_ok() {
             return None;
         }
-        let text = self
-            .table
-            .decode_without_bom_handling_and_without_replacement(bytes)?;
+        let text = self.table.decode_without_bom_handling_and_without_replacement(bytes)?;
         let is_control = |c: char| ('\u{80}'..='\u{9f}').contains(&c);
         match self.name {
             // Their tables are those of Windows, which has letters where these two have control characters.
             "LATIN1" | "LATIN5" => {
                 let pairs = bytes.iter().map(|byte| char::from(*byte)).zip(text.chars());
-                Some(
-                    pairs
-                        .map(|(byte, c)| if is_control(byte) { byte } else { c })
-                        .collect(),
-                )
+                Some(pairs.map(|(byte, c)| if is_control(byte) { byte } else { c }).collect())
             }
             // The tables give control characters for the bytes that Windows leaves undefined.
             name if name.starts_with("WIN") && text.contains(is_control) => None,

@@ -32,9 +32,7 @@ impl Dump {
             }
             Rows::Files(toc, files) => archive::copy_files(toc, &tables, files, &mut writer)?,
             Rows::Custom(..) => {
-                let names = tables
-                    .iter()
-                    .map(|entry| (entry.schema.as_str(), entry.name.as_str()));
+                let names = tables.iter().map(|entry| (entry.schema.as_str(), entry.name.as_str()));
                 if let Some(other) = again(names.collect())? {
                     self.history = rows_of_namesakes(&tables, other)?;
                 }
@@ -59,9 +57,8 @@ fn rows_of_namesakes(tables: &[Entry], other: Dump) -> io::Result<BTreeMap<i64, 
     archive::copy_custom(&toc, &other.entries, reader, &mut writer)?;
     let mut rows = writer.finish()?;
     let find = |ours: &Entry| {
-        let namesake = theirs
-            .iter()
-            .find(|entry| (&entry.schema, &entry.name) == (&ours.schema, &ours.name))?;
+        let namesake =
+            theirs.iter().find(|entry| (&entry.schema, &entry.name) == (&ours.schema, &ours.name))?;
         Some((ours.id, rows.remove(&namesake.id)?))
     };
     Ok(tables.iter().filter_map(find).collect())

@@ -34,9 +34,7 @@ pub(super) fn open(stream: Box<dyn Read + Send>) -> io::Result<Input> {
         _ => ((head, stream), false),
     };
     let packed = |program: &str| {
-        invalid(format!(
-            "it is compressed; run `{program} FILE | reeve tenant import ... --from -`"
-        ))
+        invalid(format!("it is compressed; run `{program} FILE | reeve tenant import ... --from -`"))
     };
     let format = match head.as_slice() {
         [] => return Err(invalid("it is empty; check the command that made it")),
@@ -49,11 +47,7 @@ pub(super) fn open(stream: Box<dyn Read + Send>) -> io::Result<Input> {
         _ if head.get(257..262) == Some(b"ustar") && head.contains(&0) => Format::Tar,
         _ => Format::Plain,
     };
-    Ok(Input {
-        format,
-        is_compressed,
-        reader: buffered(stream),
-    })
+    Ok(Input { format, is_compressed, reader: buffered(stream) })
 }
 
 /// Reads a file again from its start.
@@ -95,11 +89,7 @@ pub(super) struct Utf16 {
 
 impl Utf16 {
     pub(super) fn reader(source: Reader, encoding: &'static encoding_rs::Encoding) -> Reader {
-        buffered(Utf16 {
-            source,
-            decoder: encoding.new_decoder_without_bom_handling(),
-            has_ended: false,
-        })
+        buffered(Utf16 { source, decoder: encoding.new_decoder_without_bom_handling(), has_ended: false })
     }
 }
 
@@ -109,8 +99,7 @@ impl Read for Utf16 {
             let bytes = self.source.fill_buf()?;
             self.has_ended = bytes.is_empty();
             let (result, read, written) =
-                self.decoder
-                    .decode_to_utf8_without_replacement(bytes, out, self.has_ended);
+                self.decoder.decode_to_utf8_without_replacement(bytes, out, self.has_ended);
             self.source.consume(read);
             if matches!(result, encoding_rs::DecoderResult::Malformed(..)) {
                 return Err(invalid("it begins as UTF-16, but is not valid UTF-16"));

@@ -108,11 +108,7 @@ impl Dump {
 
     fn new(entries: Vec<Entry>, rows: Rows) -> Dump {
         let history = BTreeMap::new();
-        Dump {
-            entries,
-            rows,
-            history,
-        }
+        Dump { entries, rows, history }
     }
 
     pub(super) fn has_large_objects(&self) -> bool {
@@ -122,15 +118,9 @@ impl Dump {
     /// The roles that its grants name, and that neither the map has nor own a table.
     pub(super) fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
         let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
-        let mut names: BTreeSet<String> = grants
-            .flat_map(|entry| reeve_schema::map_roles(&entry.definition, roles).unknown)
-            .collect();
-        names.retain(|name| {
-            !self
-                .entries
-                .iter()
-                .any(|entry| entry.kind == "TABLE" && entry.owner == *name)
-        });
+        let mut names: BTreeSet<String> =
+            grants.flat_map(|entry| reeve_schema::map_roles(&entry.definition, roles).unknown).collect();
+        names.retain(|name| !self.entries.iter().any(|entry| entry.kind == "TABLE" && entry.owner == *name));
         names
     }
 
@@ -143,19 +133,14 @@ impl Dump {
     pub(super) fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
         let histories = history::history_entries(&self.entries, table);
         let mut archive = Vec::new();
-        self.write_rows_of(
-            Some(histories.iter().map(|entry| entry.id).collect()),
-            &mut archive,
-        )?;
+        self.write_rows_of(Some(histories.iter().map(|entry| entry.id).collect()), &mut archive)?;
         Ok(archive)
     }
 
     fn write_rows_of(self, only: Option<Vec<i64>>, out: &mut dyn Write) -> io::Result<()> {
         // A materialized view's query may fail on empty tables.
-        let listed = self
-            .entries
-            .iter()
-            .filter(|entry| only.is_none() || entry.kind != "MATERIALIZED VIEW DATA");
+        let listed =
+            self.entries.iter().filter(|entry| only.is_none() || entry.kind != "MATERIALIZED VIEW DATA");
         toc::write(out, &listed.cloned().collect::<Vec<_>>())?;
         let mut writer = Writer::new(out);
         writer.only = only;
@@ -176,9 +161,7 @@ impl Dump {
         }
         match writer.finish()? == self.history {
             true => Ok(()),
-            false => Err(invalid(
-                "its migration history changed while it was read; import it again",
-            )),
+            false => Err(invalid("its migration history changed while it was read; import it again")),
         }
     }
 }

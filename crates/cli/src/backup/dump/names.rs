@@ -11,11 +11,7 @@ pub(super) fn copy(entry: &Entry) -> String {
         return String::new();
     }
     let words = Words::of(&entry.copy, true);
-    let list = words
-        .0
-        .iter()
-        .skip_while(|token| !token.is("("))
-        .take_while(|token| !token.is(")"));
+    let list = words.0.iter().skip_while(|token| !token.is("(")).take_while(|token| !token.is(")"));
     let names = list.filter(|token| matches!(token.class, Class::Word | Class::QuotedName));
     let columns = match names.map(|token| quoted(&token.value())).collect::<Vec<_>>() {
         names if names.is_empty() => String::new(),
@@ -23,11 +19,7 @@ pub(super) fn copy(entry: &Entry) -> String {
     };
     let (schema, table) = words.name(1);
     let schema = schema.as_ref().unwrap_or(&entry.schema);
-    let schema = if schema.is_empty() {
-        String::new()
-    } else {
-        quoted(schema) + "."
-    };
+    let schema = if schema.is_empty() { String::new() } else { quoted(schema) + "." };
     format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
 }
 
@@ -36,12 +28,7 @@ pub(super) fn insert(sql: &str, schema: &str) -> String {
     let words = Words::of(sql, true);
     match words.0.get(2) {
         Some(table) if words.starts("insert into") && !words.has_at(3, ".") && !schema.is_empty() => {
-            format!(
-                "{}{}.{}",
-                &sql[..table.start],
-                quoted(schema),
-                &sql[table.start..]
-            )
+            format!("{}{}.{}", &sql[..table.start], quoted(schema), &sql[table.start..])
         }
         _ => sql.to_owned(),
     }
@@ -53,10 +40,7 @@ pub(super) fn definition(entry: &Entry) -> String {
         return entry.definition.clone();
     }
     let schema = quoted(&entry.schema);
-    format!(
-        "SET search_path = {schema}, pg_catalog, public;\n{}",
-        entry.definition
-    )
+    format!("SET search_path = {schema}, pg_catalog, public;\n{}", entry.definition)
 }
 
 pub(super) fn quoted(name: &str) -> String {

@@ -109,9 +109,7 @@ impl Converter<'_, '_> {
             Some("\\connect" | "\\c") if self.has_objects => Err(self.several_databases()),
             // pg_dump writes `\encoding SQL_ASCII` before it connects to a database with an unusual name.
             Some("\\restrict" | "\\unrestrict" | "\\connect" | "\\c" | "\\encoding") => Ok(()),
-            _ => Err(self
-                .script
-                .error("Reeve does not run psql commands; remove this one")),
+            _ => Err(self.script.error("Reeve does not run psql commands; remove this one")),
         }
     }
 
@@ -217,28 +215,17 @@ impl Converter<'_, '_> {
     fn describe(&self, kind: String, words: &Words<'_>) -> Entry {
         let last_word = kind.rsplit(' ').next().unwrap_or_default();
         let mut at = words.after(last_word).unwrap_or(2);
-        while ["if", "not", "exists", "only"]
-            .iter()
-            .any(|word| words.has_at(at, word))
-        {
+        while ["if", "not", "exists", "only"].iter().any(|word| words.has_at(at, word)) {
             at += 1;
         }
         let (schema, name) = match kind.as_str() {
-            "COMMENT" => (
-                None,
-                format!("{} {}", words.value(2).to_uppercase(), words.value(3)),
-            ),
+            "COMMENT" => (None, format!("{} {}", words.value(2).to_uppercase(), words.value(3))),
             _ => words.name(at),
         };
         let has_no_schema =
             ["SCHEMA", "EXTENSION"].contains(&kind.as_str()) || words.starts("comment on extension");
         let schema = schema.or_else(|| self.schema.clone()).filter(|_| !has_no_schema);
-        Entry {
-            kind,
-            schema: schema.unwrap_or_default(),
-            name,
-            ..Entry::default()
-        }
+        Entry { kind, schema: schema.unwrap_or_default(), name, ..Entry::default() }
     }
 
     fn push(&mut self, entry: Entry) -> i64 {
@@ -259,10 +246,7 @@ impl Converter<'_, '_> {
     fn begin_block(&mut self, block: u8, entry: Entry) -> io::Result<()> {
         self.end_block()?;
         (self.has_objects, self.heading) = (true, None);
-        let id = self.push(Entry {
-            has_data: true,
-            ..entry
-        });
+        let id = self.push(Entry { has_data: true, ..entry });
         self.writer.begin(block, id)
     }
 
@@ -311,26 +295,14 @@ impl Converter<'_, '_> {
     /// `lo_open('OID', mode)`, `lowrite(0, '\xHEX')` or `lo_close(0)`.
     fn large_object(&mut self, words: &Words<'_>) -> io::Result<()> {
         if !matches!(self.block, Block::LargeObjects { .. }) {
-            let entry = Entry {
-                kind: "BLOBS".to_owned(),
-                name: "BLOBS".to_owned(),
-                ..Entry::default()
-            };
+            let entry = Entry { kind: "BLOBS".to_owned(), name: "BLOBS".to_owned(), ..Entry::default() };
             self.begin_block(LARGE_OBJECTS_BLOCK, entry)?;
         }
-        let (function, was_open) = (
-            words.value(3),
-            self.block == Block::LargeObjects { is_open: true },
-        );
-        self.block = Block::LargeObjects {
-            is_open: function != "lo_close",
-        };
+        let (function, was_open) = (words.value(3), self.block == Block::LargeObjects { is_open: true });
+        self.block = Block::LargeObjects { is_open: function != "lo_close" };
         match (function.as_str(), was_open) {
             ("lo_open", false) => {
-                let oid = words
-                    .value(5)
-                    .parse::<u32>()
-                    .map_err(|_| self.not_from_pg_dump())?;
+                let oid = words.value(5).parse::<u32>().map_err(|_| self.not_from_pg_dump())?;
                 self.writer.int(oid.cast_signed().into())
             }
             ("lowrite", true) => {
@@ -358,10 +330,7 @@ impl Converter<'_, '_> {
         let strings = if self.script.standard_strings { "on" } else { "off" };
         let mut session = vec![
             ("ENCODING", String::new()),
-            (
-                "STDSTRINGS",
-                format!("SET standard_conforming_strings = '{strings}';\n"),
-            ),
+            ("STDSTRINGS", format!("SET standard_conforming_strings = '{strings}';\n")),
         ];
         if self.schema.is_none() {
             let empty = "SELECT pg_catalog.set_config('search_path', '', false);\n";
@@ -420,14 +389,7 @@ fn kind_of(words: &Words<'_>) -> Option<String> {
     }
     if words.starts("alter") {
         let (_, kind) = ALTERED.iter().find(|(keywords, _)| words.has(keywords))?;
-        return Some(
-            if words.starts("alter index") {
-                "INDEX ATTACH"
-            } else {
-                kind
-            }
-            .to_owned(),
-        );
+        return Some(if words.starts("alter index") { "INDEX ATTACH" } else { kind }.to_owned());
     }
     let at = (1..).find(|at| !MODIFIERS.iter().any(|word| words.has_at(*at, word)))?;
     let kind = match words.value(at).as_str() {

@@ -75,11 +75,7 @@ impl Properties {
             return;
         }
         // libc's names end in an encoding, or in @euro.
-        let bare = name
-            .split('.')
-            .next()
-            .unwrap_or_default()
-            .trim_end_matches("@euro");
+        let bare = name.split('.').next().unwrap_or_default().trim_end_matches("@euro");
         self.locale = locale::parse(bare).ok();
         match self.locale.clone() {
             None => self.warn(&format!(
@@ -110,11 +106,7 @@ impl Properties {
             let role = words.value(2);
             return self.warn(&format!("the setting {name} of role {role} is not kept"));
         }
-        let values = words
-            .0
-            .iter()
-            .skip(at + 2)
-            .filter(|token| token.class != Class::Symbol);
+        let values = words.0.iter().skip(at + 2).filter(|token| token.class != Class::Symbol);
         let values = values.map(|token| match (name.as_str(), token.value()) {
             ("search_path", schema) if !is_plain_name(&schema) => quoted(&schema),
             (_, value) => value,
@@ -128,11 +120,8 @@ impl Properties {
 
     fn name_what_is_left_out(&mut self, entries: &[Entry]) {
         let names = |is_meant: &dyn Fn(&Entry) -> bool| {
-            let names: BTreeSet<String> = entries
-                .iter()
-                .filter(|e| is_meant(e))
-                .map(Entry::qualified_name)
-                .collect();
+            let names: BTreeSet<String> =
+                entries.iter().filter(|e| is_meant(e)).map(Entry::qualified_name).collect();
             let mut named: Vec<&str> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
             named.extend((names.len() > NAMED_MAX).then_some("others"));
             named.join(", ")
@@ -145,10 +134,7 @@ impl Properties {
             ("security labels", names(&|e| e.kind == "SECURITY LABEL")),
             ("tablespaces", names(&|e| !e.tablespace.is_empty())),
             ("the oid columns of tables WITH OIDS", names(&|e| e.has_oids)),
-            (
-                "extensions for statistics, unless the agent allows them",
-                names(&is_statistics),
-            ),
+            ("extensions for statistics, unless the agent allows them", names(&is_statistics)),
         ] {
             if !names.is_empty() {
                 self.warn(&format!("not kept: {what} ({names})"));
@@ -157,10 +143,7 @@ impl Properties {
         if entries.iter().any(|entry| entry.kind.ends_with("ACL")) {
             self.warn("owners and privileges are not kept, except those of roles that the channel maps");
         }
-        let finds_own_schema = self
-            .settings
-            .get("search_path")
-            .is_none_or(|path| path.contains("$user"));
+        let finds_own_schema = self.settings.get("search_path").is_none_or(|path| path.contains("$user"));
         let schemas = names(&|e| e.kind == "SCHEMA" && e.name == e.owner);
         if finds_own_schema && !schemas.is_empty() {
             self.warn(&format!(
@@ -182,7 +165,5 @@ fn is_by_code_point(locale: &str) -> bool {
 
 fn is_plain_name(name: &str) -> bool {
     name.starts_with(|c: char| !c.is_ascii_digit())
-        && name
-            .bytes()
-            .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+        && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }

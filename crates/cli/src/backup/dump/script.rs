@@ -151,8 +151,7 @@ impl Script {
         }
         let text = self.encoding.decode(&self.raw);
         self.is_valid &= text.is_some();
-        self.text
-            .push_str(&text.unwrap_or_else(|| String::from_utf8_lossy(&self.raw)));
+        self.text.push_str(&text.unwrap_or_else(|| String::from_utf8_lossy(&self.raw)));
         match self.text.len() as u64 > LINE_BYTES_MAX {
             true => Err(self.error("this statement is longer than 1 GiB")),
             false => Ok(true),
@@ -161,9 +160,7 @@ impl Script {
 
     fn read_line(&mut self) -> io::Result<bool> {
         self.raw.clear();
-        let length = (&mut self.reader)
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut self.raw)?;
+        let length = (&mut self.reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.raw)?;
         self.lines_read += 1;
         if length as u64 == LINE_BYTES_MAX {
             return Err(invalid(format!("line {} is longer than 1 GiB", self.lines_read)));

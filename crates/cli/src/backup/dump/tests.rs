@@ -10,9 +10,7 @@ use super::{Dump, Encoding};
 const ROWS: [&[u8]; 3] = ["1\tJürgen\n".as_bytes(), b"2\tO'Brien\n\\.\n", b"\x00\xff\r\n"];
 
 fn fixture(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/dumps")
-        .join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/dumps").join(name)
 }
 
 fn bytes(name: &str) -> Vec<u8> {
@@ -56,19 +54,9 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
         for left_out in ["hunter2", "CREATE DATABASE", "pg_restore_relation_stats"] {
             assert!(!contains(&archive, left_out.as_bytes()), "{name}: {left_out}");
         }
-        assert_eq!(
-            written(open(bytes(name), None)).unwrap(),
-            archive,
-            "{name} as a stream"
-        );
-        assert!(
-            contains(&archive, br#"COPY "desk"."author" ("id", "name") FROM stdin;"#),
-            "{name}"
-        );
-        assert!(
-            contains(&written(open(archive, None)).unwrap(), ROWS[0]),
-            "{name} twice"
-        );
+        assert_eq!(written(open(bytes(name), None)).unwrap(), archive, "{name} as a stream");
+        assert!(contains(&archive, br#"COPY "desk"."author" ("id", "name") FROM stdin;"#), "{name}");
+        assert!(contains(&written(open(archive, None)).unwrap(), ROWS[0]), "{name} twice");
     }
 }
 
@@ -82,25 +70,15 @@ fn a_directory_is_read_like_a_tar_archive_and_must_be_whole() {
     let expected = written(open(packed, None)).unwrap();
     assert_eq!(read().unwrap(), expected);
 
-    let files = std::fs::read_dir(folder.path())
-        .unwrap()
-        .map(|file| file.unwrap().path());
+    let files = std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path());
     let mut tables = files.filter(|path| std::fs::read(path).unwrap().starts_with(ROWS[0]));
     let table = tables.next().unwrap();
     let rows = std::fs::read(&table).unwrap();
     std::fs::write(&table, ROWS[0]).unwrap();
-    assert!(
-        read()
-            .unwrap_err()
-            .to_string()
-            .contains("table desk.author are incomplete")
-    );
+    assert!(read().unwrap_err().to_string().contains("table desk.author are incomplete"));
     std::fs::remove_file(&table).unwrap();
     assert!(read().unwrap_err().to_string().contains("is missing"));
-    for (ending, content) in [
-        ("dat.gz", gzip(&rows)),
-        ("dat.zst", zstd::encode_all(&*rows, 1).unwrap()),
-    ] {
+    for (ending, content) in [("dat.gz", gzip(&rows)), ("dat.zst", zstd::encode_all(&*rows, 1).unwrap())] {
         std::fs::write(table.with_extension(ending), content).unwrap();
         assert_eq!(read().unwrap(), expected, "{ending}");
         std::fs::remove_file(table.with_extension(ending)).unwrap();
@@ -125,11 +103,7 @@ fn a_directory_whose_inserts_or_list_of_large_objects_were_cut_is_refused() {
     let rows = std::fs::read_to_string(folder.path().join("3342.dat")).unwrap();
     for (name, kept, expected) in [
         ("3342.dat", 0, "table public.a are incomplete"),
-        (
-            "3342.dat",
-            rows.find('\n').unwrap() + 1,
-            "table public.a are incomplete",
-        ),
+        ("3342.dat", rows.find('\n').unwrap() + 1, "table public.a are incomplete"),
         ("blobs.toc", 0, "list of large objects is incomplete"),
     ] {
         let file = folder.path().join(name);
@@ -150,10 +124,7 @@ fn a_plain_dump_is_the_same_however_it_was_saved() {
     for (what, variant) in [
         ("CR LF", sql.replace('\n', "\r\n").into_bytes()),
         ("BOM", windows.clone().into_bytes()),
-        (
-            "BOM and another declared encoding",
-            windows.replacen("'UTF8'", "'LATIN1'", 1).into_bytes(),
-        ),
+        ("BOM and another declared encoding", windows.replacen("'UTF8'", "'LATIN1'", 1).into_bytes()),
         ("UTF-16LE", utf16(u16::to_le_bytes)),
         ("UTF-16BE", utf16(u16::to_be_bytes)),
         ("no last line feed", sql.trim_end().into()),
@@ -170,10 +141,7 @@ fn a_dump_that_was_cut_anywhere_is_refused() {
         let whole = bytes(name);
         // Only comments follow the last of a plain dump's statements.
         for length in (0..whole.len() - 10).step_by(53) {
-            assert!(
-                written(open(&whole[..length], None)).is_err(),
-                "{name} cut at {length}"
-            );
+            assert!(written(open(&whole[..length], None)).is_err(), "{name} cut at {length}");
         }
     }
 }
@@ -196,17 +164,11 @@ fn statements_without_comments_are_sorted_into_sections() {
     let entries = open(sql, None).unwrap().entries;
     let of = |section| {
         let entries = entries[2..].iter().filter(|entry| entry.section == section);
-        entries
-            .map(|entry| entry.kind.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
+        entries.map(|entry| entry.kind.as_str()).collect::<Vec<_>>().join(", ")
     };
     assert_eq!(of(PRE_DATA), "TABLE, DROP, TABLE, FUNCTION, ALTER");
     assert_eq!(of(DATA), "TABLE DATA, TABLE DATA");
-    assert_eq!(
-        of(POST_DATA),
-        "INDEX, COMMENT, RULE, FK CONSTRAINT, MATERIALIZED VIEW"
-    );
+    assert_eq!(of(POST_DATA), "INDEX, COMMENT, RULE, FK CONSTRAINT, MATERIALIZED VIEW");
     let index = entries.iter().find(|entry| entry.kind == "INDEX").unwrap();
     assert_eq!(index.qualified_name(), "public.i");
     assert!(index.definition.ends_with("CLUSTER ON i;\n"));
@@ -239,17 +201,11 @@ fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
         ("CREATE DATABASE a; CREATE DATABASE b;", "second database"),
         ("-- PostgreSQL database cluster dump", "whole server"),
         ("-- MySQL dump 10.13", "MySQL"),
-        (
-            "UPDATE a SET x = 'Lan';",
-            "line 2: pg_dump writes no such statement",
-        ),
+        ("UPDATE a SET x = 'Lan';", "line 2: pg_dump writes no such statement"),
         ("DROP TABLE a;", "no such statement"),
         ("SET timezone = 'UTC';", "no such statement"),
         ("COPY a FROM '/tmp/Lan';", "no such statement"),
-        (
-            "COPY a FROM stdin;\nLan\n",
-            "line 2: the rows of this COPY have no end",
-        ),
+        ("COPY a FROM stdin;\nLan\n", "line 2: the rows of this COPY have no end"),
         ("INSERT INTO a VALUES ('Lan\n\n", "line 2: this is not a complete"),
         ("SELECT pg_catalog.lowrite(0, '\\x00');", "no such statement"),
         ("SELECT pg_catalog.lo_open('1', 131072);", "has no end"),
@@ -279,16 +235,7 @@ fn what_is_not_a_dump_of_one_database_is_refused_with_its_line() {
 fn text_is_converted_and_invalid_bytes_are_named_by_table() {
     let dump = |declared: &str, row: &[u8]| {
         let head = format!("SET client_encoding = '{declared}';\nCOPY a FROM stdin;\nplain\n");
-        [
-            head.as_bytes(),
-            row,
-            b"\n",
-            row,
-            b"\n\\.\nINSERT INTO s.b VALUES ('",
-            row,
-            b"');\n",
-        ]
-        .concat()
+        [head.as_bytes(), row, b"\n", row, b"\n\\.\nINSERT INTO s.b VALUES ('", row, b"');\n"].concat()
     };
     for (declared, given, row, text) in [
         ("LATIN1", None, &b"gr\xfcn\x80"[..], "grün\u{80}"),
@@ -299,10 +246,7 @@ fn text_is_converted_and_invalid_bytes_are_named_by_table() {
         ("SJIS", None, b"\x95\x5c", "表"),
     ] {
         let archive = written(open(dump(declared, row), given)).unwrap();
-        assert!(
-            contains(&archive, format!("plain\n{text}\n").as_bytes()),
-            "{declared}"
-        );
+        assert!(contains(&archive, format!("plain\n{text}\n").as_bytes()), "{declared}");
     }
     for (declared, given, row, why) in [
         ("SQL_ASCII", None, &b"gr\xfcn"[..], "--encoding"),
@@ -325,77 +269,39 @@ fn the_locale_and_settings_are_kept_or_named() {
         let found = Properties::of(&dump, None, &[]);
         assert_eq!(found.locale.as_deref(), Some("vi-VN"));
         let settings = format!("{:?}", found.settings);
-        assert_eq!(
-            settings,
-            r#"{"search_path": "\"$user\", desk, public", "timezone": "Asia/Ho_Chi_Minh"}"#
-        );
+        assert_eq!(settings, r#"{"search_path": "\"$user\", desk, public", "timezone": "Asia/Ho_Chi_Minh"}"#);
         assert_eq!(found.warnings.len(), 2, "{:?}", found.warnings);
         assert_eq!(found.warnings[0], "the database setting app.secret is not kept");
 
         let given =
             [("TimeZone", ""), ("search_path", "desk")].map(|(name, value)| (name.into(), value.into()));
         let found = Properties::of(&dump, Some("C"), &given);
-        assert_eq!(
-            (found.locale, found.settings.into_values().collect()),
-            (None, vec!["desk".to_owned()])
-        );
+        assert_eq!((found.locale, found.settings.into_values().collect()), (None, vec!["desk".to_owned()]));
     }
     for (sql, locale, warning) in [
         ("", None, "pass --locale"),
         ("", None, "pg_dump --create"),
         ("CREATE DATABASE a;", None, "pass --locale"),
         ("CREATE DATABASE a LOCALE = 'C.UTF-8';", None, "time zone"),
-        (
-            "CREATE DATABASE a LC_COLLATE = 'de_DE@euro';",
-            Some("de-DE"),
-            "becomes ICU's de-DE",
-        ),
-        (
-            "CREATE DATABASE a LOCALE = 'English_United States.1252';",
-            None,
-            "is not kept",
-        ),
-        (
-            "CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de-u-co-phonebk';",
-            None,
-            "is not kept",
-        ),
+        ("CREATE DATABASE a LC_COLLATE = 'de_DE@euro';", Some("de-DE"), "becomes ICU's de-DE"),
+        ("CREATE DATABASE a LOCALE = 'English_United States.1252';", None, "is not kept"),
+        ("CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de-u-co-phonebk';", None, "is not kept"),
         (
             "CREATE DATABASE a LOCALE_PROVIDER = icu ICU_LOCALE = 'de' ICU_RULES = '&a<b';",
             Some("de"),
             "rules",
         ),
         ("ALTER DATABASE a CONNECTION LIMIT = 5;", None, "--connections"),
-        (
-            "ALTER DATABASE a SET temp_file_limit TO '-1';",
-            None,
-            "temp_file_limit is not kept",
-        ),
-        (
-            "ALTER ROLE app IN DATABASE a SET search_path TO 'x';",
-            None,
-            "search_path of role app",
-        ),
-        (
-            "CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;",
-            None,
-            "will not find these schemas",
-        ),
+        ("ALTER DATABASE a SET temp_file_limit TO '-1';", None, "temp_file_limit is not kept"),
+        ("ALTER ROLE app IN DATABASE a SET search_path TO 'x';", None, "search_path of role app"),
+        ("CREATE SCHEMA app; ALTER SCHEMA app OWNER TO app;", None, "will not find these schemas"),
         ("CREATE PUBLICATION p;", None, "publications (public.p)"),
         ("SET default_tablespace = fast;", None, "tablespaces (public.t)"),
         ("SET default_with_oids = true;", None, "WITH OIDS (public.t)"),
     ] {
-        let found = Properties::of(
-            &open(format!("{sql} CREATE TABLE t ();"), None).unwrap(),
-            None,
-            &[],
-        );
+        let found = Properties::of(&open(format!("{sql} CREATE TABLE t ();"), None).unwrap(), None, &[]);
         assert_eq!(found.locale.as_deref(), locale, "{sql}");
-        assert!(
-            found.warnings.iter().any(|one| one.contains(warning)),
-            "{sql}: {:?}",
-            found.warnings
-        );
+        assert!(found.warnings.iter().any(|one| one.contains(warning)), "{sql}: {:?}", found.warnings);
     }
 }
 
@@ -420,8 +326,5 @@ fn the_migration_history_is_sent_first_and_once() {
     assert!(send(custom("v-one"), Some(custom("v-one"))).unwrap());
     assert!(!send(custom("v-one"), None).unwrap());
     let changed = send(custom("v-one"), Some(custom("v-two"))).unwrap_err();
-    assert!(
-        changed.to_string().contains("changed while it was read"),
-        "{changed}"
-    );
+    assert!(changed.to_string().contains("changed while it was read"), "{changed}");
 }

@@ -65,10 +65,7 @@ pub(super) fn read(
     given: Option<Encoding>,
 ) -> io::Result<(Toc, Vec<Entry>)> {
     let header = Header::read(source, is_custom).map_err(refusal)?;
-    let mut toc = Toc {
-        compression: header.compression,
-        encoding: Encoding::choose(None, given)?,
-    };
+    let mut toc = Toc { compression: header.compression, encoding: Encoding::choose(None, given)? };
     let mut entries = Vec::new();
     for _ in 0..header.entry_count {
         let entry = decode(&header.read_entry(source).map_err(refusal)?, toc.encoding)?;
@@ -104,10 +101,7 @@ fn decode(raw: &pg_dump::Entry, encoding: Encoding) -> io::Result<Entry> {
     entry.file = text(&raw.file, &place)?;
     // Since pg_dump 17 this lists OIDs, where earlier versions have statements.
     if entry.kind == "BLOB METADATA" {
-        let oids = entry
-            .definition
-            .lines()
-            .map(|oid| oid.parse().map_err(|_| damaged()));
+        let oids = entry.definition.lines().map(|oid| oid.parse().map_err(|_| damaged()));
         let create = |oid: u32| format!("SELECT pg_catalog.lo_create('{oid}');\n");
         entry.definition = oids.map(|oid| oid.map(create)).collect::<io::Result<_>>()?;
         entry.kind = "BLOB".to_owned();

@@ -84,12 +84,9 @@ impl<'a> Writer<'a> {
     pub(super) fn refuse(&mut self, table: &str, row: u64, encoding: Encoding) {
         match self.invalid.last_mut().filter(|last| last.table == table) {
             Some(last) => last.count += 1,
-            None => self.invalid.push(InvalidRows {
-                table: table.to_owned(),
-                encoding,
-                first: row,
-                count: 1,
-            }),
+            None => {
+                self.invalid.push(InvalidRows { table: table.to_owned(), encoding, first: row, count: 1 })
+            }
         }
     }
 
@@ -103,10 +100,7 @@ impl<'a> Writer<'a> {
         };
         let mut places: Vec<String> = self.invalid.iter().take(TABLES_NAMED_MAX).map(name).collect();
         if self.invalid.len() > TABLES_NAMED_MAX {
-            places.push(format!(
-                "rows of {} more tables",
-                self.invalid.len() - TABLES_NAMED_MAX
-            ));
+            places.push(format!("rows of {} more tables", self.invalid.len() - TABLES_NAMED_MAX));
         }
         Err(encoding.refusal(&places.join("; ")))
     }

@@ -65,9 +65,7 @@ pub struct Import {
 
 /// `--clean-up` needs only the source.
 fn unless_cleaning_up(arg: clap::Arg) -> clap::Arg {
-    arg.required(false)
-        .required_unless_present("clean_up")
-        .default_value_if("clean_up", "true", "")
+    arg.required(false).required_unless_present("clean_up").default_value_if("clean_up", "true", "")
 }
 
 pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
@@ -81,13 +79,7 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     }
     let operation = wait::started(create::start(&import.create, 0, Some(order), session).await?)?;
     import.upload(dump, &operation.id, session).await?;
-    wait::answer(
-        session,
-        Some(operation),
-        &import.create.wait,
-        ExpectedOutcome::Done,
-    )
-    .await
+    wait::answer(session, Some(operation), &import.create.wait, ExpectedOutcome::Done).await
 }
 
 impl Import {
@@ -119,11 +111,7 @@ impl Import {
         for warning in &properties.warnings {
             session.complain(&format!("warning: {warning}"));
         }
-        if let Some(options) = channel
-            .options
-            .as_ref()
-            .filter(|options| !options.roles.is_empty())
-        {
+        if let Some(options) = channel.options.as_ref().filter(|options| !options.roles.is_empty()) {
             for role in dump.unmapped_roles(&RoleMap::new(&options.roles)) {
                 session.complain(&format!("warning: grants to {} are left out; if the application is its member, map it with `reeve schema push --role`", role.escape_debug()));
             }
@@ -157,9 +145,7 @@ impl Import {
         try_without_rows(&self.create, order.clone(), archive, session)
             .await
             .map_err(|failure| self.refused(failure))?;
-        create::start(&self.create, 0, Some(order), session)
-            .await
-            .map(drop)
+        create::start(&self.create, 0, Some(order), session).await.map(drop)
     }
 
     async fn upload(&self, dump: Dump, operation: &str, session: &Session) -> Result<(), Failure> {
@@ -210,9 +196,8 @@ async fn try_without_rows(
             trial::verdict(session, &id).await?;
             session.say("the definitions and the migration history loaded into a scratch database; not checked: whether the rows load");
         }
-        Err(why) => session.complain(&format!(
-            "warning: the definitions and the migration history were not checked: {why}"
-        )),
+        Err(why) => session
+            .complain(&format!("warning: the definitions and the migration history were not checked: {why}")),
     }
     Ok(())
 }
@@ -284,10 +269,7 @@ async fn send(
         write(&mut out).map_err(cannot_read)
     });
     while let Some(frame) = frames.recv().await {
-        agent
-            .write_u32(frame.len() as u32)
-            .await
-            .map_err(Stopped::Agent)?;
+        agent.write_u32(frame.len() as u32).await.map_err(Stopped::Agent)?;
         agent.write_all(&frame).await.map_err(Stopped::Agent)?;
         agent.flush().await.map_err(Stopped::Agent)?;
         bar.inc(frame.len() as u64);
@@ -319,8 +301,7 @@ impl Write for Frames {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let frame = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
         let sent = self.0.blocking_send(frame.to_vec());
-        sent.map(|()| frame.len())
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        sent.map(|()| frame.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

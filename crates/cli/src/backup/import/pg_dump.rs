@@ -23,13 +23,7 @@ impl PgDump {
     ) -> Result<PgDump, Failure> {
         let mut command = Command::new("pg_dump");
         // The tenant's server may be of a later major version, which reserves more words.
-        command.args([
-            "--format=custom",
-            "--compress=0",
-            "--quote-all-identifiers",
-            "--dbname",
-            url,
-        ]);
+        command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
             // The server converts the changes that follow, so it converts these rows too.
             command.args(["--snapshot", id, "--encoding=UTF8", "--no-password"]);

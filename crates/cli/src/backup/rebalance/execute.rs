@@ -45,19 +45,15 @@ pub(super) async fn run(moves: &mut [Move], options: MoveArgs, session: &Session
         failure.get_or_insert(failed);
     }
     let moved = moves.iter().filter(|step| step.outcome == Outcome::Moved).count();
-    failure.map_or(Ok(()), |failure| {
-        Err(failure.doing(format!("{moved} of {total} tenants were moved")))
-    })
+    failure.map_or(Ok(()), |failure| Err(failure.doing(format!("{moved} of {total} tenants were moved"))))
 }
 
 async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Result<(), Failure> {
-    let (tenant, _) = tenant::get(session, &step.tenant_id)
-        .await
-        .inspect_err(|failure| {
-            if failure.exit == Exit::NotFound {
-                step.outcome = Outcome::Refused;
-            }
-        })?;
+    let (tenant, _) = tenant::get(session, &step.tenant_id).await.inspect_err(|failure| {
+        if failure.exit == Exit::NotFound {
+            step.outcome = Outcome::Refused;
+        }
+    })?;
     let group = tenant.placement.unwrap_or_default().group;
     if group != step.from_group {
         step.outcome = Outcome::Refused;
@@ -83,10 +79,7 @@ async fn move_one(step: &mut Move, options: MoveArgs, session: &Session) -> Resu
     let id = wait::started(response.into_inner().operation)?.id;
     session.say(&format!("{id}  (reeve op watch {id})"));
     if options.switching.switch_mode == SwitchMode::Manual {
-        session.say(&format!(
-            "When its copy is ready, run `reeve tenant switch {}`.",
-            step.slug
-        ));
+        session.say(&format!("When its copy is ready, run `reeve tenant switch {}`.", step.slug));
     }
     step.operation = Some(id.clone());
     let ended = wait::until_ended(session, &id).await?;

@@ -66,11 +66,7 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
     if session.cluster_version().await? < RELEASE_0_3 {
         return Err(Failure::too_old(NOT_MOVED, "`reeve rebalance`"));
     }
-    let options = MoveArgs {
-        offline: false,
-        online_only: true,
-        switching: args.switching,
-    };
+    let options = MoveArgs { offline: false, online_only: true, switching: args.switching };
     let mut plan = make_plan(&args, options, session).await?;
     let mut summary = plan.summary();
     if !plan.moves.is_empty() {
@@ -114,10 +110,7 @@ async fn make_plan(args: &Rebalance, options: MoveArgs, session: &Session) -> Re
         let call = session.ask(request.clone());
         let response = session.api()?.usage().get_rebalance_plan(call).await;
         let response = response.map_err(refused(NOT_MOVED))?.into_inner();
-        let new = response
-            .moves
-            .iter()
-            .filter(|step| !inspected.contains_key(&key(step)));
+        let new = response.moves.iter().filter(|step| !inspected.contains_key(&key(step)));
         let new: Vec<&v1::RebalanceMove> = new.collect();
         let mut found = planner.plan_all(&to_inspect(&new)).await?;
         let staying_before = staying.len();
@@ -148,10 +141,7 @@ fn to_inspect(moves: &[&v1::RebalanceMove]) -> v1::Evacuation {
         to_group: step.to_group.clone(),
         ..Default::default()
     });
-    v1::Evacuation {
-        tenants: tenants.collect(),
-        ..Default::default()
-    }
+    v1::Evacuation { tenants: tenants.collect(), ..Default::default() }
 }
 
 /// Asks on a thread of its own: once an inspection was awaited, Ctrl-C does not end the process by itself.

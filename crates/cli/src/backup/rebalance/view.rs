@@ -112,10 +112,7 @@ impl Plan {
     }
 
     fn compared(&self) -> usize {
-        self.groups
-            .iter()
-            .filter(|group| group.left_out.is_none())
-            .count()
+        self.groups.iter().filter(|group| group.left_out.is_none()).count()
     }
 
     /// Fails if missing figures left nothing to compare, or if the plan still has moves that would fail.
@@ -123,21 +120,11 @@ impl Plan {
         let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
         let not_checked = reasons.filter(|why| why.starts_with("not checked")).count();
         if self.compared() < 2 && self.compared() + not_checked >= 2 {
-            let why = format!(
-                "{not_checked} of {} groups have no recent figures",
-                self.groups.len()
-            );
-            return Err(
-                Failure::new(Exit::Unavailable, "no groups could be compared", why)
-                    .fix("find silent agents with `reeve status`; after a restart, try again in a minute"),
-            );
+            let why = format!("{not_checked} of {} groups have no recent figures", self.groups.len());
+            return Err(Failure::new(Exit::Unavailable, "no groups could be compared", why)
+                .fix("find silent agents with `reeve status`; after a restart, try again in a minute"));
         }
-        match self
-            .moves
-            .iter()
-            .filter(|step| step.plan.failure.is_some())
-            .count()
-        {
+        match self.moves.iter().filter(|step| step.plan.failure.is_some()).count() {
             0 => Ok(()),
             count => Err(Failure::new(
                 Exit::Conflict,
@@ -167,17 +154,11 @@ impl Plan {
     }
 
     fn notes(&self) -> Vec<String> {
-        let left_out = self.groups.iter().filter_map(|group| {
-            Some(format!(
-                "{} is left out: {}",
-                group.group,
-                group.left_out.as_ref()?
-            ))
-        });
-        let staying = self
-            .staying
+        let left_out = self
+            .groups
             .iter()
-            .map(|it| format!("{} stays: {}", it.slug, it.why));
+            .filter_map(|group| Some(format!("{} is left out: {}", group.group, group.left_out.as_ref()?)));
+        let staying = self.staying.iter().map(|it| format!("{} stays: {}", it.slug, it.why));
         let mut notes: Vec<String> = left_out.chain(staying).collect();
         for step in &self.moves {
             let found = match &step.plan.failure {
@@ -188,10 +169,7 @@ impl Plan {
             notes.extend(found.map(|text| format!("{}: {text}", step.slug)));
         }
         notes.extend(self.uneven.iter().map(|text| format!("Still uneven: {text}")));
-        let unsettled = self
-            .groups
-            .iter()
-            .filter(|g| g.left_out.is_none() && !g.load_settled);
+        let unsettled = self.groups.iter().filter(|g| g.left_out.is_none() && !g.load_settled);
         let unsettled: Vec<&str> = unsettled.map(|group| &*group.group).collect();
         if !unsettled.is_empty() {
             notes.push(format!(
@@ -232,15 +210,8 @@ impl Show for Plan {
                 step.reason.clone(),
             ]
         });
-        let head = [
-            col("TENANT"),
-            col("FROM"),
-            col("TO"),
-            col("SIZE"),
-            col("LOAD"),
-            spare("PAUSE"),
-            wrap("REASON"),
-        ];
+        let head =
+            [col("TENANT"), col("FROM"), col("TO"), col("SIZE"), col("LOAD"), spare("PAUSE"), wrap("REASON")];
         let moves = match self.moves.is_empty() {
             true => Page::default(),
             false => table(head, moves),
@@ -355,20 +326,12 @@ mod tests {
             (&[silent, silent], Some(Exit::Unavailable)),
         ];
         for (left_out, expected) in cases {
-            let groups = left_out.iter().map(|why| v1::RebalanceGroup {
-                left_out: (*why).to_owned(),
-                ..Default::default()
-            });
-            let wire = v1::GetRebalancePlanResponse {
-                groups: groups.collect(),
-                ..Default::default()
-            };
+            let groups = left_out
+                .iter()
+                .map(|why| v1::RebalanceGroup { left_out: (*why).to_owned(), ..Default::default() });
+            let wire = v1::GetRebalancePlanResponse { groups: groups.collect(), ..Default::default() };
             let verdict = Plan::new(wire, Vec::new(), |_| Inspection::default()).verdict();
-            assert_eq!(
-                verdict.err().map(|failure| failure.exit),
-                expected,
-                "{left_out:?}"
-            );
+            assert_eq!(verdict.err().map(|failure| failure.exit), expected, "{left_out:?}");
         }
     }
 }

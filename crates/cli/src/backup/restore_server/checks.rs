@@ -33,10 +33,9 @@ pub(super) async fn unlogged_tables(
         };
         match listing.await {
             Ok(tables) if tables.is_empty() => {}
-            Ok(tables) => warnings.push(format!(
-                "unlogged tables of {database} come back empty: {}",
-                tables.join("; ")
-            )),
+            Ok(tables) => {
+                warnings.push(format!("unlogged tables of {database} come back empty: {}", tables.join("; ")))
+            }
             Err(sqlx::Error::Database(error)) => {
                 warnings.push(format!("{database} was not checked for unlogged tables: {error}"));
             }
@@ -60,12 +59,8 @@ pub(super) async fn read_wal(
             break;
         }
         let path = target.folder.join(&name);
-        let get = [
-            "archive-get".to_owned(),
-            format!("--pg1-path={folder}/data"),
-            name,
-            path.display().to_string(),
-        ];
+        let get =
+            ["archive-get".to_owned(), format!("--pg1-path={folder}/data"), name, path.display().to_string()];
         target.pgbackrest(&get).await?;
         let pg_waldump = target.command(&bin_dir.join("pg_waldump"));
         let read = clock::read_segment(pg_waldump, &path, |record| check.read(record)).await;
@@ -99,12 +94,7 @@ mod tests {
     fn an_abandoned_timeline_is_not_read() {
         let name = |(timeline, number): (u32, u32)| format!("{timeline:08X}00000000{number:08X}");
         let stored = [(1, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6), (2, 4), (2, 5)];
-        let files = stored
-            .map(|one| format!("15-1/0/{}-0a.zst\n", name(one)))
-            .concat();
-        assert_eq!(
-            segments_from(&files, 4 * SEGMENT_BYTES + 1),
-            [(1, 2), (1, 3), (2, 4), (2, 5)].map(name)
-        );
+        let files = stored.map(|one| format!("15-1/0/{}-0a.zst\n", name(one))).concat();
+        assert_eq!(segments_from(&files, 4 * SEGMENT_BYTES + 1), [(1, 2), (1, 3), (2, 4), (2, 5)].map(name));
     }
 }

@@ -99,29 +99,18 @@ struct Replayed {
 pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Failure> {
     let root_key = crate::key::load(&args.root_key)?;
     let store = extract::open(&args.url, &args.bucket)?;
-    let mut archives = reeve_storage::backup::folders(&store, ROOT)
-        .await
-        .map_err(extract::unreadable)?;
+    let mut archives = reeve_storage::backup::folders(&store, ROOT).await.map_err(extract::unreadable)?;
     archives.sort();
     let wanted = args.archive.as_ref().map(|name| name.trim().to_ascii_lowercase());
-    archives.retain(|name| {
-        wanted
-            .as_ref()
-            .is_none_or(|wanted| wanted == name || wanted == group_of(name))
-    });
+    archives.retain(|name| wanted.as_ref().is_none_or(|wanted| wanted == name || wanted == group_of(name)));
     if args.out.is_none() && !args.print_config {
-        let listed = |archive: String| Listed {
-            group: group_of(&archive).to_owned(),
-            archive,
-        };
+        let listed = |archive: String| Listed { group: group_of(&archive).to_owned(), archive };
         let archives = archives.into_iter().map(listed).collect();
         return session.print(&Listing { archives });
     }
     let archive = only(&archives, &wanted.unwrap_or_default())?;
     let wal_key = wal_key_of(archive);
-    let ring = reeve_storage::backup::read_ring(&store, wal_key)
-        .await
-        .map_err(extract::unreadable)?;
+    let ring = reeve_storage::backup::read_ring(&store, wal_key).await.map_err(extract::unreadable)?;
     let ring = ring.and_then(|json| serde_json::from_slice::<Ring>(&json).ok());
     let passphrase = root_key.wal_passphrase(wal_key, archive, ring.as_ref());
     let passphrase =
@@ -156,12 +145,8 @@ fn group_of(archive: &str) -> &str {
 fn only<'a>(archives: &'a [String], wanted: &str) -> Result<&'a str, Failure> {
     match archives {
         [archive] => Ok(archive),
-        [] => Err(Failure::new(
-            Exit::NotFound,
-            format!("the store has no WAL archive of {wanted}"),
-            "",
-        )
-        .fix("run this with only the store and --root-key to list its archives")),
+        [] => Err(Failure::new(Exit::NotFound, format!("the store has no WAL archive of {wanted}"), "")
+            .fix("run this with only the store and --root-key to list its archives")),
         several => Err(Failure::new(
             Exit::Conflict,
             format!("group {wanted} has more than one WAL archive"),
@@ -214,17 +199,11 @@ impl Target {
             );
             return Err(Failure::usage(NOT_RESTORED, why));
         }
-        let owner = rustix::process::geteuid()
-            .is_root()
-            .then(|| user(run_as))
-            .transpose()?;
-        fs::DirBuilder::new()
-            .mode(0o700)
-            .create(&folder)
-            .map_err(|error| {
-                Failure::usage(format!("{text} cannot be created"), error.to_string())
-                    .fix("name a new folder inside one that exists")
-            })?;
+        let owner = rustix::process::geteuid().is_root().then(|| user(run_as)).transpose()?;
+        fs::DirBuilder::new().mode(0o700).create(&folder).map_err(|error| {
+            Failure::usage(format!("{text} cannot be created"), error.to_string())
+                .fix("name a new folder inside one that exists")
+        })?;
         let target = Target { folder, owner };
         target.give(&target.folder)?;
         Ok(target)
@@ -237,23 +216,14 @@ impl Target {
         config: &str,
     ) -> Result<Restored, Failure> {
         let folder = self.folder.display();
-        self.write(
-            CONFIG_FILE,
-            &format!("{config}lock-path={folder}\nspool-path={folder}\n"),
-        )?;
-        let info = self
-            .pgbackrest(&["info".to_owned(), "--output=json".to_owned()])
-            .await?;
+        self.write(CONFIG_FILE, &format!("{config}lock-path={folder}\nspool-path={folder}\n"))?;
+        let info = self.pgbackrest(&["info".to_owned(), "--output=json".to_owned()]).await?;
         let info = read_info(&info)?;
         let bin_dir = find_programs(args.bin_dir.as_deref(), info.postgres())?;
         if let Some(time) = &args.time {
             session.say(&time.explain_for_archive());
         }
-        let target = args
-            .time
-            .as_ref()
-            .and_then(TimeArg::fixed)
-            .map(|time| time.to_wire());
+        let target = args.time.as_ref().and_then(TimeArg::fixed).map(|time| time.to_wire());
         let time = target.map(|time| jiff::Timestamp::new(time.seconds, time.nanos));
         let time = time.transpose().map_err(failed)?;
         let stop = time.map_or(Stop::End, Stop::Time);
@@ -277,11 +247,7 @@ impl Target {
         session.say("replaying WAL");
         let mut replayed = self.replay(&bin_dir, timeline, stop).await?;
         if let Some(target) = time.map(jiff::Timestamp::as_microsecond) {
-            let last = replayed
-                .last_commit
-                .parse()
-                .ok()
-                .map(jiff::Timestamp::as_microsecond);
+            let last = replayed.last_commit.parse().ok().map(jiff::Timestamp::as_microsecond);
             let mut check = Check::new(target, replayed.end_lsn, last);
             if let Err(failure) = checks::read_wal(self, &files, &bin_dir, replayed.end_lsn, &mut check).await
             {
@@ -303,9 +269,7 @@ impl Target {
         for warning in &replayed.warnings {
             session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
         }
-        let newest_start = info
-            .newest_segment()
-            .map_or(0, |segment| segment.number * SEGMENT_BYTES);
+        let newest_start = info.newest_segment().map_or(0, |segment| segment.number * SEGMENT_BYTES);
         let is_cut_short = time.is_none() && newest_start >= replayed.end_lsn;
         if is_cut_short {
             session.complain("warning: replay ended before the archive's newest WAL segment; a segment or a timeline history file is missing or damaged");
@@ -324,12 +288,7 @@ impl Target {
 
     /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the backup.
     async fn replay(&self, bin_dir: &Path, timeline: Option<u32>, target: Stop) -> Result<Replayed, Failure> {
-        let socket_dir = self
-            .folder
-            .display()
-            .to_string()
-            .replace('\\', r"\\")
-            .replace('\'', "''");
+        let socket_dir = self.folder.display().to_string().replace('\\', r"\\").replace('\'', "''");
         let settings = format!("{SETTINGS}unix_socket_directories = '\"{socket_dir}\"'\n");
         self.write("data/postgresql.conf", &settings)?;
         self.write("data/postgresql.auto.conf", "")?;
@@ -343,18 +302,11 @@ impl Target {
         options.extend(timeline.map(|timeline| format!("--recovery_target_timeline={timeline}")));
         options.extend(target.setting().map(|(name, value)| format!("--{name}={value}")));
         let server = self.start(bin_dir, &options, "recovery.log").await?;
-        let options = PgConnectOptions::new_without_pgpass()
-            .socket(&self.folder)
-            .port(5432);
-        let options = options
-            .username(SUPERUSER)
-            .database("postgres")
-            .ssl_mode(PgSslMode::Disable);
+        let options = PgConnectOptions::new_without_pgpass().socket(&self.folder).port(5432);
+        let options = options.username(SUPERUSER).database("postgres").ssl_mode(PgSslMode::Disable);
         let mut connection = PgConnection::connect_with(&options).await.map_err(failed)?;
-        let (last_commit, end_lsn, databases): (_, i64, Vec<String>) = sqlx::query_as(RESTORED)
-            .fetch_one(&mut connection)
-            .await
-            .map_err(failed)?;
+        let (last_commit, end_lsn, databases): (_, i64, Vec<String>) =
+            sqlx::query_as(RESTORED).fetch_one(&mut connection).await.map_err(failed)?;
         let restored = Replayed {
             warnings: checks::unlogged_tables(&options, &databases).await?,
             last_commit,
@@ -362,10 +314,7 @@ impl Target {
             databases,
         };
         // An unlogged sequence that the WAL created is unreadable until crash recovery resets it from its flushed init fork.
-        sqlx::raw_sql("CHECKPOINT")
-            .execute(&mut connection)
-            .await
-            .map_err(failed)?;
+        sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;
         connection.close().await.map_err(failed)?;
         stop(server, Signal::QUIT).await?;
         let server = self.start(bin_dir, &[], "restart.log").await?;
@@ -413,11 +362,7 @@ impl Target {
         if let Some((uid, gid)) = self.owner {
             command.uid(uid).gid(gid);
         }
-        command
-            .current_dir("/")
-            .env("LC_ALL", "C.UTF-8")
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+        command.current_dir("/").env("LC_ALL", "C.UTF-8").stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 
@@ -442,9 +387,7 @@ async fn stop(mut server: Child, signal: Signal) -> Result<ExitStatus, Failure> 
 
 /// From the output of `pgbackrest repo-ls`. PostgreSQL's own search ends at the first number that has no history file.
 fn newest_timeline(files: &str) -> Option<u32> {
-    let names = files
-        .lines()
-        .filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
+    let names = files.lines().filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
     names.filter_map(|name| u32::from_str_radix(name, 16).ok()).max()
 }
 
@@ -456,10 +399,7 @@ fn read_info(output: &str) -> Result<Info, Failure> {
     }
     let info = Info::parse(output).map_err(failed)?;
     if info.backup.is_empty() {
-        let why = format!(
-            "pgBackRest finds no base backup: {}",
-            summary(&info.status().message)
-        );
+        let why = format!("pgBackRest finds no base backup: {}", summary(&info.status().message));
         return Err(failed(why).fix("check that PostgreSQL's user can read the store"));
     }
     Ok(info)
@@ -473,15 +413,10 @@ fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Failure
             format!("/usr/pgsql-{version}/bin").into(),
         ],
     };
-    let found = candidates
-        .into_iter()
-        .find(|folder| folder.join("postgres").exists());
+    let found = candidates.into_iter().find(|folder| folder.join("postgres").exists());
     found.ok_or_else(|| {
-        Failure::usage(
-            NOT_RESTORED,
-            format!("the archive is of PostgreSQL {version}, which was not found"),
-        )
-        .fix("install it, or name its programs' folder with --bin-dir")
+        Failure::usage(NOT_RESTORED, format!("the archive is of PostgreSQL {version}, which was not found"))
+            .fix("install it, or name its programs' folder with --bin-dir")
     })
 }
 
@@ -490,15 +425,9 @@ fn replay_failure(log: &str) -> Failure {
         return failed("the archive has no commit after that time, or lacks a WAL segment before it")
             .fix("choose an earlier time, or leave out --time to see how far the archive can be replayed");
     }
-    let errors = log.lines().filter(|line| {
-        ["ERROR:", "FATAL:", "PANIC:"]
-            .iter()
-            .any(|level| line.contains(level))
-    });
-    failed(format!(
-        "PostgreSQL stopped: {}",
-        summary(&errors.take(2).collect::<Vec<_>>().join("; "))
-    ))
+    let errors =
+        log.lines().filter(|line| ["ERROR:", "FATAL:", "PANIC:"].iter().any(|level| line.contains(level)));
+    failed(format!("PostgreSQL stopped: {}", summary(&errors.take(2).collect::<Vec<_>>().join("; "))))
 }
 
 fn summary(error: &str) -> String {
@@ -513,11 +442,8 @@ fn user(name: &str) -> Result<(u32, u32), Failure> {
         Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
     });
     ids.filter(|(uid, _)| *uid != 0).ok_or_else(|| {
-        Failure::usage(
-            NOT_RESTORED,
-            format!("{name} is not an unprivileged user on this machine"),
-        )
-        .fix("name one with --run-as")
+        Failure::usage(NOT_RESTORED, format!("{name} is not an unprivileged user on this machine"))
+            .fix("name one with --run-as")
     })
 }
 
@@ -542,10 +468,7 @@ impl Show for Listing {
     }
 
     fn page(&self) -> Page {
-        let rows = self
-            .archives
-            .iter()
-            .map(|one| vec![one.group.clone(), one.archive.clone()]);
+        let rows = self.archives.iter().map(|one| vec![one.group.clone(), one.archive.clone()]);
         table(["GROUP", "ARCHIVE"].map(col), rows)
             .or("no WAL archive was found; give the URL that the store was added with")
     }

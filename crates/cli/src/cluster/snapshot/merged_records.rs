@@ -19,23 +19,11 @@ pub(super) fn page_of(merged: &JsonOutput) -> Page {
     let verdicts = rows(merged, "verdicts").into_iter().map(|row| {
         let sources = strings_at(row, "sources").join(", ");
         let why = strings_at(row, "why").join("\n");
-        vec![
-            string_at(row, "name"),
-            string_at(row, "subject"),
-            string_at(row, "fate"),
-            sources,
-            why,
-        ]
+        vec![string_at(row, "name"), string_at(row, "subject"), string_at(row, "fate"), sources, why]
     });
     let verdicts: Vec<_> = verdicts.collect();
     if !verdicts.is_empty() {
-        let head = [
-            col("NAME"),
-            col("SUBJECT"),
-            col("OUTCOME"),
-            cut("BY"),
-            wrap("WHY"),
-        ];
+        let head = [col("NAME"), col("SUBJECT"), col("OUTCOME"), cut("BY"), wrap("WHY")];
         page = page.and(table(head, verdicts));
     }
     let refused = rows(merged, "refused").into_iter().map(|row| {
@@ -69,9 +57,5 @@ fn string_at(row: &Map<String, Value>, key: &str) -> String {
 
 fn strings_at(row: &Map<String, Value>, key: &str) -> Vec<String> {
     let all = row.get(key).and_then(Value::as_array);
-    all.into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
+    all.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

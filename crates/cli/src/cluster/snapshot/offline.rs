@@ -25,12 +25,8 @@ pub(super) fn ask<A: AsRef<OsStr>>(args: &[A], what: impl Into<String>) -> Resul
         return Err(Failure::error(what, stderr.trim().trim_start_matches("Error: ")));
     }
     let object = serde_json::from_slice::<Map<String, Value>>(&ran.stdout);
-    let garbled = |error| {
-        Failure::error(
-            what,
-            format!("{} printed unexpected output: {error}", program.display()),
-        )
-    };
+    let garbled =
+        |error| Failure::error(what, format!("{} printed unexpected output: {error}", program.display()));
     object.map(JsonOutput).map_err(garbled)
 }
 

@@ -36,9 +36,7 @@ pub struct Recover {
 }
 
 pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
-    let mut file = std::path::absolute(&args.new_cluster.dir)
-        .map_err(anyhow::Error::from)?
-        .into_os_string();
+    let mut file = std::path::absolute(&args.new_cluster.dir).map_err(anyhow::Error::from)?.into_os_string();
     file.push(".snapshot");
     let file = PathBuf::from(file);
     must_be_new(&args.new_cluster.dir)?;
@@ -106,10 +104,7 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
             "may have lost the end of its log: its durable.json is damaged, and nothing else records how \
              much of the log was flushed. It ends before entry {from}, with revision {revision}"
         );
-        return (
-            what,
-            format!("any changes after revision {revision} would be lost"),
-        );
+        return (what, format!("any changes after revision {revision} would be lost"));
     }
     let to = missing.number("to");
     // An entry makes one revision or none.
@@ -118,8 +113,5 @@ fn lost(revision: u64, missing: &JsonOutput) -> (String, String) {
         "has lost the end of its log: entries {from} to {to} were flushed to disk but are missing. They \
          held revisions {first} to {last} at most"
     );
-    (
-        what,
-        format!("the changes in log entries {from} to {to} would be lost"),
-    )
+    (what, format!("the changes in log entries {from} to {to} would be lost"))
 }

@@ -74,10 +74,7 @@ impl Show for RestoreResult {
     fn page(&self) -> Page {
         let result = &self.result;
         let made = pairs([
-            (
-                "cluster",
-                format!("{} ({})", result.text("cluster"), result.text("cluster_id")),
-            ),
+            ("cluster", format!("{} ({})", result.text("cluster"), result.text("cluster_id"))),
             (
                 "from",
                 format!(
@@ -92,10 +89,7 @@ impl Show for RestoreResult {
             ("tenants", result.text("tenants")),
             ("operations in flight", result.text("open_operations")),
             ("audit records", result.text("records")),
-            (
-                "first node",
-                format!("{}, id {}", self.config.display(), result.text("node_id")),
-            ),
+            ("first node", format!("{}, id {}", self.config.display(), result.text("node_id"))),
             ("admin", self.admin_cert.display().to_string()),
         ]);
         match result.below("heard") {
@@ -143,15 +137,8 @@ pub(super) fn from(
         "a later change of the key provider or the recovery key may be undone; once the node runs, \
          test the key in your safe with `reeve key check FILE`",
     );
-    session.say(&format!(
-        "start it with: reeve-registry --config {}",
-        config.display()
-    ));
-    session.print(&RestoreResult {
-        result,
-        config,
-        admin_cert: cert,
-    })
+    session.say(&format!("start it with: reeve-registry --config {}", config.display()));
+    session.print(&RestoreResult { result, config, admin_cert: cert })
 }
 
 /// Refuses to touch what is there.
@@ -159,10 +146,7 @@ pub(super) fn must_be_new(path: &Path) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
     }
-    let failure = Failure::usage(
-        format!("{} already exists", path.display()),
-        "it would be overwritten",
-    );
+    let failure = Failure::usage(format!("{} already exists", path.display()), "it would be overwritten");
     Err(failure.fix("name another path, or move it away"))
 }
 
@@ -208,10 +192,7 @@ fn config(result: &JsonOutput, new_cluster: &NewClusterArgs, dir: &Path) -> Node
             peer: listen(new_cluster.bind.as_deref(), &new_cluster.peer),
             http: new_cluster.http.clone(),
         },
-        advertise: AdvertisedAddresses {
-            api: new_cluster.api.clone(),
-            peer: new_cluster.peer.clone(),
-        },
+        advertise: AdvertisedAddresses { api: new_cluster.api.clone(), peer: new_cluster.peer.clone() },
         provider_key: dir.join("root.key"),
         peers: Vec::new(),
         seeds: Vec::new(),

@@ -89,24 +89,13 @@ async fn receive(part: &Path, file: &Path, session: &Session) -> Result<SaveResu
         |error: io::Error| Failure::error(format!("{} was not written", file.display()), error.to_string());
     let cut = |why: &str| Failure::new(Exit::Unavailable, "the snapshot is incomplete", why);
     let request = session.ask(v1::SaveSnapshotRequest {});
-    let mut stream = session
-        .api()?
-        .cluster()
-        .save_snapshot(request)
-        .await?
-        .into_inner();
+    let mut stream = session.api()?.cluster().save_snapshot(request).await?.into_inner();
     let first = stream.message().await?.and_then(|first| first.about);
     let about = first.ok_or_else(|| cut("the node sent no snapshot header"))?;
 
     let bar = bar(about.changes, session);
     let mut to = OpenOptions::new();
-    let mut to = to
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(part)
-        .map_err(wrote)?;
+    let mut to = to.write(true).create(true).truncate(true).mode(0o600).open(part).map_err(wrote)?;
     let mut sum = Vec::new();
     while let Some(piece) = stream.message().await? {
         to.write_all(&piece.data).map_err(wrote)?;

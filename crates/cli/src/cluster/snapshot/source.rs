@@ -20,10 +20,7 @@ pub struct SourceArgs {
 impl SourceArgs {
     /// A file of this machine.
     pub(super) fn file(file: &Path) -> SourceArgs {
-        SourceArgs {
-            source: file.to_owned(),
-            settings: None,
-        }
+        SourceArgs { source: file.to_owned(), settings: None }
     }
 
     pub(super) fn shown(&self) -> String {

@@ -37,9 +37,7 @@ pub fn run(args: Verify, session: &Session) -> Result<(), Failure> {
     };
     match args.root_key {
         Some(_) => session.say(&format!("{shown} is intact, and its contents are valid")),
-        None => session.say(&format!(
-            "{shown} has valid checksums; add --root-key to verify its contents"
-        )),
+        None => session.say(&format!("{shown} has valid checksums; add --root-key to verify its contents")),
     }
     session.print(&output)
 }

@@ -34,10 +34,7 @@ impl Console {
             .password(password)
             .extra_float_digits(None)
             .disable_statement_logging();
-        Console {
-            options,
-            connection: None,
-        }
+        Console { options, connection: None }
     }
 
     pub async fn reload(&mut self) -> Result<()> {
@@ -47,9 +44,7 @@ impl Console {
     /// Makes the database's new transactions wait.
     pub async fn pause(&mut self, database: &str) -> Result<()> {
         self.connection = Some(self.connection().await?);
-        timeout(PAUSE_WAIT, self.command("PAUSE", database))
-            .await
-            .unwrap_or(Ok(()))
+        timeout(PAUSE_WAIT, self.command("PAUSE", database)).await.unwrap_or(Ok(()))
     }
 
     /// The database is a slug, which needs no escaping.
@@ -98,11 +93,7 @@ impl Console {
     /// The connection is kept only after a success.
     async fn query(&mut self, sql: String) -> Result<Vec<PgRow>> {
         let mut connection = self.connection().await?;
-        let rows = timeout(
-            TIMEOUT,
-            sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut connection),
-        )
-        .await;
+        let rows = timeout(TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut connection)).await;
         let rows = rows.context("it does not answer")??;
         self.connection = Some(connection);
         Ok(rows)
@@ -111,9 +102,7 @@ impl Console {
     async fn connection(&mut self) -> Result<PgConnection> {
         match self.connection.take() {
             Some(connection) => Ok(connection),
-            None => Ok(timeout(TIMEOUT, self.options.connect())
-                .await
-                .context("it does not answer")??),
+            None => Ok(timeout(TIMEOUT, self.options.connect()).await.context("it does not answer")??),
         }
     }
 }
@@ -133,7 +122,5 @@ pub(super) struct Target {
 }
 
 fn text(row: &PgRow, column: &str) -> Result<String> {
-    Ok(row
-        .try_get_unchecked::<Option<String>, _>(column)?
-        .unwrap_or_default())
+    Ok(row.try_get_unchecked::<Option<String>, _>(column)?.unwrap_or_default())
 }

@@ -58,13 +58,7 @@ pub struct Pool {
     #[arg(long = "tenant", value_delimiter = ',', value_name = "TENANTS")]
     tenants: Vec<String>,
     /// The network that this machine is in
-    #[arg(
-        long,
-        env = "REEVE_NETWORK",
-        default_value = "",
-        hide_default_value = true,
-        value_name = "NAME"
-    )]
+    #[arg(long, env = "REEVE_NETWORK", default_value = "", hide_default_value = true, value_name = "NAME")]
     network: String,
     /// How long a client keeps a server connection. With `transaction`, the connection's settings are lost, such as its isolation level
     #[arg(long, value_enum, default_value = "session")]
@@ -133,11 +127,7 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
         return Ok(());
     }
     let error = match env::current_exe() {
-        Ok(program) => Command::new(program)
-            .args(env::args_os().skip(1))
-            .env_clear()
-            .envs(others)
-            .exec(),
+        Ok(program) => Command::new(program).args(env::args_os().skip(1)).env_clear().envs(others).exec(),
         Err(error) => error,
     };
     Err(Failure::error("the pool did not start", error.to_string())
@@ -147,10 +137,7 @@ fn restart_without_libpq_variables() -> Result<(), Failure> {
 /// As much of it as the registry accepts in the name of a process.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name.chars()
-        .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
-        .take(40)
-        .collect()
+    name.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect()
 }
 
 fn password(args: &Pool) -> Result<String, Failure> {
@@ -158,23 +145,15 @@ fn password(args: &Pool) -> Result<String, Failure> {
         return files::read_text(file);
     }
     enroll::variable("REEVE_POOL_PASSWORD").ok_or_else(|| {
-        Failure::usage(
-            "the pool has no password",
-            "every process on this machine could open the tenants",
-        )
-        .fix("choose one, and give it in REEVE_POOL_PASSWORD or --password-file")
+        Failure::usage("the pool has no password", "every process on this machine could open the tenants")
+            .fix("choose one, and give it in REEVE_POOL_PASSWORD or --password-file")
     })
 }
 
 fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let address = match text.trim_start_matches(':').parse::<u16>() {
         Ok(port) => Some(SocketAddr::from(([127, 0, 0, 1], port))),
-        Err(_) => text
-            .to_socket_addrs()
-            .ok()
-            .and_then(|all| all.min_by_key(SocketAddr::is_ipv6)),
+        Err(_) => text.to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6)),
     };
-    address
-        .filter(|address| address.port() != 0)
-        .ok_or_else(|| "write a port, or HOST:PORT".to_owned())
+    address.filter(|address| address.port() != 0).ok_or_else(|| "write a port, or HOST:PORT".to_owned())
 }

@@ -53,17 +53,10 @@ impl Installation {
         let users = settings::users(&args.user, password, &admin_password)?;
         let (program, version) = find(args.pgbouncer.as_deref())?;
         TcpListener::bind(args.listen).map_err(|error| {
-            Failure::new(
-                Exit::Conflict,
-                format!("cannot listen on {}", args.listen),
-                error.to_string(),
-            )
-            .fix("choose another address with --listen")
+            Failure::new(Exit::Conflict, format!("cannot listen on {}", args.listen), error.to_string())
+                .fix("choose another address with --listen")
         })?;
-        let folder = tempfile::Builder::new()
-            .prefix("reeve-pool-")
-            .tempdir()
-            .map_err(not_written)?;
+        let folder = tempfile::Builder::new().prefix("reeve-pool-").tempdir().map_err(not_written)?;
         // Another account can read its own files there, and replace none.
         fs::set_permissions(&folder, Permissions::from_mode(0o711)).map_err(not_written)?;
         let installation = Installation {
@@ -75,10 +68,7 @@ impl Installation {
             folder,
         };
         installation.write(USERS_FILE, &users)?;
-        installation.write(
-            INI_FILE,
-            &settings::ini(args, version, installation.folder.path()),
-        )?;
+        installation.write(INI_FILE, &settings::ini(args, version, installation.folder.path()))?;
         Ok(installation)
     }
 
@@ -107,39 +97,21 @@ impl Installation {
     pub fn start(&self) -> io::Result<Process> {
         let maximum = getrlimit(Resource::Nofile).maximum;
         // PgBouncer logs the limit that it got.
-        let _ = setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: maximum,
-                maximum,
-            },
-        );
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let mut command = Command::new(&self.program);
-        command
-            .arg(self.folder.path().join(INI_FILE))
-            .stdin(Stdio::null());
-        command
-            .env_remove("REEVE_JOIN_TOKEN")
-            .env_remove("REEVE_POOL_PASSWORD");
+        command.arg(self.folder.path().join(INI_FILE)).stdin(Stdio::null());
+        command.env_remove("REEVE_JOIN_TOKEN").env_remove("REEVE_POOL_PASSWORD");
         if let Some((user, group)) = self.account {
             command.uid(user).gid(group);
         }
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
-        let pid = child
-            .id()
-            .ok_or_else(|| io::Error::other("it has no process id"))?;
+        let pid = child.id().ok_or_else(|| io::Error::other("it has no process id"))?;
         let (reader, writer) = io::pipe()?;
         let mut watchdog = Command::new("/bin/sh");
-        watchdog
-            .args(["-c", WATCHDOG, "reeve-pool-watchdog", &pid.to_string()])
-            .arg(self.folder.path());
+        watchdog.args(["-c", WATCHDOG, "reeve-pool-watchdog", &pid.to_string()]).arg(self.folder.path());
         Ok(Process {
             child,
-            _watchdog: watchdog
-                .stdin(reader)
-                .process_group(0)
-                .kill_on_drop(true)
-                .spawn()?,
+            _watchdog: watchdog.stdin(reader).process_group(0).kill_on_drop(true).spawn()?,
             _watchdog_input: writer,
         })
     }
@@ -178,15 +150,10 @@ fn find(given: Option<&Path>) -> Result<(PathBuf, Version), Failure> {
     };
     let version_of = |program: &Path| {
         let text = output(program, &["--version"])?;
-        let mut numbers = text
-            .strip_prefix("PgBouncer ")?
-            .split(|c: char| !c.is_ascii_digit());
+        let mut numbers = text.strip_prefix("PgBouncer ")?.split(|c: char| !c.is_ascii_digit());
         Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
     };
-    let why = match candidates
-        .into_iter()
-        .find_map(|program| Some((program, version_of(program)?)))
-    {
+    let why = match candidates.into_iter().find_map(|program| Some((program, version_of(program)?))) {
         Some((program, version)) if version >= VERSION_MIN => return Ok((program.to_owned(), version)),
         Some((_, (major, minor))) => format!("version {major}.{minor} is older than 1.18"),
         None => "it was not found".to_owned(),
@@ -197,23 +164,14 @@ fn find(given: Option<&Path>) -> Result<(PathBuf, Version), Failure> {
 
 fn unprivileged_account() -> Result<(u32, u32), Failure> {
     let id = |flag, name| output(Path::new("id"), &[flag, name])?.trim().parse().ok();
-    let found = ACCOUNTS
-        .into_iter()
-        .find_map(|name| Some((id("-u", name)?, id("-g", name)?)));
+    let found = ACCOUNTS.into_iter().find_map(|name| Some((id("-u", name)?, id("-g", name)?)));
     found.ok_or_else(|| {
         Failure::error("PgBouncer cannot be run", "it refuses to run as root").fix("run this as another user")
     })
 }
 
 fn output(program: &Path, args: &[&str]) -> Option<String> {
-    String::from_utf8(
-        std::process::Command::new(program)
-            .args(args)
-            .output()
-            .ok()?
-            .stdout,
-    )
-    .ok()
+    String::from_utf8(std::process::Command::new(program).args(args).output().ok()?.stdout).ok()
 }
 
 fn not_written(error: io::Error) -> Failure {

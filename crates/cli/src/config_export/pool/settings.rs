@@ -68,26 +68,18 @@ pub(super) fn supports_prepared_statements(mode: Mode, version: Version) -> bool
 
 pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
     let path = |name: &str| folder.join(name).display().to_string();
-    let mut all: BTreeMap<&str, String> = DEFAULTS
-        .iter()
-        .map(|&(name, value)| (name, value.into()))
-        .collect();
+    let mut all: BTreeMap<&str, String> =
+        DEFAULTS.iter().map(|&(name, value)| (name, value.into())).collect();
     if !supports_prepared_statements(args.mode, version) {
         // Otherwise a client could run another client's statement of the same name.
         all.insert("server_reset_query_always", "1".into());
     } else if args.mode == Mode::Transaction {
         all.insert("max_prepared_statements", "200".into());
     }
-    all.extend(
-        args.settings
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.clone())),
-    );
+    all.extend(args.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
     // JDBC sends it. Its default has printed exact values since PostgreSQL 12.
     let ignored = all.entry("ignore_startup_parameters").or_default();
-    *ignored = format!("extra_float_digits,{ignored}")
-        .trim_end_matches(',')
-        .to_owned();
+    *ignored = format!("extra_float_digits,{ignored}").trim_end_matches(',').to_owned();
     let (mode, size) = match args.mode {
         Mode::Transaction => ("transaction", "8"),
         // The application's own pool is the limit.
@@ -105,43 +97,22 @@ pub(super) fn ini(args: &Pool, version: Version, folder: &Path) -> String {
         ("server_tls_sslmode", "verify-full".into()),
         ("unix_socket_dir", String::new()),
     ]);
-    let lines: Vec<String> = all
-        .iter()
-        .map(|(name, value)| format!("{name} = {value}"))
-        .collect();
-    format!(
-        "[pgbouncer]\n{}\n%include {}\n",
-        lines.join("\n"),
-        path(TENANTS_FILE)
-    )
+    let lines: Vec<String> = all.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+    format!("[pgbouncer]\n{}\n%include {}\n", lines.join("\n"), path(TENANTS_FILE))
 }
 
 pub(super) fn users(user: &str, password: &str, admin_password: &str) -> Result<String, Failure> {
     let is_line =
         |text: &str, bytes_max| (1..=bytes_max).contains(&text.len()) && !text.contains(char::is_control);
     if !is_line(user, 63) || [admin::USER, "pgbouncer"].contains(&user) {
-        let why = format!(
-            "it must have 1 to 63 bytes, and cannot be pgbouncer or {}",
-            admin::USER
-        );
+        let why = format!("it must have 1 to 63 bytes, and cannot be pgbouncer or {}", admin::USER);
         return Err(Failure::usage("--user is not valid", why));
     }
     if !is_line(password, 256) {
-        return Err(Failure::usage(
-            "the password is not valid",
-            "it must be one line of at most 256 bytes",
-        ));
+        return Err(Failure::usage("the password is not valid", "it must be one line of at most 256 bytes"));
     }
-    let line = |fields: [&str; 2]| {
-        fields
-            .map(|text| format!("\"{}\"", text.replace('"', "\"\"")))
-            .join(" ")
-    };
-    Ok(format!(
-        "{}\n{}\n",
-        line([user, password]),
-        line([admin::USER, admin_password])
-    ))
+    let line = |fields: [&str; 2]| fields.map(|text| format!("\"{}\"", text.replace('"', "\"\""))).join(" ");
+    Ok(format!("{}\n{}\n", line([user, password]), line([admin::USER, admin_password])))
 }
 
 #[cfg(test)]
@@ -150,10 +121,7 @@ mod tests {
 
     #[test]
     fn a_setting_cannot_add_a_line_or_weaken_authentication() {
-        assert_eq!(
-            parse(" Default_Pool_Size = 20"),
-            Ok(("default_pool_size".into(), "20".into()))
-        );
+        assert_eq!(parse(" Default_Pool_Size = 20"), Ok(("default_pool_size".into(), "20".into())));
         for refused in [
             "verbose",
             "=1",

@@ -124,10 +124,7 @@ impl<'a> Supervisor<'a> {
         greeting: String,
     ) -> (Supervisor<'a>, Link) {
         let (routes, applied) = (watch::Sender::default(), watch::Sender::default());
-        let link = Link {
-            routes,
-            applied: applied.subscribe(),
-        };
+        let link = Link { routes, applied: applied.subscribe() };
         let follower = Follower {
             session,
             greeting,
@@ -138,14 +135,7 @@ impl<'a> Supervisor<'a> {
             loaded: Routes::default(),
             moved: BTreeMap::new(),
         };
-        (
-            Supervisor {
-                installation,
-                process: None,
-                follower,
-            },
-            link,
-        )
+        (Supervisor { installation, process: None, follower }, link)
     }
 
     /// Restarts a PgBouncer that had worked, and returns when one never does.
@@ -169,9 +159,7 @@ impl<'a> Supervisor<'a> {
             if !std::mem::take(&mut self.follower.has_worked) {
                 return Failure::error("PgBouncer did not start", why).fix("see its messages above");
             }
-            self.follower
-                .session
-                .complain(&format!("restarting PgBouncer: {why}"));
+            self.follower.session.complain(&format!("restarting PgBouncer: {why}"));
             sleep(RESTART_PAUSE).await;
         }
     }
@@ -212,16 +200,12 @@ impl Follower<'_> {
     async fn finish_logins(&mut self, routes: &Routes) -> Result<()> {
         let mut rotating = self.console.databases().await?;
         rotating.retain(|slug, loaded| {
-            routes
-                .targets
-                .get(slug)
-                .is_some_and(|new| new.role != loaded.target.role)
+            routes.targets.get(slug).is_some_and(|new| new.role != loaded.target.role)
         });
         for slug in rotating.keys() {
             self.console.pause(slug).await?;
         }
-        self.wait_for_logins(LOGINS_TIMEOUT, |slug| rotating.contains_key(slug))
-            .await
+        self.wait_for_logins(LOGINS_TIMEOUT, |slug| rotating.contains_key(slug)).await
     }
 
     async fn wait_for_logins(&mut self, limit: Duration, is_meant: impl Fn(&String) -> bool) -> Result<()> {
@@ -237,8 +221,7 @@ impl Follower<'_> {
     async fn pause_switching(&mut self, routes: &Routes) -> Result<()> {
         for slug in &routes.switching {
             if self.loaded.targets.contains_key(slug) && !self.loaded.switching.contains(slug) {
-                self.wait_for_logins(SWITCH_LOGINS_TIMEOUT, |other| other == slug)
-                    .await?;
+                self.wait_for_logins(SWITCH_LOGINS_TIMEOUT, |other| other == slug).await?;
                 self.console.pause(slug).await?;
             }
         }
@@ -255,9 +238,7 @@ impl Follower<'_> {
         // Some versions answer RELOAD with success although they could not read the file.
         let databases = self.console.databases().await?;
         for (slug, target) in &routes.targets {
-            let is_loaded = databases
-                .get(slug)
-                .is_some_and(|database| database.target == *target);
+            let is_loaded = databases.get(slug).is_some_and(|database| database.target == *target);
             ensure!(is_loaded, "it has not loaded the tenant {slug}");
             // After a switch, the source has ended its own connections.
             let has_switched = self.loaded.switching.contains(slug);
@@ -271,14 +252,8 @@ impl Follower<'_> {
         self.moved.retain(|slug, _| with_old_connections.contains(slug));
         for slug in self.loaded.targets.keys() {
             let mut is_paused = databases[slug].is_paused;
-            if self
-                .moved
-                .get(slug)
-                .is_some_and(|at| at.elapsed() > FORMER_PRIMARY_TIMEOUT)
-            {
-                self.session.say(&format!(
-                    "{slug} still uses its former primary; closing its connections"
-                ));
+            if self.moved.get(slug).is_some_and(|at| at.elapsed() > FORMER_PRIMARY_TIMEOUT) {
+                self.session.say(&format!("{slug} still uses its former primary; closing its connections"));
                 self.console.command("KILL", slug).await?;
                 is_paused = true;
             }
@@ -289,10 +264,7 @@ impl Follower<'_> {
             }
         }
         let is_idle = self.moved.is_empty() && self.loaded.changing_primary.is_empty();
-        self.applied.send_replace(Applied {
-            generation: self.loaded.generation,
-            with_old_connections,
-        });
+        self.applied.send_replace(Applied { generation: self.loaded.generation, with_old_connections });
         Ok(if is_idle { IDLE_PERIOD } else { BUSY_PERIOD })
     }
 }

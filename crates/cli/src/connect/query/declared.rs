@@ -67,23 +67,14 @@ mod tests {
         known.add_sql("x body note t a$b t1 a n");
         known.add_names(["it's\u{1b}\u{202e}"]);
         for (statement, expected) in [
-            (
-                r"select E'O\'Brien' x, body from note",
-                "select ? x, body from note",
-            ),
+            (r"select E'O\'Brien' x, body from note", "select ? x, body from note"),
             (r"select 'a\', 'O''Neil' from t", "select ?, ? from t"),
             ("select $$it's$$, $a$ $$ $a$, a$b", "select ?, ?, a$b"),
             ("/* a /* b */ c */ select-- it's\n\tt1.a", "select t1.a"),
-            (
-                "select body = \"Lan\", Lan from note",
-                "select body = ?, ? from note",
-            ),
+            ("select body = \"Lan\", Lan from note", "select body = ?, ? from note"),
             ("select 0xFF, 1_000, 1.5e3 n", "select ?, ?, ? n"),
             ("select \"it's\u{1b}\u{202e}\"", "select \"it's\u{fffd}\u{fffd}\""),
-            (
-                "select 'An",
-                "select … (shortened: a quote or comment has no end)",
-            ),
+            ("select 'An", "select … (shortened: a quote or comment has no end)"),
         ] {
             assert_eq!(mask(statement, &known), expected);
         }

@@ -90,11 +90,7 @@ pub(super) async fn run(
     let mut connection =
         connected.map_err(|error| format!("cannot connect to {host}:{port}: {}", describe(error)))?;
     // PostgreSQL cannot enforce its timeout on a link that is down.
-    let fetched = timeout(
-        limit + CONNECT_TIMEOUT,
-        fetch(&mut connection, statement, rows_max),
-    )
-    .await;
+    let fetched = timeout(limit + CONNECT_TIMEOUT, fetch(&mut connection, statement, rows_max)).await;
     let rows = fetched.map_err(|_| "the statement timed out".to_owned())??;
     let _ = timeout(CONNECT_TIMEOUT, connection.close()).await;
     Ok(rows)
@@ -102,19 +98,13 @@ pub(super) async fn run(
 
 async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) -> Result<Rows, String> {
     // Preparing refuses more than one statement, and names the columns of an empty result too.
-    let prepared = (&mut *connection)
-        .prepare(AssertSqlSafe(statement.to_owned()).into_sql_str())
-        .await;
+    let prepared = (&mut *connection).prepare(AssertSqlSafe(statement.to_owned()).into_sql_str()).await;
     let prepared = prepared.map_err(describe)?;
-    let columns = prepared.columns().iter().map(|column| Column {
-        name: column.name().to_owned(),
-        kind: Kind::of(column.type_info()),
-    });
-    let mut result = Rows {
-        columns: columns.collect(),
-        rows: Vec::new(),
-        bytes: 0,
-    };
+    let columns = prepared
+        .columns()
+        .iter()
+        .map(|column| Column { name: column.name().to_owned(), kind: Kind::of(column.type_info()) });
+    let mut result = Rows { columns: columns.collect(), rows: Vec::new(), bytes: 0 };
     if result.columns.is_empty() {
         return Err("the statement returns no columns; only queries are run".to_owned());
     }
@@ -131,10 +121,7 @@ async fn fetch(connection: &mut PgConnection, statement: &str, rows_max: usize) 
             ));
         }
         if result.bytes > BYTES_MAX {
-            return Err(format!(
-                "it returns more than {} MiB; narrow the query",
-                BYTES_MAX >> 20
-            ));
+            return Err(format!("it returns more than {} MiB; narrow the query", BYTES_MAX >> 20));
         }
         result.rows.push(cells);
     }
@@ -152,11 +139,7 @@ fn cell(row: &PgRow, index: usize) -> Result<Option<String>, String> {
 
 fn describe(error: sqlx::Error) -> String {
     match error.as_database_error() {
-        Some(refused) => format!(
-            "{} (SQLSTATE {})",
-            refused.message(),
-            refused.code().unwrap_or_default()
-        ),
+        Some(refused) => format!("{} (SQLSTATE {})", refused.message(), refused.code().unwrap_or_default()),
         None => error.to_string(),
     }
 }

@@ -95,7 +95,7 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
     }
     if args.csv && session.form() != OutputFormat::Table {
         return Err(
-            Failure::usage("nothing was run", "--csv cannot be combined with -o").fix("omit one of them"),
+            Failure::usage("nothing was run", "--csv cannot be combined with -o").fix("omit one of them")
         );
     }
     let tenants = select(&args, session).await?;
@@ -113,11 +113,7 @@ pub async fn run(args: Query, session: &Session) -> Result<(), Failure> {
         false => session.print(&results)?,
     }
     for failed in &results.failed {
-        session.complain(&format!(
-            "{}: {}",
-            failed.tenant,
-            results::printable(&failed.error)
-        ));
+        session.complain(&format!("{}: {}", failed.tenant, results::printable(&failed.error)));
     }
     match results.failed.len() {
         0 => Ok(()),
@@ -136,20 +132,15 @@ async fn select(args: &Query, session: &Session) -> Result<Vec<v1::Tenant>, Fail
     tenants.retain(|tenant| {
         let channel = tenant.schema.as_ref().map(|schema| &schema.channel);
         let is_selected = args.channel.as_ref().is_none_or(|wanted| channel == Some(wanted))
-            && args
-                .label
-                .iter()
-                .all(|(key, value)| tenant.labels.get(key) == Some(value))
+            && args.label.iter().all(|(key, value)| tenant.labels.get(key) == Some(value))
             && (args.tenant.is_empty() || args.tenant.iter().any(|name| is_named(tenant, name)));
         matches!(tenant.state(), tenant::State::Active | tenant::State::Suspended)
             && (args.all || is_selected)
     });
     let missing = (args.tenant.iter()).find(|name| !tenants.iter().any(|tenant| is_named(tenant, name)));
     if missing.is_some() || tenants.is_empty() {
-        let what = format!(
-            "no tenant{} matches",
-            missing.map_or_else(String::new, |name| format!(" {name}"))
-        );
+        let what =
+            format!("no tenant{} matches", missing.map_or_else(String::new, |name| format!(" {name}")));
         return Err(
             Failure::new(Exit::NotFound, what, "nothing was run").fix("`reeve tenant ls -o wide` lists them")
         );
@@ -170,13 +161,7 @@ async fn query(args: &Query, session: &Session, tenant: &v1::Tenant, declared: &
     let personal = personal
         .map_err(|failure| format!("{}; {}", failure.what, failure.why))
         .map_err(|why| why.trim_end_matches("; ").to_owned())?;
-    let rows = execute::run(
-        &personal.login,
-        &args.statement,
-        args.statement_timeout,
-        args.max_rows,
-    )
-    .await;
+    let rows = execute::run(&personal.login, &args.statement, args.statement_timeout, args.max_rows).await;
     personal.release(session).await;
     rows
 }

@@ -37,17 +37,13 @@ impl Results {
                     .to_owned()
             }
             Ok(result) if self.bytes + result.bytes > BYTES_MAX => {
-                format!(
-                    "the tenants together return more than {} MiB; select fewer",
-                    BYTES_MAX >> 20
-                )
+                format!("the tenants together return more than {} MiB; select fewer", BYTES_MAX >> 20)
             }
             Ok(result) => {
                 self.columns = result.columns;
                 self.bytes += result.bytes;
                 self.succeeded += 1;
-                self.rows
-                    .extend(result.rows.into_iter().map(|row| (tenant.to_owned(), row)));
+                self.rows.extend(result.rows.into_iter().map(|row| (tenant.to_owned(), row)));
                 return;
             }
         };
@@ -72,11 +68,7 @@ impl Results {
     fn objects(&self) -> Vec<Map<String, Value>> {
         let headings = self.headings();
         let objects = self.rows.iter().map(|(tenant, row)| {
-            let values = self
-                .columns
-                .iter()
-                .zip(row)
-                .map(|(column, cell)| column.kind.json(cell.as_deref()));
+            let values = self.columns.iter().zip(row).map(|(column, cell)| column.kind.json(cell.as_deref()));
             let values = std::iter::once(Value::from(tenant.as_str())).chain(values);
             headings.iter().cloned().zip(values).collect()
         });
@@ -143,14 +135,9 @@ impl Serialize for Results {
 impl Show for Results {
     fn page(&self) -> Page {
         // A table's headings live as long as the program, which prints this one and ends.
-        let head = self
-            .headings()
-            .into_iter()
-            .map(|name| output::col(printable(&name).leak()));
+        let head = self.headings().into_iter().map(|name| output::col(printable(&name).leak()));
         let rows = self.rows.iter().map(|(tenant, row)| {
-            let cells = row
-                .iter()
-                .map(|cell| cell.as_deref().map_or_else(|| "NULL".to_owned(), printable));
+            let cells = row.iter().map(|cell| cell.as_deref().map_or_else(|| "NULL".to_owned(), printable));
             std::iter::once(tenant.clone()).chain(cells).collect()
         });
         table(head, rows).or("no rows")
@@ -168,10 +155,7 @@ mod tests {
     use super::*;
 
     fn rows(columns: &[(&str, Kind)], cells: &[Option<&str>], bytes: usize) -> Result<Rows, String> {
-        let column = |(name, kind): &(&str, Kind)| Column {
-            name: (*name).to_owned(),
-            kind: *kind,
-        };
+        let column = |(name, kind): &(&str, Kind)| Column { name: (*name).to_owned(), kind: *kind };
         Ok(Rows {
             columns: columns.iter().map(column).collect(),
             rows: vec![cells.iter().map(|cell| cell.map(str::to_owned)).collect()],
@@ -200,19 +184,12 @@ mod tests {
         let columns = [("tenant", Kind::Text), ("n", Kind::Integer), ("n", Kind::Boolean)];
         let mut results = Results::default();
         results.add("a", Err("down".to_owned()));
-        results.add(
-            "b",
-            rows(&columns, &[Some("x\u{1b}[2J"), Some("-1"), Some("t")], 1),
-        );
+        results.add("b", rows(&columns, &[Some("x\u{1b}[2J"), Some("-1"), Some("t")], 1));
         results.add("c", rows(&columns, &[None, None, None], 1));
         results.add("d", rows(&columns[..1], &[None], 1));
         results.add("e", rows(&columns, &[None, None, None], BYTES_MAX));
 
-        let failed: Vec<&str> = results
-            .failed
-            .iter()
-            .map(|failed| failed.tenant.as_str())
-            .collect();
+        let failed: Vec<&str> = results.failed.iter().map(|failed| failed.tenant.as_str()).collect();
         assert_eq!(failed, ["a", "d", "e"]);
         assert_eq!(
             serde_json::to_value(&results).unwrap()["rows"],
@@ -221,10 +198,7 @@ mod tests {
                 {"tenant": "c", "tenant_2": null, "n": null, "n_2": null},
             ])
         );
-        assert_eq!(
-            results.csv().unwrap(),
-            "tenant,tenant_2,n,n_2\nb,x\u{1b}[2J,-1,t\nc,,,\n"
-        );
+        assert_eq!(results.csv().unwrap(), "tenant,tenant_2,n,n_2\nb,x\u{1b}[2J,-1,t\nc,,,\n");
         let table = results.table();
         assert!(table.contains("NULL") && !table.contains('\u{1b}'), "{table}");
     }

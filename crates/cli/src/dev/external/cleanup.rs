@@ -18,10 +18,7 @@ pub(in crate::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure>
     let mut session = server.connect().await?;
     let abandoned = abandoned(&server, &mut session).await?;
     if abandoned.is_empty() {
-        say!(
-            "nothing to remove: no ended run of `reeve dev` is known to have objects in {}",
-            server.url
-        );
+        say!("nothing to remove: no ended run of `reeve dev` is known to have objects in {}", server.url);
     }
     let mut kept = Vec::new();
     for (run, objects) in abandoned {
@@ -41,29 +38,18 @@ pub(in crate::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure>
 pub(super) async fn remove_run(server: &UserServer, run: LockedRun) -> Result<(), Failure> {
     let removed = async { Objects::remove(&mut server.connect().await?, &run.run.cluster_id).await };
     let removed = removed.await.map_err(|failure| {
-        let failure = failure.doing(format!(
-            "the fleet's databases and roles were not all removed from {}",
-            server.url
-        ));
+        let failure = failure
+            .doing(format!("the fleet's databases and roles were not all removed from {}", server.url));
         let force = run.run.persist.as_ref().map_or("", |_| " --force");
-        failure.fix(format!(
-            "when the cause is fixed, run: {}{force}",
-            command(&server.url.argument())
-        ))
+        failure.fix(format!("when the cause is fixed, run: {}{force}", command(&server.url.argument())))
     })?;
-    say!(
-        "removed {removed} from {}, and verified that none is left",
-        server.url
-    );
+    say!("removed {removed} from {}, and verified that none is left", server.url);
     Ok(run.forget()?)
 }
 
 pub(super) async fn report_abandoned(server: &UserServer, session: &mut PgConnection) -> Result<(), Failure> {
     for (_, objects) in abandoned(server, session).await? {
-        say!(
-            "  warning: an earlier run left {objects} in this server: {}",
-            some_of(&objects.names())
-        );
+        say!("  warning: an earlier run left {objects} in this server: {}", some_of(&objects.names()));
         say!("    To remove them: {}", command(&server.url.argument()));
     }
     Ok(())

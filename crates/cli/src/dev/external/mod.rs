@@ -75,10 +75,7 @@ impl External {
             }
             None => return Ok(None),
         };
-        let external = External {
-            server,
-            persist: args.persist.clone(),
-        };
+        let external = External { server, persist: args.persist.clone() };
         if kept.is_none() {
             external.keep(None)?;
         }
@@ -88,11 +85,7 @@ impl External {
     /// Adds the group and its agent to the fleet, both named as an own group of this region would be.
     pub(super) async fn attach(&mut self, fleet: &mut Fleet, region: &str) -> Result<()> {
         let begun = Instant::now();
-        let cluster = fleet
-            .api()
-            .cluster()
-            .get_cluster(GetClusterRequest::default())
-            .await?;
+        let cluster = fleet.api().cluster().get_cluster(GetClusterRequest::default()).await?;
         let cluster_id = cluster.into_inner().cluster_id;
         let mut settings = toml::Table::new();
         let address = match &mut self.server {
@@ -107,9 +100,7 @@ impl External {
             }
         };
         let name = format!("{region}-1");
-        let added = fleet
-            .add_external_agent_with(&name, region, &name, &address, &settings)
-            .await;
+        let added = fleet.add_external_agent_with(&name, region, &name, &address, &settings).await;
         added.context("starting the agent of the external group")?;
         self.keep(Some(cluster_id))?;
         stage_done("external group ready", begun.elapsed());
@@ -157,10 +148,7 @@ impl External {
             (Some(run), Some(dir)) => {
                 say!("the fleet's databases and roles stay in {}", borrowed.server.url);
                 let command = cleanup::command(&run.run.url);
-                say!(
-                    "to remove them, delete {} and run: {command} --force",
-                    dir.display()
-                );
+                say!("to remove them, delete {} and run: {command} --force", dir.display());
                 Ok(())
             }
         }
@@ -186,10 +174,7 @@ impl Borrowed {
             && Objects::find(&mut session, cluster_id).await?.is_empty()
         {
             let what = format!("{} has none of this fleet's databases and roles", server.url);
-            let why = format!(
-                "the fleet in the folder of --persist last ran with {}",
-                flag(Some(kept))
-            );
+            let why = format!("the fleet in the folder of --persist last ran with {}", flag(Some(kept)));
             return Err(
                 Failure::error(what, why).fix("name that server, or another folder to start a new fleet")
             );
@@ -215,22 +200,11 @@ impl Borrowed {
         let (host, port, ca_file) = match self.server.plain_address {
             Some(address) => {
                 let forwarder = self.forwarder.insert(TlsForwarder::start(dir, address).await?);
-                (
-                    "127.0.0.1".to_owned(),
-                    forwarder.port(),
-                    forwarder.ca_file().to_owned(),
-                )
+                ("127.0.0.1".to_owned(), forwarder.port(), forwarder.ca_file().to_owned())
             }
             None => (url.host.clone(), url.port, url.ca_file.clone().context("no CA")?),
         };
-        Ok(ExternalAddress {
-            host,
-            port,
-            user: url.user.clone(),
-            ca_file,
-            password_file,
-            reader: None,
-        })
+        Ok(ExternalAddress { host, port, user: url.user.clone(), ca_file, password_file, reader: None })
     }
 
     fn describe(&self, is_kept: bool) {
@@ -257,10 +231,7 @@ impl Borrowed {
 async fn log_in(url: &str) -> Result<UserServer, Failure> {
     let url = ServerUrl::parse(url, |name| std::env::var(name).ok())?;
     if !url.ignored.is_empty() {
-        say!(
-            "  note: these parameters of the URL are not used: {}",
-            url.ignored.join(", ")
-        );
+        say!("  note: these parameters of the URL are not used: {}", url.ignored.join(", "));
     }
     UserServer::log_in(url).await
 }
@@ -282,11 +253,7 @@ fn kept_fleet(dir: &Path, args: &Args) -> Result<Option<Kept>, Failure> {
         None => !args.has_external_group() || !Fleet::is_kept_in(dir),
     };
     if !is_same {
-        let what = format!(
-            "the fleet in {} was started with {}",
-            dir.display(),
-            flag(kept.as_ref())
-        );
+        let what = format!("the fleet in {} was started with {}", dir.display(), flag(kept.as_ref()));
         return Err(Failure::usage(what, "").fix("start it in the same way, or name another folder"));
     }
     Ok(kept)

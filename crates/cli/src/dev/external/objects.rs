@@ -50,11 +50,7 @@ impl Objects {
         let found = Objects::find(session, cluster_id).await?;
         // This also drops a database's replication slots.
         for database in &found.databases {
-            execute(
-                session,
-                format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)"),
-            )
-            .await?;
+            execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;
         }
         // No `DROP OWNED`: what these roles have in the user's databases is the user's to remove.
         for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
@@ -65,17 +61,10 @@ impl Objects {
             "SELECT name FROM (SELECT quote_ident(datname) FROM pg_database UNION SELECT quote_ident(rolname) \
              FROM pg_roles) AS present (name) WHERE name = ANY ($1)",
         );
-        let left: Vec<String> = left
-            .bind(found.names())
-            .fetch_all(session)
-            .await
-            .map_err(failed)?;
+        let left: Vec<String> = left.bind(found.names()).fetch_all(session).await.map_err(failed)?;
         match left.is_empty() {
             true => Ok(found),
-            false => Err(Failure::error(
-                format!("the server still has {}", left.join(", ")),
-                "",
-            )),
+            false => Err(Failure::error(format!("the server still has {}", left.join(", ")), "")),
         }
     }
 
@@ -95,12 +84,7 @@ impl fmt::Display for Objects {
         let counted =
             |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         let (databases, roles) = (self.databases.len(), self.roles.len());
-        write!(
-            f,
-            "{} and {}",
-            counted(databases, "database"),
-            counted(roles, "role")
-        )
+        write!(f, "{} and {}", counted(databases, "database"), counted(roles, "role"))
     }
 }
 

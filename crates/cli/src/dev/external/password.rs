@@ -33,11 +33,7 @@ fn from_file(url: &ServerUrl) -> Option<Zeroizing<String>> {
     }
     let text = Zeroizing::new(std::fs::read_to_string(&path).ok()?);
     let port = url.port.to_string();
-    let mut databases = url
-        .database
-        .as_deref()
-        .into_iter()
-        .chain([super::server::DATABASE]);
+    let mut databases = url.database.as_deref().into_iter().chain([super::server::DATABASE]);
     databases.find_map(|database| look_up(&text, [&url.host, &port, database, &url.user]))
 }
 

@@ -34,11 +34,7 @@ impl Kept {
     }
 
     pub(super) fn save(dir: &Path, url: Option<String>, cluster_id: Option<String>) -> Result<()> {
-        let kept = Kept {
-            format: FORMAT,
-            url,
-            cluster_id,
-        };
+        let kept = Kept { format: FORMAT, url, cluster_id };
         // With the usual mode: PostgreSQL's user must pass through it.
         fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
         write(&dir.join(KEPT_FILE), &kept)
@@ -80,11 +76,7 @@ impl LockedRun {
         draft.as_file().lock()?;
         let lock = draft.persist(&path);
         let lock = lock.with_context(|| format!("writing {}", path.display()))?;
-        Ok(LockedRun {
-            run,
-            path,
-            _lock: lock,
-        })
+        Ok(LockedRun { run, path, _lock: lock })
     }
 
     /// The runs whose process has ended, and whose fleet cannot be started again.
@@ -113,11 +105,7 @@ impl LockedRun {
             // A folder that cannot be read may still hold the fleet.
             Err(_) => true,
         });
-        (!is_kept).then_some(LockedRun {
-            run,
-            path,
-            _lock: lock,
-        })
+        (!is_kept).then_some(LockedRun { run, path, _lock: lock })
     }
 }
 

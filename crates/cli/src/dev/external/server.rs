@@ -93,9 +93,7 @@ impl UserServer {
         let state = sqlx::query_as(STATE).fetch_one(&mut *session).await;
         let (major, is_read_only): (i32, bool) = state.map_err(|error| unfit(&message(&error)))?;
         if major < OLDEST_MAJOR {
-            return Err(unfit(&format!(
-                "it is PostgreSQL {major}, and Reeve needs {OLDEST_MAJOR} or later"
-            )));
+            return Err(unfit(&format!("it is PostgreSQL {major}, and Reeve needs {OLDEST_MAJOR} or later")));
         }
         if is_read_only {
             return Err(unfit("it is a standby, or read-only").fix("name the server that accepts writes"));
@@ -104,10 +102,7 @@ impl UserServer {
         let remedies = sqlx::query_scalar(REMEDIES).bind(option).fetch_all(session).await;
         let remedies: Vec<String> = remedies.map_err(|error| unfit(&message(&error)))?;
         if !remedies.is_empty() {
-            let fix = format!(
-                "name another account, or run as an administrator: {}",
-                remedies.join(" ")
-            );
+            let fix = format!("name another account, or run as an administrator: {}", remedies.join(" "));
             return Err(unfit("the account lacks rights that the agent needs").fix(fix));
         }
         Ok(major)
@@ -121,9 +116,7 @@ impl UserServer {
             .database(DATABASE)
             .application_name("reeve dev");
         let options = match self.plain_address {
-            Some(address) => options
-                .host(&address.ip().to_string())
-                .ssl_mode(PgSslMode::Disable),
+            Some(address) => options.host(&address.ip().to_string()).ssl_mode(PgSslMode::Disable),
             None => options.host(&self.url.host).ssl_mode(PgSslMode::VerifyFull),
         };
         let options = match &self.ca_pem {
@@ -188,10 +181,7 @@ async fn listening(url: &ServerUrl, addresses: &[SocketAddr]) -> Result<SocketAd
 }
 
 fn unreachable(url: &ServerUrl, why: impl ToString) -> Failure {
-    Failure::new(
-        Exit::Unavailable,
-        format!("{url} cannot be reached"),
-        why.to_string(),
+    Failure::new(Exit::Unavailable, format!("{url} cannot be reached"), why.to_string()).fix(
+        "check that PostgreSQL runs and listens on this host and port; a container must publish the port",
     )
-    .fix("check that PostgreSQL runs and listens on this host and port; a container must publish the port")
 }

@@ -12,11 +12,8 @@ use crate::failure::Failure;
 const EXAMPLE: &str = "write it as postgres://USER@HOST:5432";
 const DEFAULT_PORT: u16 = 5432;
 /// Where Debian, Red Hat and Alpine keep the CAs that the machine trusts.
-const SYSTEM_BUNDLES: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-];
+const SYSTEM_BUNDLES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// A PostgreSQL URL, with libpq's variables for what it leaves out.
 pub(super) struct ServerUrl {
@@ -59,9 +56,7 @@ impl ServerUrl {
         let ca_file = take("sslrootcert", "PGSSLROOTCERT");
         let ca_file = ca_file.map(|value| ca_path(&value, &variable)).transpose()?;
         if take("sslmode", "PGSSLMODE").is_some_and(|mode| mode.starts_with("verify")) && ca_file.is_none() {
-            return Err(needs_ca(
-                "its sslmode asks to verify the server, and it names no CA",
-            ));
+            return Err(needs_ca("its sslmode asks to verify the server, and it names no CA"));
         }
         Ok(ServerUrl {
             host: host.trim_matches(['[', ']']).to_ascii_lowercase(),
@@ -142,9 +137,7 @@ fn parts(text: &str) -> Result<Vec<(String, String)>, Failure> {
 fn ca_path(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<PathBuf, Failure> {
     if value == "system" {
         let bundles = variable("SSL_CERT_FILE").into_iter();
-        let mut bundles = bundles
-            .chain(SYSTEM_BUNDLES.map(str::to_owned))
-            .map(PathBuf::from);
+        let mut bundles = bundles.chain(SYSTEM_BUNDLES.map(str::to_owned)).map(PathBuf::from);
         let found = bundles.find(|path| path.is_file());
         return found
             .ok_or_else(|| needs_ca("this machine has no bundle of trusted CAs; install ca-certificates"));
@@ -181,26 +174,10 @@ mod tests {
     #[test]
     fn urls_are_read_as_libpq_reads_them() {
         for (text, shown, password) in [
-            (
-                "postgresql://LocalHost\n",
-                "postgres://lan@localhost:5432",
-                "of-the-variable",
-            ),
-            (
-                "postgres://a%40b:p%2Fq+@[::1]:6/db",
-                "postgres://a%40b@[::1]:6",
-                "p/q+",
-            ),
-            (
-                "postgres://u:p@ss@db.example",
-                "postgres://u@db.example:5432",
-                "p@ss",
-            ),
-            (
-                "postgres:///db?host=h&port=7&user=u&password=a+b",
-                "postgres://u@h:7",
-                "a+b",
-            ),
+            ("postgresql://LocalHost\n", "postgres://lan@localhost:5432", "of-the-variable"),
+            ("postgres://a%40b:p%2Fq+@[::1]:6/db", "postgres://a%40b@[::1]:6", "p/q+"),
+            ("postgres://u:p@ss@db.example", "postgres://u@db.example:5432", "p@ss"),
+            ("postgres:///db?host=h&port=7&user=u&password=a+b", "postgres://u@h:7", "a+b"),
         ] {
             let url = parse(text).unwrap();
             assert_eq!(url.to_string(), shown);
@@ -210,10 +187,7 @@ mod tests {
             parse("postgres://h/db?schema=public&sslmode=verify-full&sslrootcert=~/my%20ca.pem").unwrap();
         assert_eq!(url.ignored, ["schema"]);
         let words = shlex::split(&url.argument()).unwrap();
-        assert_eq!(
-            parse(&words[0]).unwrap().ca_file,
-            Some("/home/lan/my ca.pem".into())
-        );
+        assert_eq!(parse(&words[0]).unwrap().ca_file, Some("/home/lan/my ca.pem".into()));
     }
 
     #[test]
@@ -232,10 +206,7 @@ mod tests {
             ("postgres://u:secret@h?sslcert=me.crt", "client certificate"),
         ] {
             let message = parse(text).err().unwrap().to_string();
-            assert!(
-                message.contains(why) && !message.contains("secret"),
-                "{text}: {message}"
-            );
+            assert!(message.contains(why) && !message.contains("secret"), "{text}: {message}");
         }
     }
 }

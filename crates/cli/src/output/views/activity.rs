@@ -57,37 +57,32 @@ pub struct Table {
 
 impl From<Vec<v1::MemberActivity>> for Activity {
     fn from(members: Vec<v1::MemberActivity>) -> Activity {
-        let mut all = Activity {
-            slow_log: SlowLog::of(&members),
-            ..Activity::default()
-        };
+        let mut all = Activity { slow_log: SlowLog::of(&members), ..Activity::default() };
         for one in members {
             let member = one.member;
             all.session_count += one.session_count;
-            all.sessions
-                .extend(one.sessions.into_iter().map(|session| Session {
-                    member: member.clone(),
-                    pid: session.pid,
-                    role: session.role,
-                    application: session.application,
-                    client_address: session.client_address,
-                    state: session.state,
-                    wait_event: session.wait_event,
-                    transaction_ms: session.transaction_ms,
-                    state_ms: session.state_ms,
-                    blocked_by: session.blocked_by,
-                    statement: session.statement,
-                }));
-            all.statements
-                .extend(one.statements.into_iter().map(|statement| Statement {
-                    member: member.clone(),
-                    statement: statement.statement,
-                    calls: statement.calls,
-                    total_ms: statement.total_ms,
-                    mean_ms: statement.total_ms / statement.calls.max(1) as f64,
-                    max_ms: statement.max_ms,
-                    rows: statement.rows,
-                }));
+            all.sessions.extend(one.sessions.into_iter().map(|session| Session {
+                member: member.clone(),
+                pid: session.pid,
+                role: session.role,
+                application: session.application,
+                client_address: session.client_address,
+                state: session.state,
+                wait_event: session.wait_event,
+                transaction_ms: session.transaction_ms,
+                state_ms: session.state_ms,
+                blocked_by: session.blocked_by,
+                statement: session.statement,
+            }));
+            all.statements.extend(one.statements.into_iter().map(|statement| Statement {
+                member: member.clone(),
+                statement: statement.statement,
+                calls: statement.calls,
+                total_ms: statement.total_ms,
+                mean_ms: statement.total_ms / statement.calls.max(1) as f64,
+                max_ms: statement.max_ms,
+                rows: statement.rows,
+            }));
             let largest = one.largest_tables.unwrap_or_default();
             all.tables.extend(largest.tables.into_iter().map(|table| Table {
                 name: table.name,
@@ -100,12 +95,10 @@ impl From<Vec<v1::MemberActivity>> for Activity {
                 ("statements", one.statements_error),
                 ("tables", largest.not_checked),
             ] {
-                all.not_checked
-                    .extend((!why.is_empty()).then(|| format!("{what} on {member}: {why}")));
+                all.not_checked.extend((!why.is_empty()).then(|| format!("{what} on {member}: {why}")));
             }
         }
-        all.statements
-            .sort_by(|one, other| other.total_ms.total_cmp(&one.total_ms));
+        all.statements.sort_by(|one, other| other.total_ms.total_cmp(&one.total_ms));
         all
     }
 }
@@ -143,11 +136,7 @@ impl Show for Activity {
         ];
         let mut sessions = table(head, self.sessions.iter().map(session)).or("no sessions");
         if self.session_count as usize > self.sessions.len() {
-            sessions = sessions.over(format!(
-                "{} of {} sessions",
-                self.sessions.len(),
-                self.session_count
-            ));
+            sessions = sessions.over(format!("{} of {} sessions", self.sessions.len(), self.session_count));
         }
         let statement = |one: &Statement| {
             vec![
@@ -188,11 +177,7 @@ impl Show for Activity {
 fn table_row(table: &Table) -> Vec<String> {
     let about = if table.size_is_estimate { "about " } else { "" };
     let rows = table.estimated_rows.map(|rows| rows.to_string());
-    vec![
-        format!("{about}{}", bytes(table.size_bytes)),
-        rows.unwrap_or_default(),
-        table.name.clone(),
-    ]
+    vec![format!("{about}{}", bytes(table.size_bytes)), rows.unwrap_or_default(), table.name.clone()]
 }
 
 fn time(ms: f64) -> String {
@@ -213,15 +198,8 @@ pub struct Signalled {
 impl Signalled {
     /// `verb` is "was" or "would be".
     pub fn sentence(&self, verb: &str) -> String {
-        let what = if self.terminated {
-            "end"
-        } else {
-            "cancel its statement"
-        };
-        format!(
-            "session {} on {} {verb} signalled to {what}",
-            self.pid, self.member
-        )
+        let what = if self.terminated { "end" } else { "cancel its statement" };
+        format!("session {} on {} {verb} signalled to {what}", self.pid, self.member)
     }
 }
 

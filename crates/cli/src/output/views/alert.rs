@@ -57,9 +57,7 @@ impl From<v1::Alert> for Alert {
         };
         let tenants = alert.tenants.into_iter();
         Alert {
-            tenants: tenants
-                .map(|v1::AlertTenant { id, slug }| AlertTenant { id, slug })
-                .collect(),
+            tenants: tenants.map(|v1::AlertTenant { id, slug }| AlertTenant { id, slug }).collect(),
             severity,
             message,
             tenant_id: alert.tenant_id,
@@ -113,10 +111,7 @@ impl Show for Alert {
             ("state", self.state().to_owned()),
             ("kind", self.kind.clone()),
             ("about", self.subject.clone()),
-            (
-                if tenants.len() > 1 { "tenants" } else { "tenant" },
-                tenants.join(", "),
-            ),
+            (if tenants.len() > 1 { "tenants" } else { "tenant" }, tenants.join(", ")),
             ("group", self.group.clone()),
             ("detail", self.detail.clone()),
             ("since", to_the_second(&self.raise_time)),

@@ -28,10 +28,7 @@ impl Entry {
     /// Reads a record's bytes.
     pub fn of(record: &Record) -> Result<Entry, Failure> {
         let shown = decode(&record.canonical).map_err(|error| {
-            let what = format!(
-                "record {} of shard {} cannot be read",
-                record.sequence, record.shard
-            );
+            let what = format!("record {} of shard {} cannot be read", record.sequence, record.shard);
             Failure::error(what, error.to_string()).fix("export the log and verify it")
         })?;
         let at = i64::try_from(shown.stamp.0).ok();
@@ -149,20 +146,11 @@ mod tests {
         let expected = "\
 #  TIME                  ACTION         RESOURCE               OUTCOME  ACTOR  REASON
 1  2026-11-23T22:15:00Z  tenant.create  tenant/t_0123456789ab  done     pilot  -";
-        assert_eq!(
-            Entries {
-                records: vec![entry.clone()]
-            }
-            .table(),
-            expected
-        );
+        assert_eq!(Entries { records: vec![entry.clone()] }.table(), expected);
         let line = "1     2026-11-23T22:15:00Z  tenant.create   tenant/t_0123456789ab  done     pilot";
         assert_eq!(entry.line(None), line);
         assert_eq!(entry.line(Some(line.len())), line);
-        assert_eq!(
-            entry.line(Some(60)),
-            "1     2026-11-23T22:15:00Z  tenant.create   tenant/t_012345…"
-        );
+        assert_eq!(entry.line(Some(60)), "1     2026-11-23T22:15:00Z  tenant.create   tenant/t_012345…");
     }
 
     #[test]
@@ -182,9 +170,6 @@ mod tests {
         let mut odd = record();
         odd.canonical.push(0);
         let failure = Entry::of(&odd).unwrap_err().to_string();
-        assert!(
-            failure.starts_with("record 1 of shard fleet cannot be read"),
-            "{failure}"
-        );
+        assert!(failure.starts_with("record 1 of shard fleet cannot be read"), "{failure}");
     }
 }

@@ -41,10 +41,8 @@ pub struct Bundle {
 
 impl From<v1::Ca> for Status {
     fn from(ca: v1::Ca) -> Status {
-        let certificate = |one: v1::ca::Certificate| Certificate {
-            sha256: one.sha256,
-            expires: time(one.expire_time),
-        };
+        let certificate =
+            |one: v1::ca::Certificate| Certificate { sha256: one.sha256, expires: time(one.expire_time) };
         Status {
             stage: plain(ca.stage().as_str_name(), "STAGE_"),
             ready: ca.ready,
@@ -64,20 +62,15 @@ impl From<v1::ca::Behind> for Behind {
             _ if behind.is_enrollment_token => {
                 "to be revoked, once its replicas have a new enrollment token".to_owned()
             }
-            (Some(at), _) => format!(
-                "its join token to be used, or to expire at {}",
-                to_the_second(&time(Some(at)))
-            ),
+            (Some(at), _) => {
+                format!("its join token to be used, or to expire at {}", to_the_second(&time(Some(at))))
+            }
             (None, v1::Role::Node) => "to be running, with identity.ca writable".to_owned(),
             (None, v1::Role::Agent) => "to be running with PostgreSQL up, and newer than 0.1".to_owned(),
             (None, v1::Role::Service) => "to be running, or `reeve ca sync` with its files".to_owned(),
             (None, _) => "to run `reeve ca sync`".to_owned(),
         };
-        Behind {
-            role: plain(behind.role().as_str_name(), "ROLE_"),
-            name: behind.name,
-            needs,
-        }
+        Behind { role: plain(behind.role().as_str_name(), "ROLE_"), name: behind.name, needs }
     }
 }
 
@@ -118,10 +111,7 @@ impl Show for Status {
             };
             lines.push(("next", format!("reeve ca rotate {step}{when}")));
         }
-        let rows = self
-            .behind
-            .iter()
-            .map(|one| vec![one.name.clone(), one.role.clone(), one.needs.clone()]);
+        let rows = self.behind.iter().map(|one| vec![one.name.clone(), one.role.clone(), one.needs.clone()]);
         match self.behind.is_empty() {
             true => pairs(lines),
             false => pairs(lines).and(table([col("BEHIND"), col("ROLE"), col("NEEDS")], rows)),

@@ -81,17 +81,9 @@ impl From<&ClusterView> for Cluster {
             applied_index: best.applied_index,
             tenants: best.tenants,
             state_hash: best.state_hash.clone(),
-            quorum: Quorum {
-                voters,
-                healthy,
-                needed,
-                spare: healthy.saturating_sub(needed),
-            },
+            quorum: Quorum { voters, healthy, needed, spare: healthy.saturating_sub(needed) },
             nodes: best.nodes.iter().map(|node| Node::of(picture, node)).collect(),
-            alarms: alarms(picture)
-                .into_iter()
-                .filter(|alarm| alarm.level > Level::Note)
-                .collect(),
+            alarms: alarms(picture).into_iter().filter(|alarm| alarm.level > Level::Note).collect(),
             freshness: Freshness::of(best.freshness),
         }
     }
@@ -112,10 +104,7 @@ impl Node {
             matched_index: node.matched_index,
             last_heard_ms: node.last_heard.map(ago_ms),
             lag_entries: picture.lag(node),
-            unreachable: picture
-                .answers
-                .get(&node.id)
-                .and_then(|answer| answer.clone().err()),
+            unreachable: picture.answers.get(&node.id).and_then(|answer| answer.clone().err()),
             own: NodeStatus::of(picture, node.id),
         }
     }
@@ -152,16 +141,9 @@ impl NodeStatus {
         [
             self.disk.to_owned(),
             bytes(self.disk_free_bytes),
-            self.fsync_p99_us
-                .map(|us| format!("{:.1} ms", us as f64 / 1_000.0))
-                .unwrap_or_default(),
+            self.fsync_p99_us.map(|us| format!("{:.1} ms", us as f64 / 1_000.0)).unwrap_or_default(),
             bytes(self.log_bytes),
-            if self.archive_whole {
-                "complete"
-            } else {
-                "incomplete"
-            }
-            .to_owned(),
+            if self.archive_whole { "complete" } else { "incomplete" }.to_owned(),
             self.program_version.clone(),
             bytes(self.disk_total_bytes),
             bytes(self.snapshots_bytes),
@@ -183,10 +165,7 @@ impl Cluster {
             0 => format!("none, last term {}", self.term),
             id => format!("node {id}, term {}", self.term),
         };
-        let at = format!(
-            "index {}, revision {}",
-            self.applied_index, self.freshness.revision
-        );
+        let at = format!("index {}, revision {}", self.applied_index, self.freshness.revision);
         pairs([
             ("cluster", self.cluster.clone()),
             ("id", self.cluster_id.clone()),
@@ -264,12 +243,7 @@ impl Cluster {
 
 impl Quorum {
     fn description(&self) -> String {
-        let Quorum {
-            voters,
-            healthy,
-            needed,
-            spare,
-        } = self;
+        let Quorum { voters, healthy, needed, spare } = self;
         match healthy < needed {
             true => format!("lost: {healthy} of {voters} voters, {needed} are needed"),
             false => format!("{healthy} of {voters} voters, tolerates the loss of {spare}"),
@@ -307,9 +281,7 @@ impl From<reeve_client::v1::GetClusterResponse> for Members {
             api_address: node.api_address,
             peer_address: node.peer_address,
         };
-        Members {
-            nodes: cluster.nodes.into_iter().map(member).collect(),
-        }
+        Members { nodes: cluster.nodes.into_iter().map(member).collect() }
     }
 }
 

@@ -80,11 +80,7 @@ impl From<v1::GetComplianceReportResponse> for Report {
         let fleet_checks: Vec<_> = wire.fleet_checks.into_iter().map(Check::from).collect();
         let mut tenants: Vec<_> = wire.tenants.into_iter().map(Tenant::from).collect();
         tenants.sort_by(|a, b| a.slug.cmp(&b.slug));
-        let all = || {
-            fleet_checks
-                .iter()
-                .chain(tenants.iter().flat_map(|tenant| &tenant.checks))
-        };
+        let all = || fleet_checks.iter().chain(tenants.iter().flat_map(|tenant| &tenant.checks));
         let count = |outcome| all().filter(|check| check.outcome == outcome).count();
         let (passed, failed) = (count(Outcome::Passed), count(Outcome::Failed));
         let not_checked = all().count() - passed - failed;
@@ -93,11 +89,7 @@ impl From<v1::GetComplianceReportResponse> for Report {
             check_time: time(wire.check_time),
             access_start_time: time(wire.access_start_time),
             revision: wire.freshness.unwrap_or_default().revision,
-            totals: Totals {
-                passed,
-                failed,
-                not_checked,
-            },
+            totals: Totals { passed, failed, not_checked },
             fleet_checks,
             tenants,
         }
@@ -130,10 +122,8 @@ impl From<v1::TenantCompliance> for Tenant {
             first_time: time(access.first_time),
             last_time: time(access.last_time),
         });
-        let authorized = wire.authorized.into_iter().map(|one| Authorized {
-            actor: one.actor,
-            role: one.role,
-        });
+        let authorized =
+            wire.authorized.into_iter().map(|one| Authorized { actor: one.actor, role: one.role });
         Tenant {
             id: wire.tenant_id,
             slug: wire.slug,
@@ -149,11 +139,7 @@ impl From<v1::TenantCompliance> for Tenant {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} passed, {} failed, {} not checked",
-            self.passed, self.failed, self.not_checked
-        )
+        write!(f, "{} passed, {} failed, {} not checked", self.passed, self.failed, self.not_checked)
     }
 }
 
@@ -167,53 +153,34 @@ impl Check {
     }
 
     fn row(&self, subject: &str) -> Vec<String> {
-        vec![
-            subject.to_owned(),
-            self.title(),
-            self.result_in_words(),
-            self.evidence.clone(),
-        ]
+        vec![subject.to_owned(), self.title(), self.result_in_words(), self.evidence.clone()]
     }
 }
 
 impl Tenant {
     fn details(&self) -> Page {
         let locations = self.locations.iter().map(|place| {
-            [&place.kind, &place.name, &place.region, &place.detail]
-                .map(String::clone)
-                .to_vec()
+            [&place.kind, &place.name, &place.region, &place.detail].map(String::clone).to_vec()
         });
         let accesses = self.accesses.iter().map(|access| {
             let last = to_the_second(&access.last_time);
-            vec![
-                access.actor.clone(),
-                access.action.clone(),
-                access.count.to_string(),
-                last,
-            ]
+            vec![access.actor.clone(), access.action.clone(), access.count.to_string(), last]
         });
-        let authorized = self
-            .authorized
-            .iter()
-            .map(|one| vec![one.actor.clone(), one.role.clone()]);
-        table(
-            [col("LOCATION"), col("NAME"), col("REGION"), wrap("DETAIL")],
-            locations,
-        )
-        .and(
-            table(["HAD ACCESS", "ACTION", "TIMES", "LAST"].map(col), accesses).or("No access was recorded."),
-        )
-        .and(table(["MAY HAVE ACCESS", "ROLE"].map(col), authorized))
+        let authorized = self.authorized.iter().map(|one| vec![one.actor.clone(), one.role.clone()]);
+        table([col("LOCATION"), col("NAME"), col("REGION"), wrap("DETAIL")], locations)
+            .and(
+                table(["HAD ACCESS", "ACTION", "TIMES", "LAST"].map(col), accesses)
+                    .or("No access was recorded."),
+            )
+            .and(table(["MAY HAVE ACCESS", "ROLE"].map(col), authorized))
     }
 }
 
 impl Show for Report {
     fn page(&self) -> Page {
         let fleet = self.fleet_checks.iter().map(|check| check.row("(fleet)"));
-        let tenants = self
-            .tenants
-            .iter()
-            .flat_map(|tenant| tenant.checks.iter().map(|check| check.row(&tenant.slug)));
+        let tenants =
+            self.tenants.iter().flat_map(|tenant| tenant.checks.iter().map(|check| check.row(&tenant.slug)));
         let columns = [col("TENANT"), col("CHECK"), col("RESULT"), wrap("EVIDENCE")];
         let checks = table(columns, fleet.chain(tenants)).over(self.totals.to_string());
         match self.tenants.as_slice() {

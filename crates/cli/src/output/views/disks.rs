@@ -49,11 +49,7 @@ impl<T> WithDisks<T> {
                 full_in_s: disk.full_in.map(|length| ago_ms(length) / 1_000),
             }));
         }
-        WithDisks {
-            group,
-            disks,
-            shortage: usage.shortage,
-        }
+        WithDisks { group, disks, shortage: usage.shortage }
     }
 }
 
@@ -69,9 +65,7 @@ impl<T: Show + Serialize> Show for WithDisks<T> {
                 disk.state.replace('_', " "),
                 disk.free_bytes.map(bytes).unwrap_or_default(),
                 disk.size_bytes.map(bytes).unwrap_or_default(),
-                disk.full_in_s
-                    .map(|seconds| rough(seconds * 1_000))
-                    .unwrap_or_default(),
+                disk.full_in_s.map(|seconds| rough(seconds * 1_000)).unwrap_or_default(),
             ]
         };
         let head = ["MEMBER", "DISK", "STATE", "FREE", "SIZE", "FULL IN"].map(col);

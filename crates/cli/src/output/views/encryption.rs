@@ -57,10 +57,7 @@ impl From<v1::Encryption> for Encryption {
 impl From<v1::encryption::Member> for Member {
     fn from(member: v1::encryption::Member) -> Member {
         let folder = |folder: Option<v1::encryption_report::Folder>| match folder {
-            Some(folder) => Folder {
-                status: status(folder.status()),
-                detail: folder.detail,
-            },
+            Some(folder) => Folder { status: status(folder.status()), detail: folder.detail },
             None => Folder {
                 status: status(v1::EncryptionStatus::NotChecked),
                 detail: "its agent has not reported it".to_owned(),
@@ -96,14 +93,8 @@ impl Member {
         let mut details = vec![self.data.detail.as_str(), &self.wal.detail, &self.scratch.detail];
         details.dedup();
         let attested = self.attestation.as_ref();
-        let attested = attested.map(|made| {
-            format!(
-                "{} at {}: {}",
-                made.actor,
-                to_the_second(&made.time),
-                made.evidence
-            )
-        });
+        let attested = attested
+            .map(|made| format!("{} at {}: {}", made.actor, to_the_second(&made.time), made.evidence));
         vec![
             self.name.clone(),
             self.group.clone(),
@@ -123,20 +114,14 @@ impl Show for Encryption {
         let columns = ["MEMBER", "GROUP", "STATUS", "REQUIRED", "DATA", "WAL", "SCRATCH"].map(col);
         let columns = columns.into_iter().chain([wide("DETAIL"), wide("ATTESTED BY")]);
         let listed = |names: &[String]| {
-            if names.is_empty() {
-                "none".to_owned()
-            } else {
-                names.join(", ")
-            }
+            if names.is_empty() { "none".to_owned() } else { names.join(", ") }
         };
         let tenants = match self.tenant_count as usize > self.tenants.len() {
             true => format!("{}, of {} in all", listed(&self.tenants), self.tenant_count),
             false => listed(&self.tenants),
         };
-        let required = pairs([
-            ("required by regions", listed(&self.regions)),
-            ("required by tenants", tenants),
-        ]);
+        let required =
+            pairs([("required by regions", listed(&self.regions)), ("required by tenants", tenants)]);
         table(columns, self.members.iter().map(Member::row)).and(required)
     }
 }

@@ -59,36 +59,21 @@ impl ExternalServer {
         let about = [
             ("kind", "external".to_owned()),
             ("server", self.server.clone()),
-            (
-                "reader",
-                self.readers.first().map(ToString::to_string).unwrap_or_default(),
-            ),
+            ("reader", self.readers.first().map(ToString::to_string).unwrap_or_default()),
             ("provider", self.provider.clone()),
-            (
-                "postgres",
-                acting
-                    .map(|member| member.postgres_version.clone())
-                    .unwrap_or_default(),
-            ),
+            ("postgres", acting.map(|member| member.postgres_version.clone()).unwrap_or_default()),
             ("account", self.account.clone()),
             group.policy.slow_log(),
             ("problem", self.problem.clone()),
         ];
         let about = about.into_iter().filter(|(_, value)| !value.is_empty());
         let agent = |member: &Member| {
-            let role = if member.name == group.primary {
-                "acting"
-            } else {
-                "spare"
-            };
+            let role = if member.name == group.primary { "acting" } else { "spare" };
             vec![
                 member.name.clone(),
                 role.to_owned(),
                 member.state.clone(),
-                member
-                    .last_seen_ms
-                    .map(|ms| format!("{ms} ms"))
-                    .unwrap_or_default(),
+                member.last_seen_ms.map(|ms| format!("{ms} ms")).unwrap_or_default(),
                 member.problem.clone(),
             ]
         };
@@ -96,13 +81,7 @@ impl ExternalServer {
             let level = row.level.replace("providers", "the provider's");
             vec![row.title.clone(), level, row.reason.clone()]
         };
-        let agents = [
-            col("AGENT"),
-            col("ROLE"),
-            col("STATE"),
-            spare("SEEN"),
-            wrap("PROBLEM"),
-        ];
+        let agents = [col("AGENT"), col("ROLE"), col("STATE"), spare("SEEN"), wrap("PROBLEM")];
         let features = [col("FEATURE"), col("SUPPORT"), wrap("WHY")];
         pairs(group.summary().into_iter().chain(about))
             .and(table(agents, group.members.iter().map(agent)))

@@ -95,11 +95,7 @@ impl From<v1::Member> for Member {
 
 impl From<v1::Endpoint> for Endpoint {
     fn from(endpoint: v1::Endpoint) -> Endpoint {
-        Endpoint {
-            network: endpoint.network,
-            host: endpoint.host,
-            port: endpoint.port,
-        }
+        Endpoint { network: endpoint.network, host: endpoint.host, port: endpoint.port }
     }
 }
 
@@ -135,21 +131,14 @@ impl Group {
                 true => "no services".to_owned(),
                 false => self.offline_services.join(", "),
             };
-            (
-                "offline",
-                format!("up to {}, with {services}", crate::output::rough(limit_ms)),
-            )
+            ("offline", format!("up to {}, with {services}", crate::output::rough(limit_ms)))
         }));
         summary
     }
 
     pub fn members_page(&self) -> Page {
         let row = |member: &Member| {
-            let role = if member.name == self.primary {
-                "primary"
-            } else {
-                "standby"
-            };
+            let role = if member.name == self.primary { "primary" } else { "standby" };
             let endpoint = member.endpoints.first().map(ToString::to_string);
             vec![
                 member.name.clone(),
@@ -157,10 +146,7 @@ impl Group {
                 member.state.clone(),
                 endpoint.unwrap_or_default(),
                 member.postgres_version.clone(),
-                member
-                    .last_seen_ms
-                    .map(|ms| format!("{ms} ms"))
-                    .unwrap_or_default(),
+                member.last_seen_ms.map(|ms| format!("{ms} ms")).unwrap_or_default(),
                 member.lag_bytes.map_or_else(|| "unknown".to_owned(), bytes),
             ]
         };
@@ -185,9 +171,7 @@ impl Show for Group {
             return external.page(self);
         }
         let about = self.summary().into_iter().chain(self.policy.summary());
-        pairs(about)
-            .and(self.members_page())
-            .and(self.policy.warnings(&self.name))
+        pairs(about).and(self.members_page()).and(self.policy.warnings(&self.name))
     }
 }
 
@@ -214,13 +198,7 @@ impl Show for Groups {
     fn page(&self) -> Page {
         let has_external = self.groups.iter().any(|group| group.external.is_some());
         let row = |group: &Group| {
-            let count = |state: &str| {
-                group
-                    .members
-                    .iter()
-                    .filter(|member| member.state == state)
-                    .count()
-            };
+            let count = |state: &str| group.members.iter().filter(|member| member.state == state).count();
             let unknown = match count("unknown") {
                 0 => String::new(),
                 unknown => format!(", {unknown} unknown"),

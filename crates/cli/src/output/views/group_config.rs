@@ -86,9 +86,7 @@ impl GroupConfig {
 
     /// Each setting on each member.
     pub fn rows(&self) -> impl Iterator<Item = (&Member, &Setting)> {
-        self.members
-            .iter()
-            .flat_map(|member| member.settings.iter().map(move |setting| (member, setting)))
+        self.members.iter().flat_map(|member| member.settings.iter().map(move |setting| (member, setting)))
     }
 
     fn notes(&self) -> Vec<String> {
@@ -96,13 +94,7 @@ impl GroupConfig {
         let mut notes: Vec<String> = explained
             .map(|(member, setting)| format!("{} on {}: {}", setting.name, member.name, setting.message))
             .collect();
-        for Member {
-            name,
-            supported,
-            restart_requested,
-            ..
-        } in &self.members
-        {
+        for Member { name, supported, restart_requested, .. } in &self.members {
             if !supported {
                 notes.push(format!(
                     "Agent {name} is too old to apply settings. It applies them once it is upgraded."
@@ -112,15 +104,8 @@ impl GroupConfig {
             }
         }
         let is_requested = self.members.iter().any(|member| member.restart_requested);
-        if !is_requested
-            && self
-                .rows()
-                .any(|(_, setting)| setting.state == State::PendingRestart)
-        {
-            notes.push(format!(
-                "To apply what is pending, run: reeve group restart {}",
-                self.group
-            ));
+        if !is_requested && self.rows().any(|(_, setting)| setting.state == State::PendingRestart) {
+            notes.push(format!("To apply what is pending, run: reeve group restart {}", self.group));
         }
         notes
     }
@@ -131,11 +116,7 @@ impl Member {
         let member = wire.member.clone().unwrap_or_default();
         let supported = wire.status.is_some() || member.state() == v1::member::State::Joining;
         let status = wire.status.clone().unwrap_or_default();
-        let names = config
-            .settings
-            .iter()
-            .map(|s| &s.name)
-            .chain(status.settings.iter().map(|s| &s.name));
+        let names = config.settings.iter().map(|s| &s.name).chain(status.settings.iter().map(|s| &s.name));
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
@@ -153,15 +134,9 @@ impl Member {
             Setting {
                 name: name.clone(),
                 wanted: wanted.map(|s| s.value.clone()),
-                running: reported
-                    .filter(|_| !member.silent)
-                    .map(|s| s.running.clone())
-                    .unwrap_or_default(),
+                running: reported.filter(|_| !member.silent).map(|s| s.running.clone()).unwrap_or_default(),
                 state,
-                message: reported
-                    .filter(|_| is_current)
-                    .map(|s| s.message.clone())
-                    .unwrap_or_default(),
+                message: reported.filter(|_| is_current).map(|s| s.message.clone()).unwrap_or_default(),
             }
         };
         Member {

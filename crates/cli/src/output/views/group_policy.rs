@@ -59,17 +59,11 @@ impl GroupPolicy {
     }
 
     pub fn summary(&self) -> [(&'static str, String); 4] {
-        let zones = self
-            .zones
-            .iter()
-            .map(|(member, zone)| format!("{member} in {zone}"));
-        let priorities = self
-            .priorities
-            .iter()
-            .map(|(member, priority)| match self.never_promotes(member) {
-                true => format!("{member} never"),
-                false => format!("{member} {priority}"),
-            });
+        let zones = self.zones.iter().map(|(member, zone)| format!("{member} in {zone}"));
+        let priorities = self.priorities.iter().map(|(member, priority)| match self.never_promotes(member) {
+            true => format!("{member} never"),
+            false => format!("{member} {priority}"),
+        });
         let restarts = match self.maintenance_window.as_str() {
             _ if self.automatic_restarts_off => "not automatic".to_owned(),
             "" => String::new(),

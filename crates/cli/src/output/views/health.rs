@@ -120,10 +120,7 @@ mod tests {
             first(&[("backup", Unknown), ("load", Warning)]),
             "health: serving, but needs attention: load"
         );
-        assert_eq!(
-            first(&[("load", Warning), ("serving", Bad)]),
-            "health: FAILING: serving"
-        );
+        assert_eq!(first(&[("load", Warning), ("serving", Bad)]), "health: FAILING: serving");
         let page = health(&[("serving", Good), ("ready", Bad)]).page().plain();
         assert!(page.contains("✓  serving") && page.contains("✗  ready"), "{page}");
     }

@@ -39,9 +39,7 @@ impl From<Vec<v1::DatabaseIntegrity>> for Results {
             pending: one.pending,
             damage_time: time(one.damage_time),
         };
-        Results {
-            databases: databases.into_iter().map(database).collect(),
-        }
+        Results { databases: databases.into_iter().map(database).collect() }
     }
 }
 
@@ -54,12 +52,7 @@ impl Database {
         };
         let pending = if self.pending { " (checking)" } else { "" };
         vec![
-            if self.slug.is_empty() {
-                "(server)"
-            } else {
-                &self.slug
-            }
-            .to_owned(),
+            if self.slug.is_empty() { "(server)" } else { &self.slug }.to_owned(),
             self.member.clone(),
             if self.primary { "primary" } else { "standby" }.to_owned(),
             self.state.replace('_', " ") + pending,

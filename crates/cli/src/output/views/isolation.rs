@@ -77,10 +77,7 @@ pub struct Report {
 
 impl Report {
     pub fn open(&self) -> usize {
-        self.findings
-            .iter()
-            .filter(|finding| finding.close_time.is_empty())
-            .count()
+        self.findings.iter().filter(|finding| finding.close_time.is_empty()).count()
     }
 
     fn findings_page(&self) -> Page {
@@ -129,17 +126,9 @@ impl Report {
                 Some(ms) => format!("{:.0} s ago", ms as f64 / 1000.0),
                 None => "unknown".to_owned(),
             };
-            vec![
-                one.agent.clone(),
-                one.group.clone(),
-                ago,
-                one.open_findings.to_string(),
-            ]
+            vec![one.agent.clone(), one.group.clone(), ago, one.open_findings.to_string()]
         };
-        let page = table(
-            ["AGENT", "GROUP", "CHECKED", "OPEN"],
-            self.audited.iter().map(row),
-        );
+        let page = table(["AGENT", "GROUP", "CHECKED", "OPEN"], self.audited.iter().map(row));
         let notes = self.notes();
         match notes.is_empty() {
             true => page,
@@ -200,11 +189,7 @@ impl From<v1::Operation> for Scan {
         Scan {
             stands: operation.state() == v1::operation::State::Done,
             took: took(operation.create_time, operation.end_time),
-            proof: operation
-                .steps
-                .iter()
-                .flat_map(|step| step.proof.clone())
-                .collect(),
+            proof: operation.steps.iter().flat_map(|step| step.proof.clone()).collect(),
             tenant_id: operation.tenant_id,
             tenant_slug: operation.tenant_slug,
             operation: operation.id,
@@ -217,10 +202,7 @@ impl From<v1::Operation> for Scan {
 impl Scan {
     /// Counts the checks that passed, and names what was not checked.
     fn summary(&self) -> String {
-        let skipped = self
-            .proof
-            .iter()
-            .filter_map(|line| line.strip_prefix("not checked: "));
+        let skipped = self.proof.iter().filter_map(|line| line.strip_prefix("not checked: "));
         let skipped: Vec<&str> = skipped.filter_map(|what| what.split(": ").next()).collect();
         let passed = self.proof.len() - skipped.len();
         match skipped.is_empty() {
@@ -263,14 +245,7 @@ impl Show for Scans {
             ]
         };
         table(
-            [
-                col("TENANT"),
-                col("ISOLATION"),
-                col("TOOK"),
-                col("OPERATION"),
-                wrap("WHAT"),
-                wide("REASON"),
-            ],
+            [col("TENANT"), col("ISOLATION"), col("TOOK"), col("OPERATION"), wrap("WHAT"), wide("REASON")],
             self.scans.iter().map(row),
         )
     }

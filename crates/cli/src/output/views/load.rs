@@ -15,20 +15,13 @@ pub struct Quota {
 
 impl From<v1::Quota> for Quota {
     fn from(quota: v1::Quota) -> Quota {
-        Quota {
-            size_bytes: quota.size_bytes,
-            block_growth: quota.block_growth,
-        }
+        Quota { size_bytes: quota.size_bytes, block_growth: quota.block_growth }
     }
 }
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let then = if self.block_growth {
-            "no growth"
-        } else {
-            "an alert"
-        };
+        let then = if self.block_growth { "no growth" } else { "an alert" };
         write!(f, "{}, then {then}", bytes(self.size_bytes))
     }
 }
@@ -133,21 +126,12 @@ impl Show for Ranking {
         ];
         let mut notes = Vec::new();
         if self.total as usize > self.tenants.len() {
-            notes.push(format!(
-                "{} of {} tenants; --limit lists more",
-                self.tenants.len(),
-                self.total
-            ));
+            notes.push(format!("{} of {} tenants; --limit lists more", self.tenants.len(), self.total));
         }
         if !self.members_not_checked.is_empty() {
-            notes.push(format!(
-                "not checked: the load on {}",
-                self.members_not_checked.join(", ")
-            ));
+            notes.push(format!("not checked: the load on {}", self.members_not_checked.join(", ")));
         }
         let rows = self.tenants.iter().map(TenantLoad::row);
-        table(head, rows)
-            .or("no tenant has been measured")
-            .over(notes.join("\n"))
+        table(head, rows).or("no tenant has been measured").over(notes.join("\n"))
     }
 }

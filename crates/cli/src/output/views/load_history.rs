@@ -114,12 +114,7 @@ fn row(metric: Metric, points: &[history::Point], start: Stamp) -> Vec<String> {
             BARS[(share * (BARS.len() - 1) as f32).round() as usize]
         })
     });
-    vec![
-        name.to_owned(),
-        bars.collect(),
-        metric.text(peak, bytes),
-        history::clock(at),
-    ]
+    vec![name.to_owned(), bars.collect(), metric.text(peak, bytes), history::clock(at)]
 }
 
 impl Show for LoadHistory {
@@ -138,13 +133,10 @@ impl Show for LoadHistory {
         if self.marks.is_empty() {
             return figures;
         }
-        let marks = self.marks.iter().map(|mark| {
-            vec![
-                to_the_second(&mark.start_time),
-                mark.kind.clone(),
-                mark.description.clone(),
-            ]
-        });
+        let marks = self
+            .marks
+            .iter()
+            .map(|mark| vec![to_the_second(&mark.start_time), mark.kind.clone(), mark.description.clone()]);
         figures.and(table([col("TIME"), col("MARK"), wrap("WHAT HAPPENED")], marks))
     }
 }
@@ -159,20 +151,14 @@ mod tests {
     #[test]
     fn bars_show_peaks_and_gaps() {
         let points = [(0, 0), (12, 1), (13, 40)].map(|(interval, connections)| {
-            let load = Load {
-                connections,
-                ..Load::default()
-            };
+            let load = Load { connections, ..Load::default() };
             let mut point = history::Point::default();
             point.add(Stamp(interval * INTERVAL_MS), &load, true, None);
             point
         });
         let of = |metric| row(metric, &points, Stamp(0));
         let bars = format!("▁·█{}", "·".repeat(45));
-        assert_eq!(
-            of(Metric::Connections),
-            ["connections", bars.as_str(), "40", "01:05"]
-        );
+        assert_eq!(of(Metric::Connections), ["connections", bars.as_str(), "40", "01:05"]);
         assert!(of(Metric::LockWaits)[1].starts_with("▁·▁·"));
         assert_eq!(of(Metric::Lag)[1], "not measured");
     }

@@ -79,12 +79,7 @@ impl fmt::Display for MoveProgress {
         if !self.waiting_for.is_empty() {
             parts.push(format!("waits for {}", self.waiting_for));
         }
-        f.write_str(
-            &self
-                .phase
-                .replace("unspecified", "progress not known")
-                .replace('_', " "),
-        )?;
+        f.write_str(&self.phase.replace("unspecified", "progress not known").replace('_', " "))?;
         match parts.is_empty() {
             true => Ok(()),
             false => write!(f, ": {}", parts.join(", ")),
@@ -126,10 +121,9 @@ impl From<&v1::MoveStatus> for Plan {
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
             // An import's client makes the plan, and follows only if it can.
-            None if status.online => Plan {
-                online: status.from_group.is_empty().then_some(true),
-                ..Plan::default()
-            },
+            None if status.online => {
+                Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
+            }
             None => Plan::offline(Vec::new(), offline_ms),
         }
     }
@@ -137,12 +131,7 @@ impl From<&v1::MoveStatus> for Plan {
 
 impl Plan {
     pub fn offline(obstacles: Vec<String>, expected_pause_ms: Option<u64>) -> Plan {
-        Plan {
-            online: Some(false),
-            obstacles,
-            expected_pause_ms,
-            ..Plan::default()
-        }
+        Plan { online: Some(false), obstacles, expected_pause_ms, ..Plan::default() }
     }
 
     pub fn not_checked(why: &str, offline_pause_ms: Option<u64>) -> Plan {
@@ -165,9 +154,7 @@ impl Plan {
 
     /// What the tenant's services will notice. `stopped` is what an offline move refuses, such as "writes".
     pub fn pause(&self, stopped: &str) -> String {
-        let length = self
-            .expected_pause_ms
-            .map_or_else(|| "2 min for each GiB".to_owned(), short_time);
+        let length = self.expected_pause_ms.map_or_else(|| "2 min for each GiB".to_owned(), short_time);
         let offline = format!("an offline move refuses its {stopped} for about {length}");
         match self.online {
             Some(true) => format!("an online move pauses it for about {length}"),
@@ -181,10 +168,7 @@ impl Plan {
 pub fn with_plan_notes<'a>(page: Page, plans: impl Iterator<Item = (&'a String, &'a Plan)>) -> Page {
     let mut rows = Vec::new();
     for (tenant, plan) in plans {
-        let obstacles = plan
-            .obstacles
-            .iter()
-            .map(|obstacle| format!("offline: {obstacle}"));
+        let obstacles = plan.obstacles.iter().map(|obstacle| format!("offline: {obstacle}"));
         let notes = obstacles.chain(plan.notes.iter().cloned());
         rows.extend(notes.map(|note| vec![tenant.clone(), note]));
     }
@@ -239,21 +223,13 @@ impl MoveStatus {
             "" => format!("to {}", self.to_group),
             from => format!("from {from} to {}", self.to_group),
         };
-        let mode = plan
-            .online
-            .map_or("whether online was not checked", |_| plan.mode());
+        let mode = plan.online.map_or("whether online was not checked", |_| plan.mode());
         let expected = plan.expected_pause_ms.filter(|_| self.paused_ms.is_none());
         let in_pause = plan.pause_bytes.filter(|size| *size > 0);
         [
             ("move", format!("{route}, {mode}")),
             ("why offline", plan.obstacles.join("\n")),
-            (
-                "phase",
-                self.progress
-                    .as_ref()
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
-            ),
+            ("phase", self.progress.as_ref().map(ToString::to_string).unwrap_or_default()),
             ("expected pause", expected.map(short_time).unwrap_or_default()),
             ("copied in the pause", in_pause.map(bytes).unwrap_or_default()),
             ("paused", self.paused_ms.map(short_time).unwrap_or_default()),
@@ -277,10 +253,7 @@ mod tests {
 
     #[test]
     fn progress_shows_only_what_is_known() {
-        let at = |phase: MovePhase| v1::MoveProgress {
-            phase: phase.into(),
-            ..Default::default()
-        };
+        let at = |phase: MovePhase| v1::MoveProgress { phase: phase.into(), ..Default::default() };
         let copying = v1::MoveProgress {
             done_bytes: 512,
             total_bytes: 2048,
@@ -299,10 +272,7 @@ mod tests {
             (at(MovePhase::CleaningUp), "cleaning up"),
             (at(MovePhase::CatchingUp), "catching up: lag not known"),
             (copying, "copying: 512 B of 2.0 KiB, about 90 s left"),
-            (
-                ready,
-                "ready: lag 0 B (12 ms), 3 attempts to switch, waits for a transaction",
-            ),
+            (ready, "ready: lag 0 B (12 ms), 3 attempts to switch, waits for a transaction"),
         ] {
             assert_eq!(progress_line(&progress), expected);
         }
@@ -325,10 +295,7 @@ mod tests {
             Plan::from(&status).pause("writes")
         };
         assert!(pause(true, None).starts_with("whether it can move online was not checked"));
-        assert_eq!(
-            pause(true, Some(&[])),
-            "an online move pauses it for about 300 ms"
-        );
+        assert_eq!(pause(true, Some(&[])), "an online move pauses it for about 300 ms");
         let offline = "an offline move refuses its writes for about 60 s";
         assert_eq!(pause(false, Some(&["no slot"])), offline);
         assert_eq!(pause(false, None), offline);

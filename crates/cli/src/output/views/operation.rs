@@ -138,13 +138,7 @@ impl Operation {
             waiting,
         ];
         let last = [
-            (
-                "progress",
-                self.progress
-                    .as_ref()
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
-            ),
+            ("progress", self.progress.as_ref().map(ToString::to_string).unwrap_or_default()),
             ("backup", backup),
             ("data as of", self.data_time.clone()),
             ("warnings", self.warnings.join("\n")),
@@ -164,11 +158,7 @@ impl Operation {
             return table([col("STEP"), col("BY")], self.steps.iter().map(row));
         }
         let row = |step: &Step| {
-            let attempt = if step.attempt > 1 {
-                step.attempt.to_string()
-            } else {
-                String::new()
-            };
+            let attempt = if step.attempt > 1 { step.attempt.to_string() } else { String::new() };
             vec![
                 step_label(&step.name),
                 step.addressee.clone(),
@@ -198,9 +188,7 @@ impl Operation {
     /// What was checked, done and proved, line by line; each step's name stands once.
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
-        let rows: Vec<_> = proved
-            .map(|step| vec![step_label(&step.name), step.proof.join("\n")])
-            .collect();
+        let rows: Vec<_> = proved.map(|step| vec![step_label(&step.name), step.proof.join("\n")]).collect();
         match rows.is_empty() {
             true => Page::default(),
             false => table([col(""), wrap("")], rows),

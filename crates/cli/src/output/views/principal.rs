@@ -118,9 +118,7 @@ impl Show for Revoked {
             ]
         });
         let remaining = table(["KIND", "ID", "ROLE", "EXPIRES", "TO REVOKE"], rows);
-        self.principal
-            .page()
-            .and(remaining.under("Its tokens and other identities stay valid:"))
+        self.principal.page().and(remaining.under("Its tokens and other identities stay valid:"))
     }
 }
 

@@ -13,10 +13,7 @@ pub struct Region {
 
 impl From<v1::Region> for Region {
     fn from(region: v1::Region) -> Region {
-        Region {
-            name: region.name,
-            display_name: region.display_name,
-        }
+        Region { name: region.name, display_name: region.display_name }
     }
 }
 

@@ -73,19 +73,12 @@ pub struct DivergedWal {
 
 impl From<&v1::ReplicationStatus> for Replication {
     fn from(status: &v1::ReplicationStatus) -> Replication {
-        let quorum = status
-            .quorum
-            .clone()
-            .filter(|quorum| quorum.synchronous)
-            .unwrap_or_default();
+        let quorum = status.quorum.clone().filter(|quorum| quorum.synchronous).unwrap_or_default();
         let has_reference = status.members.iter().any(|m| m.role() == MemberRole::Primary);
         let member = |member| MemberReplication::new(member, has_reference);
         Replication {
             phase: plain(status.phase().as_str_name(), "REPLICATION_PHASE_"),
-            has_primary: !matches!(
-                status.phase(),
-                ReplicationPhase::Electing | ReplicationPhase::Promoting
-            ),
+            has_primary: !matches!(status.phase(), ReplicationPhase::Electing | ReplicationPhase::Promoting),
             next_primary: status.next_primary.clone(),
             durability: plain(status.durability().as_str_name(), "DURABILITY_"),
             synchronous_standbys: quorum.standbys,
@@ -107,10 +100,7 @@ fn or_default_lease(ms: u64) -> u64 {
 }
 
 fn problem(status: &v1::ReplicationStatus) -> String {
-    let has_quorum = status
-        .quorum
-        .as_ref()
-        .is_some_and(|quorum| !quorum.standbys.is_empty());
+    let has_quorum = status.quorum.as_ref().is_some_and(|quorum| !quorum.standbys.is_empty());
     let why = match status.phase() {
         _ if !status.blocker.is_empty() => &status.blocker,
         ReplicationPhase::Electing | ReplicationPhase::Promoting => "a new primary is being chosen",
@@ -226,9 +216,7 @@ impl Replication {
     /// What a person needs to judge a promotion: each standby's lag, and when it last received WAL.
     pub fn candidates(&self, primary: &str) -> Page {
         let row = |member: &MemberReplication| {
-            let last_wal = member
-                .last_wal_ms
-                .map(|ms| format!("{:.1} s ago", ms as f64 / 1000.0));
+            let last_wal = member.last_wal_ms.map(|ms| format!("{:.1} s ago", ms as f64 / 1000.0));
             vec![
                 member.name.clone(),
                 member.region.clone(),
@@ -238,46 +226,29 @@ impl Replication {
             ]
         };
         let standbys = self.members.iter().filter(|member| member.name != primary);
-        table(
-            ["CANDIDATE", "REGION", "STATE", "LAG", "LAST WAL"].map(col),
-            standbys.map(row),
-        )
+        table(["CANDIDATE", "REGION", "STATE", "LAG", "LAST WAL"].map(col), standbys.map(row))
     }
 
     fn members_page(&self, group: &Group) -> Page {
         let row = |member: &MemberReplication| {
             let known = group.members.iter().find(|known| known.name == member.name);
             let address = known.and_then(|known| {
-                known
-                    .endpoints
-                    .iter()
-                    .find(|e| e.network == "default")
-                    .or(known.endpoints.first())
+                known.endpoints.iter().find(|e| e.network == "default").or(known.endpoints.first())
             });
             vec![
                 member.name.clone(),
                 member.role.clone(),
                 member.state(known).to_owned(),
-                member
-                    .timeline
-                    .map(|number| number.to_string())
-                    .unwrap_or_default(),
+                member.timeline.map(|number| number.to_string()).unwrap_or_default(),
                 member.replay_lag(),
                 member.region.clone(),
                 address.map(ToString::to_string).unwrap_or_default(),
-                known
-                    .map(|known| known.postgres_version.clone())
-                    .unwrap_or_default(),
-                known
-                    .and_then(|known| known.last_seen_ms)
-                    .map(|ms| format!("{ms} ms"))
-                    .unwrap_or_default(),
+                known.map(|known| known.postgres_version.clone()).unwrap_or_default(),
+                known.and_then(|known| known.last_seen_ms).map(|ms| format!("{ms} ms")).unwrap_or_default(),
             ]
         };
         let columns = ["MEMBER", "ROLE", "STATE", "TIMELINE", "LAG", "REGION"].map(col);
-        let columns = columns
-            .into_iter()
-            .chain(["ADDRESS", "POSTGRES", "SEEN"].map(spare));
+        let columns = columns.into_iter().chain(["ADDRESS", "POSTGRES", "SEEN"].map(spare));
         table(columns, self.members.iter().map(row))
     }
 
@@ -296,10 +267,7 @@ impl Replication {
             |member: &Member| member.name == group.primary || group.policy.never_promotes(&member.name);
         let failover = match self.problem.as_str() {
             "" if self.lease_in_force_ms < LEASE_MS => {
-                format!(
-                    "automatic, with a lease of {} s",
-                    self.lease_in_force_ms as f64 / 1e3
-                )
+                format!("automatic, with a lease of {} s", self.lease_in_force_ms as f64 / 1e3)
             }
             "" => "automatic".to_owned(),
             _ if !self.lacks_primary()
@@ -321,15 +289,9 @@ impl Replication {
     }
 
     fn notes(&self, group: &str) -> Vec<String> {
-        let mut notes: Vec<String> = self
-            .members
-            .iter()
-            .flat_map(|member| member.notes(group))
-            .collect();
+        let mut notes: Vec<String> = self.members.iter().flat_map(|member| member.notes(group)).collect();
         if self.paused_until.is_some() {
-            notes.push(format!(
-                "To turn automatic failover on again, run: reeve group resume {group}"
-            ));
+            notes.push(format!("To turn automatic failover on again, run: reeve group resume {group}"));
         } else if self.is_stuck() {
             notes.push(format!(
                 "If the missing members cannot be brought back, see what a failover would lose: reeve group failover {group} --accept-data-loss"
@@ -341,11 +303,7 @@ impl Replication {
 
 impl Show for GroupDetail {
     fn page(&self) -> Page {
-        let Some(replication) = self
-            .replication
-            .as_ref()
-            .filter(|_| self.group.external.is_none())
-        else {
+        let Some(replication) = self.replication.as_ref().filter(|_| self.group.external.is_none()) else {
             return self.group.page();
         };
         let about = self
@@ -431,10 +389,8 @@ impl Show for History {
                 one.reason.clone(),
             ]
         };
-        let columns = [
-            "TIME", "EPOCH", "CAUSE", "FROM", "TO", "TIMELINE", "LSN", "TOOK", "ACTOR", "REASON",
-        ]
-        .map(col);
+        let columns =
+            ["TIME", "EPOCH", "CAUSE", "FROM", "TO", "TIMELINE", "LSN", "TOOK", "ACTOR", "REASON"].map(col);
         table(columns, self.promotions.iter().map(row)).or("the primary has never changed")
     }
 }
@@ -459,14 +415,8 @@ mod tests {
             timeline: 2,
             lag_bytes: Some(2048),
             replay_lag_bytes: Some(4096),
-            replay_lag: Some(prost_types::Duration {
-                seconds: 95,
-                nanos: 0,
-            }),
-            last_wal: Some(prost_types::Duration {
-                seconds: 90,
-                nanos: 0,
-            }),
+            replay_lag: Some(prost_types::Duration { seconds: 95, nanos: 0 }),
+            last_wal: Some(prost_types::Duration { seconds: 90, nanos: 0 }),
             error: "the disk is full".into(),
             diverged: Some(v1::DivergedWal {
                 path: "/data/diverged".into(),
@@ -481,28 +431,17 @@ mod tests {
             phase: ReplicationPhase::Electing.into(),
             durability: v1::Durability::Strict.into(),
             blocker: "acknowledged commits may exist only on c".into(),
-            members: vec![
-                member("a", MemberRole::Stopped),
-                lost,
-                member("c", MemberRole::Unspecified),
-            ],
+            members: vec![member("a", MemberRole::Stopped), lost, member("c", MemberRole::Unspecified)],
             ..Default::default()
         };
-        let group = v1::Group {
-            name: "g".into(),
-            primary: "a".into(),
-            ..Default::default()
-        };
+        let group = v1::Group { name: "g".into(), primary: "a".into(), ..Default::default() };
         let replication = Replication::from(&status);
         let candidates = "\
 CANDIDATE  REGION  STATE      LAG      LAST WAL
 b          vn      slot lost  2.0 KiB  90.0 s ago
 c          vn      no report  unknown  unknown";
         assert_eq!(replication.candidates("a").plain(), candidates);
-        let detail = GroupDetail {
-            group: group.into(),
-            replication: Some(replication),
-        };
+        let detail = GroupDetail { group: group.into(), replication: Some(replication) };
         let text = detail.table();
         for expected in [
             "none (was a)",
@@ -520,9 +459,6 @@ c          vn      no report  unknown  unknown";
 
         let mut status = status;
         status.members[0] = member("a", MemberRole::Primary);
-        assert_eq!(
-            Replication::from(&status).members[1].replay_lag(),
-            "4.0 KiB, 95.0 s"
-        );
+        assert_eq!(Replication::from(&status).members[1].replay_lag(), "4.0 KiB, 95.0 s");
     }
 }

@@ -71,20 +71,11 @@ impl Show for ResolveResult {
             ("group", format!("{}, epoch {}", self.group, self.epoch)),
             ("write", write),
             ("read", read.join(", ")),
-            (
-                "database",
-                format!("{}, placement {}", self.database, self.placement_number),
-            ),
-            (
-                "role",
-                format!("{}, credential {}", self.role, self.credential_version),
-            ),
+            ("database", format!("{}, placement {}", self.database, self.placement_number)),
+            ("role", format!("{}, credential {}", self.role, self.credential_version)),
             ("schema", self.schema_version.to_string()),
             ("settings", setting::lines(&self.settings)),
-            (
-                "revision",
-                format!("{}, changed at {}", self.freshness.revision, self.mod_revision),
-            ),
+            ("revision", format!("{}, changed at {}", self.freshness.revision, self.mod_revision)),
         ]);
         match self.explanation.is_empty() {
             true => found,

@@ -71,9 +71,7 @@ pub struct Secrets {
 impl Secrets {
     pub fn take(&mut self, credentials: Vec<v1::Credential>) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let shown = credentials
-            .into_iter()
-            .map(|one| Secret::of(one, since.as_secs()));
+        let shown = credentials.into_iter().map(|one| Secret::of(one, since.as_secs()));
         self.credentials.extend(shown);
     }
 
@@ -125,10 +123,8 @@ impl Show for Secrets {
             wide("PUBLISHED"),
         ];
         let secrets = table(head, self.credentials.iter().map(row));
-        let clients = self
-            .credentials
-            .iter()
-            .flat_map(|one| one.clients.iter().map(|client| holder(one, client)));
+        let clients =
+            self.credentials.iter().flat_map(|one| one.clients.iter().map(|client| holder(one, client)));
         let clients: Vec<Vec<String>> = clients.collect();
         match clients.is_empty() {
             true => secrets,
@@ -191,16 +187,8 @@ mod tests {
         };
         secrets.sort();
         let lines: Vec<String> = secrets.table().lines().map(str::to_owned).collect();
-        assert!(
-            lines[1].starts_with("cho-ray  v2       t_0123456789ab_b  91 d"),
-            "{lines:?}"
-        );
+        assert!(lines[1].starts_with("cho-ray  v2       t_0123456789ab_b  91 d"), "{lines:?}");
         assert!(lines[2].contains("90 s"), "{lines:?}");
-        assert!(
-            lines
-                .iter()
-                .any(|l| l.contains("v1 to v2, BEHIND  spiffe://hospital/svc/ehr")),
-            "{lines:?}"
-        );
+        assert!(lines.iter().any(|l| l.contains("v1 to v2, BEHIND  spiffe://hospital/svc/ehr")), "{lines:?}");
     }
 }

@@ -28,14 +28,9 @@ pub struct SlowStatement {
 impl SlowLog {
     /// `None` if the group does not log slow statements.
     pub fn of(members: &[v1::MemberActivity]) -> Option<SlowLog> {
-        let logs = || {
-            members
-                .iter()
-                .filter_map(|one| Some((&one.member, one.slow_log.as_ref()?)))
-        };
-        let mut all: Vec<(&String, &v1::SlowStatement)> = logs()
-            .flat_map(|(member, log)| log.statements.iter().map(move |one| (member, one)))
-            .collect();
+        let logs = || members.iter().filter_map(|one| Some((&one.member, one.slow_log.as_ref()?)));
+        let mut all: Vec<(&String, &v1::SlowStatement)> =
+            logs().flat_map(|(member, log)| log.statements.iter().map(move |one| (member, one))).collect();
         all.sort_by_key(|(_, one)| std::cmp::Reverse(one.start_time.map(|at| (at.seconds, at.nanos))));
         let statements = all.into_iter().map(|(member, one)| SlowStatement {
             member: member.clone(),
@@ -64,13 +59,7 @@ impl SlowLog {
                 one.statement.clone(),
             ]
         };
-        let head = [
-            col("STARTED"),
-            col("AT LEAST"),
-            spare("LOCK"),
-            wide("MEMBER"),
-            cut("STATEMENT"),
-        ];
+        let head = [col("STARTED"), col("AT LEAST"), spare("LOCK"), wide("MEMBER"), cut("STATEMENT")];
         let title = format!("Latest statements over {} ms", self.threshold_ms);
         let page = match self.statements.is_empty() {
             true => Page::sentences(format!("{title}: none was logged")),

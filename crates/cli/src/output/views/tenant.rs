@@ -67,10 +67,7 @@ pub struct Claim {
 
 impl From<v1::Claim> for Claim {
     fn from(claim: v1::Claim) -> Claim {
-        Claim {
-            kind: plain(claim.kind().as_str_name(), "KIND_"),
-            key: claim.key,
-        }
+        Claim { kind: plain(claim.kind().as_str_name(), "KIND_"), key: claim.key }
     }
 }
 
@@ -130,19 +127,13 @@ impl Tenant {
         let at = format!("{} at {}", self.schema_channel, self.version());
         match self.schema_target {
             0 => at,
-            pinned => format!(
-                "{at} (pinned at {})",
-                crate::schema::label(&self.schema_target_name, pinned)
-            ),
+            pinned => format!("{at} (pinned at {})", crate::schema::label(&self.schema_target_name, pinned)),
         }
     }
 
     fn domains(&self) -> String {
         let domains = self.claims.iter().filter(|claim| claim.kind == "domain");
-        domains
-            .map(|claim| claim.key.as_str())
-            .collect::<Vec<_>>()
-            .join(",")
+        domains.map(|claim| claim.key.as_str()).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -162,29 +153,13 @@ impl Show for Tenant {
             ("group", self.group.clone()),
             ("database", self.database.clone()),
             ("locale", self.locale.clone()),
-            (
-                "database settings",
-                self.database_settings
-                    .iter()
-                    .map(label)
-                    .collect::<Vec<_>>()
-                    .join("\n"),
-            ),
+            ("database settings", self.database_settings.iter().map(label).collect::<Vec<_>>().join("\n")),
             ("schema", self.schema()),
-            (
-                "claims",
-                self.claims.iter().map(claim).collect::<Vec<_>>().join("\n"),
-            ),
+            ("claims", self.claims.iter().map(claim).collect::<Vec<_>>().join("\n")),
             ("allowlist", self.allowlist_cidrs.join(", ")),
             ("connections", self.connections.to_string()),
-            (
-                "quota",
-                self.quota.map(|quota| quota.to_string()).unwrap_or_default(),
-            ),
-            (
-                "labels",
-                self.labels.iter().map(label).collect::<Vec<_>>().join(", "),
-            ),
+            ("quota", self.quota.map(|quota| quota.to_string()).unwrap_or_default()),
+            ("labels", self.labels.iter().map(label).collect::<Vec<_>>().join(", ")),
             ("settings", setting::lines(&self.settings)),
             ("operation", self.current_operation.clone()),
             ("fenced because", self.fenced_because.join("\n")),
@@ -311,9 +286,9 @@ impl Show for Status {
                 title.push_str(&format!("  {} {}", operation.reason, operation.detail));
             }
             page = match &operation.move_status {
-                Some(status) => page
-                    .and(pairs(status.facts()).under(title.trim_end()))
-                    .and(operation.steps_page()),
+                Some(status) => {
+                    page.and(pairs(status.facts()).under(title.trim_end())).and(operation.steps_page())
+                }
                 None => page.and(operation.steps_page().under(title.trim_end())),
             };
         }

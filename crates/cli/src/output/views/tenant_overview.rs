@@ -61,12 +61,7 @@ impl From<v1::ListTenantsResponse> for Overviews {
             },
         };
         Overviews {
-            tenants: listed
-                .tenants
-                .into_iter()
-                .zip(listed.overviews)
-                .map(overview)
-                .collect(),
+            tenants: listed.tenants.into_iter().zip(listed.overviews).map(overview).collect(),
             freshness: Freshness::of(listed.freshness),
         }
     }

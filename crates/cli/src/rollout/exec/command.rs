@@ -42,11 +42,7 @@ pub(super) struct Login<'a> {
 impl Login<'_> {
     pub(super) fn parse(message: &[u8]) -> Option<Login<'_>> {
         let mut lines = str::from_utf8(message).ok()?.lines();
-        Some(Login {
-            user: lines.next()?,
-            database: lines.next()?,
-            password: lines.next()?,
-        })
+        Some(Login { user: lines.next()?, database: lines.next()?, password: lines.next()? })
     }
 }
 
@@ -65,10 +61,8 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
     if found {
         return Ok(());
     }
-    let failure = Failure::usage(
-        "the command cannot be run",
-        format!("there is no program {}", program.display()),
-    );
+    let failure =
+        Failure::usage("the command cannot be run", format!("there is no program {}", program.display()));
     Err(failure.fix("give the program and each argument as a word of its own, or use: -- sh -c '...'"))
 }
 
@@ -113,11 +107,7 @@ pub(super) async fn run(
 
 fn spawn(command: &[OsString], login: &Login<'_>, slug: Option<&str>, port: u16) -> io::Result<Child> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let Login {
-        user,
-        database,
-        password,
-    } = login;
+    let Login { user, database, password } = login;
     let escaped: String = url::form_urlencoded::byte_serialize(password.as_bytes()).collect();
     let mut child = Command::new(program);
     for name in OVERRIDING {
@@ -151,11 +141,7 @@ async fn each_line(pipe: Option<impl AsyncRead + Unpin>, show: &impl Fn(&str)) {
         return;
     };
     let mut line = Vec::new();
-    while let Ok(1..) = (&mut pipe)
-        .take(LINE_BYTES_MAX)
-        .read_until(b'\n', &mut line)
-        .await
-    {
+    while let Ok(1..) = (&mut pipe).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
         show(&String::from_utf8_lossy(&line));
         line.clear();
     }

@@ -88,11 +88,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
     let mut started = None;
     let work = async {
         let template = build_template(session, &runner, &request, args.extensions).await?;
-        let request = v1::ExecRolloutRequest {
-            template,
-            validate_only: false,
-            ..request.clone()
-        };
+        let request = v1::ExecRolloutRequest { template, validate_only: false, ..request.clone() };
         let rollout = submit(session, request).await?;
         if rollout.state() == v1::rollout::State::Running {
             session.say(&format!("{0}  (reeve rollout status {0})", rollout.id));
@@ -119,11 +115,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
 }
 
 async fn submit(session: &Session, request: v1::ExecRolloutRequest) -> Result<v1::Rollout, Failure> {
-    let response = session
-        .api()?
-        .migrations()
-        .exec_rollout(session.ask(request))
-        .await;
+    let response = session.api()?.migrations().exec_rollout(session.ask(request)).await;
     let response = response.map_err(|status| schema::refused(status, NOT_STARTED))?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
@@ -149,11 +141,7 @@ async fn build_template(
         extensions,
         validate_only: false,
     };
-    let response = session
-        .api()?
-        .migrations()
-        .build_template(session.ask(build))
-        .await;
+    let response = session.api()?.migrations().build_template(session.ask(build)).await;
     let response = response.map_err(|status| schema::refused(status, NOT_STARTED))?;
     let id = response.into_inner().operation.unwrap_or_default().id;
     session.say(&format!("{id}  building the template of {channel} at {version}"));
@@ -166,13 +154,7 @@ async fn build_template(
         return Err(not_added(Exit::RolledBack, ended.detail));
     };
     let path = "template.sql".to_owned();
-    let parsed = Migration::parse(
-        Layout::Dump,
-        Kind::Version,
-        version.clone(),
-        File { path, bytes },
-        None,
-    );
+    let parsed = Migration::parse(Layout::Dump, Kind::Version, version.clone(), File { path, bytes }, None);
     let parsed = parsed.map_err(|error| not_added(Exit::Error, error.to_string()))?;
     schema::upload_file(session.api()?, &parsed.file).await.map(Some)
 }

@@ -32,11 +32,7 @@ pub(super) struct Runner<'a> {
 impl<'a> Runner<'a> {
     pub(super) fn new(session: &'a Session, command: Vec<OsString>) -> Result<Runner<'a>, Failure> {
         let connector = transfer::connector(session)?;
-        Ok(Runner {
-            session,
-            connector,
-            command,
-        })
+        Ok(Runner { session, connector, command })
     }
 
     /// Serves every migration that the rollout starts. It returns only if it cannot go on.
@@ -76,9 +72,7 @@ impl<'a> Runner<'a> {
     }
 
     async fn serve_tenant(&self, tenant: v1::RolloutTenant) -> Result<(), Failure> {
-        let served = self
-            .serve_operation(&tenant.operation_id, Some(&tenant.slug))
-            .await;
+        let served = self.serve_operation(&tenant.operation_id, Some(&tenant.slug)).await;
         served.map(drop)
     }
 
@@ -103,9 +97,7 @@ impl<'a> Runner<'a> {
             match transfer::dial(&self.connector, endpoints).await {
                 Ok(connection) => {
                     let _ = connection.get_ref().0.set_nodelay(true);
-                    dump = self
-                        .attempt(Tunnel::new(connection), &operation.tenant_id, slug)
-                        .await?;
+                    dump = self.attempt(Tunnel::new(connection), &operation.tenant_id, slug).await?;
                 }
                 // The agent gives up after a minute, which pauses the rollout.
                 Err(failure) => self.session.complain(&format!("warning: {id}: {failure}")),
@@ -116,10 +108,7 @@ impl<'a> Runner<'a> {
 
     async fn operation(&self, id: &str) -> Result<v1::Operation, Failure> {
         loop {
-            let request = self.session.ask(v1::GetOperationRequest {
-                operation: id.to_owned(),
-                read: None,
-            });
+            let request = self.session.ask(v1::GetOperationRequest { operation: id.to_owned(), read: None });
             let response = self.session.api()?.operations().get_operation(request).await;
             match response.map_err(Failure::from) {
                 Err(failure) if failure.exit == Exit::Unavailable => sleep(10 * POLL_EVERY).await,

@@ -60,9 +60,7 @@ impl Column {
             false => key.to_owned(),
         };
         let prefix = letters(prefix);
-        let known = NAMES
-            .iter()
-            .find(|(names, _)| names.iter().any(|name| letters(name) == prefix));
+        let known = NAMES.iter().find(|(names, _)| names.iter().any(|name| letters(name) == prefix));
         match (known.map(|(_, column)| column), key.trim()) {
             (Some(column), "") => Ok(column.clone()),
             (Some(Column::Labels), key) => Ok(Column::Label(key.to_owned())),

@@ -47,9 +47,7 @@ pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position,
     match rows.len() {
         0 => return Err("it lists no tenant".to_owned()),
         count @ 1.. if count > TENANTS_MAX => {
-            return Err(format!(
-                "it lists {count} tenants; split it into files of at most {TENANTS_MAX}"
-            ));
+            return Err(format!("it lists {count} tenants; split it into files of at most {TENANTS_MAX}"));
         }
         _ => {}
     }
@@ -75,15 +73,11 @@ pub(super) fn all(file: &File, problems: &mut Problems) -> Result<Vec<(Position,
             }
         }
         for (name, value) in &entry.settings {
-            let (first, expected) = *setting_types
-                .entry(name.clone())
-                .or_insert((position, type_name(value)));
+            let (first, expected) =
+                *setting_types.entry(name.clone()).or_insert((position, type_name(value)));
             if type_name(value) != expected {
                 let why = format!("is {}, but {expected} in {first}; {QUOTE}", type_name(value));
-                problems.add(
-                    position,
-                    format!("setting.{name}: {} {why}", setting::json(value)),
-                );
+                problems.add(position, format!("setting.{name}: {} {why}", setting::json(value)));
             }
         }
         if problems.count() == known_problems {
@@ -120,12 +114,8 @@ impl Entry {
                 });
             }
             (Column::Connections, Cell::Text(text)) => {
-                let number = text
-                    .strip_suffix(".0")
-                    .unwrap_or(&text)
-                    .parse()
-                    .ok()
-                    .filter(|number| *number > 0);
+                let number =
+                    text.strip_suffix(".0").unwrap_or(&text).parse().ok().filter(|number| *number > 0);
                 self.connections =
                     Some(number.ok_or_else(|| format!("{text:?} is not a whole number above 0"))?);
             }
@@ -159,9 +149,9 @@ impl Entry {
                 }
             }
             (Column::Label(key), Cell::Text(text)) => self.labels.extend([(key.clone(), text)]),
-            (Column::Setting(key), Cell::Text(text)) => self
-                .settings
-                .extend([(key.clone(), setting::exact(setting::value(&text))?)]),
+            (Column::Setting(key), Cell::Text(text)) => {
+                self.settings.extend([(key.clone(), setting::exact(setting::value(&text))?)])
+            }
             (Column::Setting(key), Cell::Typed(value)) => {
                 self.settings.extend([(key.clone(), setting::exact(value)?)])
             }

@@ -24,25 +24,19 @@ const UPDATE_TRIES: usize = 3;
 pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure> {
     let mut report = Report::started(steps);
     let pending = steps.iter().enumerate();
-    let pending: Vec<_> = pending
-        .filter(|(_, step)| !matches!(step.action, Action::Unchanged))
-        .collect();
+    let pending: Vec<_> = pending.filter(|(_, step)| !matches!(step.action, Action::Unchanged)).collect();
     let bar = bar(session, pending.len());
     let mut first_failure = None;
     let work = async {
         for step in steps.iter().filter(|step| !step.hands_over.is_empty()) {
             let give_up = |tenant: &v1::Tenant| {
                 let mut edit = Edit::of(tenant);
-                edit.wanted
-                    .claims
-                    .retain(|claim| !step.hands_over.contains(claim));
+                edit.wanted.claims.retain(|claim| !step.hands_over.contains(claim));
                 edit
             };
             update(session, &step.entry.slug, give_up).await?;
         }
-        let runs = pending
-            .iter()
-            .map(async |(at, step)| (*at, *step, one(session, step).await));
+        let runs = pending.iter().map(async |(at, step)| (*at, *step, one(session, step).await));
         let mut runs = stream::iter(runs).buffer_unordered(AT_ONCE);
         while let Some((at, step, result)) = runs.next().await {
             let outcome = match result {
@@ -58,12 +52,7 @@ pub(super) async fn all(session: &Session, steps: &[Step]) -> Result<(), Failure
             bar.inc(1);
             bar.set_message(format!("{} {label}", step.entry.slug));
             if !session.is_watched() {
-                session.say(&format!(
-                    "[{}/{}] {}",
-                    bar.position(),
-                    pending.len(),
-                    bar.message()
-                ));
+                session.say(&format!("[{}/{}] {}", bar.position(), pending.len(), bar.message()));
             }
         }
         Ok(())
@@ -101,15 +90,9 @@ async fn one(session: &Session, step: &Step) -> Result<(), Failure> {
     let tenant = match &step.action {
         Action::Unchanged => return Ok(()),
         Action::Create(request) => {
-            let request = v1::CreateTenantRequest {
-                request_id: reeve_client::request_id(),
-                ..(**request).clone()
-            };
-            let response = session
-                .api()?
-                .tenants()
-                .create_tenant(session.ask(request))
-                .await?;
+            let request =
+                v1::CreateTenantRequest { request_id: reeve_client::request_id(), ..(**request).clone() };
+            let response = session.api()?.tenants().create_tenant(session.ask(request)).await?;
             return finish(session, &response.into_inner().operation.unwrap_or_default().id).await;
         }
         Action::Finish(tenant) => {
@@ -141,10 +124,7 @@ async fn update(session: &Session, tenant: &str, edit: impl Fn(&v1::Tenant) -> E
 async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
     let ended = async {
         loop {
-            let request = v1::WaitOperationRequest {
-                operation: id.to_owned(),
-                timeout: Some(POLL),
-            };
+            let request = v1::WaitOperationRequest { operation: id.to_owned(), timeout: Some(POLL) };
             let mut request = tonic::Request::new(request);
             request.set_timeout(POLL_TIMEOUT);
             let response = session.api()?.operations().wait_operation(request).await?;
@@ -154,17 +134,8 @@ async fn finish(session: &Session, id: &str) -> Result<(), Failure> {
             }
         }
     };
-    tokio::time::timeout(session.wait_timeout(), ended)
-        .await
-        .unwrap_or_else(|_| {
-            let why = format!(
-                "it did not finish within {:?} and is still running",
-                session.wait_timeout()
-            );
-            Err(Failure::new(
-                Exit::TimedOut,
-                format!("stopped waiting for {id}"),
-                why,
-            ))
-        })
+    tokio::time::timeout(session.wait_timeout(), ended).await.unwrap_or_else(|_| {
+        let why = format!("it did not finish within {:?} and is still running", session.wait_timeout());
+        Err(Failure::new(Exit::TimedOut, format!("stopped waiting for {id}"), why))
+    })
 }

@@ -44,20 +44,13 @@ fn decode(bytes: &[u8], extension: &str) -> Result<File, String> {
         return Err(format!("it is not {} text; save it as UTF-8", encoding.name()));
     }
     // DOS programs end a file with Ctrl-Z.
-    let text = text
-        .trim_end_matches('\u{1a}')
-        .replace("\r\n", "\n")
-        .replace('\r', "\n");
+    let text = text.trim_end_matches('\u{1a}').replace("\r\n", "\n").replace('\r', "\n");
     let is_yaml = match extension.to_lowercase().as_str() {
         "yaml" | "yml" | "json" => true,
         "csv" | "tsv" => false,
         _ => looks_like_yaml(&text),
     };
-    Ok(File {
-        text,
-        is_yaml,
-        is_windows_1252: encoding == WINDOWS_1252,
-    })
+    Ok(File { text, is_yaml, is_windows_1252: encoding == WINDOWS_1252 })
 }
 
 fn looks_like_yaml(text: &str) -> bool {

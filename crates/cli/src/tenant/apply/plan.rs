@@ -54,10 +54,7 @@ pub(super) async fn make(
     let moving = moving_claims(&entries, &tenants, problems);
     let checks = entries.into_iter().map(async |(position, entry)| {
         let existing = by_slug.get(entry.slug.as_str()).copied();
-        (
-            position,
-            step(session, args, position, entry, existing, &moving).await,
-        )
+        (position, step(session, args, position, entry, existing, &moving).await)
     });
     let mut checks = stream::iter(checks).buffered(AT_ONCE);
     let mut steps = Vec::new();
@@ -80,9 +77,7 @@ fn moving_claims(
     tenants: &[v1::Tenant],
     problems: &mut Problems,
 ) -> BTreeSet<Claim> {
-    let held = tenants
-        .iter()
-        .flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, &one.slug)));
+    let held = tenants.iter().flat_map(|one| claims_of(one).into_iter().map(|claim| (claim, &one.slug)));
     let holders: BTreeMap<Claim, &String> = held.collect();
     let mut moving = BTreeSet::new();
     for (position, entry) in entries {
@@ -92,10 +87,7 @@ fn moving_claims(
             };
             let gives_up = |(_, other): &(Position, Entry)| other.slug == **holder && other.drops(claim);
             if !entries.iter().any(gives_up) {
-                problems.add(
-                    *position,
-                    format!("{claim} belongs to tenant {holder}; remove it there first"),
-                );
+                problems.add(*position, format!("{claim} belongs to tenant {holder}; remove it there first"));
             }
             moving.insert(claim.clone());
         }
@@ -142,13 +134,7 @@ async fn step(
             (action, details, &claims_of(existing) & moving)
         }
     };
-    Ok(Step {
-        position,
-        entry,
-        action,
-        details,
-        hands_over,
-    })
+    Ok(Step { position, entry, action, details, hands_over })
 }
 
 impl Entry {
@@ -208,36 +194,23 @@ async fn create_request(
 
 fn creation_details(request: &v1::CreateTenantRequest, entry: &Entry) -> Vec<String> {
     let given = [
-        (
-            "region",
-            request.region_policy.as_ref().map(|policy| policy.home.clone()),
-        ),
+        ("region", request.region_policy.as_ref().map(|policy| policy.home.clone())),
         ("allowed_regions", entry.allowed_regions.as_ref().map(joined)),
-        (
-            "channel",
-            request.schema.as_ref().map(|schema| schema.channel.clone()),
-        ),
+        ("channel", request.schema.as_ref().map(|schema| schema.channel.clone())),
         ("schema_version", entry.schema_version.clone()),
         ("class", entry.class.map(class_name)),
         ("allowlist", entry.allowlist.as_ref().map(joined)),
         ("connections", entry.connections.map(|number| number.to_string())),
         ("locale", entry.locale.clone()),
     ];
-    let given = given
-        .into_iter()
-        .filter_map(|(column, value)| Some(format!("{column} {}", value?)));
-    given
-        .chain(entry.edit(&v1::Tenant::default()).changes())
-        .collect()
+    let given = given.into_iter().filter_map(|(column, value)| Some(format!("{column} {}", value?)));
+    given.chain(entry.edit(&v1::Tenant::default()).changes()).collect()
 }
 
 /// Refuses a row that differs from its tenant in a column that only creation sets.
 async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tenant) -> Result<(), Failure> {
     if tenant.state() == State::Deleting {
-        let why = format!(
-            "{} is being deleted; wait until it is gone, or remove the row",
-            tenant.slug
-        );
+        let why = format!("{} is being deleted; wait until it is gone, or remove the row", tenant.slug);
         return Err(Failure::usage(why, ""));
     }
     let regions = tenant.region_policy.clone().unwrap_or_default();
@@ -252,28 +225,12 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
     let connections = tenant.limits.unwrap_or_default().connections;
     let columns = [
         ("region", entry.region.clone(), regions.home.clone()),
-        (
-            "allowed_regions",
-            entry.allowed_regions.as_ref().map(with_home),
-            joined(&regions.allowed),
-        ),
+        ("allowed_regions", entry.allowed_regions.as_ref().map(with_home), joined(&regions.allowed)),
         ("channel", entry.channel.clone(), schema.channel),
-        (
-            "schema_version",
-            version.map(|n| n.to_string()),
-            schema.target_version.to_string(),
-        ),
+        ("schema_version", version.map(|n| n.to_string()), schema.target_version.to_string()),
         ("class", entry.class.map(class_name), class_name(tenant.class())),
-        (
-            "allowlist",
-            entry.allowlist.as_ref().map(joined),
-            joined(&tenant.allowlist_cidrs),
-        ),
-        (
-            "connections",
-            entry.connections.map(|n| n.to_string()),
-            connections.to_string(),
-        ),
+        ("allowlist", entry.allowlist.as_ref().map(joined), joined(&tenant.allowlist_cidrs)),
+        ("connections", entry.connections.map(|n| n.to_string()), connections.to_string()),
         ("locale", locale, tenant.locale.clone()),
     ];
     let differences = columns.into_iter().filter_map(|(column, wanted, actual)| {
@@ -283,10 +240,7 @@ async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tena
             "region" | "allowed_regions" | "class" | "connections" => "change it with `reeve tenant set`",
             _ => "it is set only when a tenant is created",
         };
-        Some(format!(
-            "{column}: {} has {actual:?}, not {wanted:?}; {next}",
-            tenant.slug
-        ))
+        Some(format!("{column}: {} has {actual:?}, not {wanted:?}; {next}", tenant.slug))
     });
     match differences.collect::<Vec<_>>().join(". ") {
         none if none.is_empty() => Ok(()),
@@ -304,9 +258,7 @@ async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Proble
         };
         let region = request.region_policy.as_ref().map_or("", |policy| &policy.home);
         let is_dedicated = request.class() == Class::Dedicated;
-        let open = groups
-            .iter()
-            .filter(|group| group.region == region && !group.fenced);
+        let open = groups.iter().filter(|group| group.region == region && !group.fenced);
         let free = open.map(|group| match is_dedicated {
             true => u32::from(group.databases == 0),
             false => group.capacity.saturating_sub(group.databases),
@@ -342,10 +294,7 @@ pub(super) fn row_message(failure: &Failure) -> String {
     ];
     let what = failure.what.strip_prefix("tenant.").unwrap_or(&failure.what);
     let renamed = |(field, column): &(&str, &str)| Some(format!("{column}{}", what.strip_prefix(field)?));
-    let what = COLUMNS
-        .iter()
-        .find_map(renamed)
-        .unwrap_or_else(|| what.to_owned());
+    let what = COLUMNS.iter().find_map(renamed).unwrap_or_else(|| what.to_owned());
     match failure.why.as_str() {
         "" => what,
         why => format!("{what}: {why}"),

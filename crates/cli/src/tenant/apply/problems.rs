@@ -49,10 +49,7 @@ impl Problems {
             1 => "1 problem".to_owned(),
             count => format!("{count} problems"),
         };
-        let what = format!(
-            "{file} has {count}; nothing was changed\n  {}",
-            self.lines().join("\n  ")
-        );
+        let what = format!("{file} has {count}; nothing was changed\n  {}", self.lines().join("\n  "));
         Err(Failure::usage(what, "").fix("correct the file and run the command again"))
     }
 }

@@ -53,12 +53,7 @@ impl Report {
         };
         let tenants: Vec<Line> = steps.iter().map(line).collect();
         let pending = tenants.iter().filter(|line| line.result == "pending").count();
-        Report {
-            pending,
-            unchanged: tenants.len() - pending,
-            tenants,
-            ..Report::default()
-        }
+        Report { pending, unchanged: tenants.len() - pending, tenants, ..Report::default() }
     }
 
     /// Counts what would be done.

@@ -31,18 +31,13 @@ pub(super) fn rows(text: &str, problems: &mut Problems) -> Result<Vec<Row>, Stri
     let (_, delimiter, at) = best.ok_or("it has no header row with a slug column")?;
     let mut records: Vec<Record> = records(&text, delimiter).skip(at).collect();
     if let Some(last) = records.pop().filter(|last| last.cells != [END]) {
-        return Err(format!(
-            "row {} opens a quote (\") that is never closed",
-            last.number
-        ));
+        return Err(format!("row {} opens a quote (\") that is never closed", last.number));
     }
     let Some((header, body)) = records.split_first() else {
         return Ok(Vec::new());
     };
     let columns = columns(header, problems);
-    let body = body
-        .iter()
-        .filter(|record| record.cells != header.cells && !is_comment(record));
+    let body = body.iter().filter(|record| record.cells != header.cells && !is_comment(record));
     let rows = body.map(|record| row(record, &columns, problems));
     Ok(rows.filter(|row| !row.cells.is_empty()).collect())
 }
@@ -65,26 +60,14 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
         .from_reader(text.as_bytes());
     let mut number = 0;
     // Reading from memory with flexible lengths cannot fail; if it did, END would be missing.
-    let records = reader
-        .into_byte_records()
-        .map_while(Result::ok)
-        .map(move |record| {
-            // The crate skips blank lines, and a record's position is before them.
-            let start = record.position().map_or(0, |position| position.byte() as usize);
-            let blank = text
-                .as_bytes()
-                .iter()
-                .skip(start)
-                .take_while(|byte| **byte == b'\n');
-            number += blank.count() as u64 + 1;
-            let cells = record
-                .iter()
-                .map(|cell| trim(&String::from_utf8_lossy(cell)).to_owned());
-            Record {
-                number,
-                cells: cells.collect(),
-            }
-        });
+    let records = reader.into_byte_records().map_while(Result::ok).map(move |record| {
+        // The crate skips blank lines, and a record's position is before them.
+        let start = record.position().map_or(0, |position| position.byte() as usize);
+        let blank = text.as_bytes().iter().skip(start).take_while(|byte| **byte == b'\n');
+        number += blank.count() as u64 + 1;
+        let cells = record.iter().map(|cell| trim(&String::from_utf8_lossy(cell)).to_owned());
+        Record { number, cells: cells.collect() }
+    });
     records.filter(|record| record.cells.iter().any(|cell| !cell.is_empty()))
 }
 
@@ -92,11 +75,7 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
 fn known_columns(record: &Record) -> usize {
     let known = record.cells.iter().filter_map(|cell| Column::parse(cell).ok());
     let known: Vec<Column> = known.collect();
-    if known.contains(&Column::Slug) {
-        known.len()
-    } else {
-        0
-    }
+    if known.contains(&Column::Slug) { known.len() } else { 0 }
 }
 
 fn is_comment(record: &Record) -> bool {

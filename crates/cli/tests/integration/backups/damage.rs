@@ -31,8 +31,7 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
     ] {
         let intact = fs::read(object)?;
         bytes.map_or_else(|| fs::remove_file(object), |bytes| fs::write(object, bytes))?;
-        app.undone(app.start_restore("hue", &own.id).await?, "BACKUP_DAMAGED", "")
-            .await?;
+        app.undone(app.start_restore("hue", &own.id).await?, "BACKUP_DAMAGED", "").await?;
         ensure!(app.list("hue").await?.backups[0].state() == State::Damaged);
         fs::write(object, intact)?;
         app.expect(&format!("backup verify hue {}", own.id), 0, &[])?;
@@ -42,15 +41,10 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
     let intact = fs::read(&key)?;
     for bytes in [None, Some(fs::read(key_of(&others[1]))?), Some(b"text".to_vec())] {
         bytes.map_or_else(|| fs::remove_file(&key), |bytes| fs::write(&key, bytes))?;
-        app.undone(app.start_restore("hue", &own.id).await?, "BACKUP_KEY", "/key")
-            .await?;
+        app.undone(app.start_restore("hue", &own.id).await?, "BACKUP_KEY", "/key").await?;
         ensure!(app.list("hue").await?.backups[0].state() == State::NoKey);
         let (store, root_key) = (app.fleet.backup_dir("vn"), app.fleet.dir().join("root.key"));
-        let extract = format!(
-            "backup extract {} --root-key {}",
-            store.display(),
-            root_key.display()
-        );
+        let extract = format!("backup extract {} --root-key {}", store.display(), root_key.display());
         for (command, code, text) in [
             (extract, 0, "its backups were not read"),
             (format!("backup verify hue {}", own.id), 8, "BACKUP_KEY"),
@@ -69,10 +63,7 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
     let store = app.fleet.backup_dir("vn");
     fs::rename(&store, store.with_extension("away"))?;
     fs::create_dir(&store)?;
-    let (restore, backup) = (
-        app.start_restore("hue", &own.id).await?,
-        app.start_backup("vinh").await?,
-    );
+    let (restore, backup) = (app.start_restore("hue", &own.id).await?, app.start_backup("vinh").await?);
     app.undone(restore, "BACKUP_STORE", "mounted").await?;
     app.undone(backup, "BACKUP_STORE", "mounted").await?;
     fs::remove_dir(&store)?;
@@ -93,10 +84,7 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
         ensure!(!names_tables && !has_name, "{file:?} is not encrypted");
     }
     let extract = |rest: &str| format!("backup extract {} --root-key {rest}", store.display());
-    let (key, out) = (
-        app.fleet.dir().join("root.key").display().to_string(),
-        app.file("vinh.dump"),
-    );
+    let (key, out) = (app.fleet.dir().join("root.key").display().to_string(), app.file("vinh.dump"));
     app.expect(&extract(&key), 0, &["hue", "vinh", &backup.id])?;
     app.expect(&extract(&format!("{key} nobody --out {out}")), 3, &["no backup"])?;
 
@@ -117,9 +105,6 @@ pub async fn spares_extract_of_intact_backups(app: &Hospitals<'_>) -> Result<()>
     ensure!(app.digest_of_dump(&out).await? == digest);
     fs::write(&out, "notes")?;
     let (code, _) = app.admin.code_and_output(&command)?;
-    ensure!(
-        code != Some(0) && fs::read(&out)? == b"notes",
-        "a file was overwritten"
-    );
+    ensure!(code != Some(0) && fs::read(&out)? == b"notes", "a file was overwritten");
     Ok(())
 }

@@ -17,10 +17,8 @@ impl SmallDisk {
     pub fn mount(dir: PathBuf, megabytes: u32) -> Result<SmallDisk> {
         fs::create_dir_all(&dir)?;
         let options = format!("size={megabytes}m,mode=0755");
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
-            .arg(&dir)
-            .status()?;
+        let mount =
+            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&dir).status()?;
         ensure!(mount.success(), "mounting needs root");
         Ok(SmallDisk(dir))
     }
@@ -60,16 +58,14 @@ async fn a_full_disk_fails_a_backup_or_a_restore_and_loses_nothing() -> Result<(
     let live = app.digest("hue").await?;
 
     store.fill(6)?;
-    app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "No space left")
-        .await?;
+    app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "No space left").await?;
     ensure!(app.list("hue").await?.backups == [backup]);
     // The failed attempts have given their space back.
     app.back_up("vinh").await?;
 
     // A load stops at 50 MB.
     host.fill(48)?;
-    app.undone(app.start_restore("hue", "latest").await?, "NO_SPACE", "MiB free")
-        .await?;
+    app.undone(app.start_restore("hue", "latest").await?, "NO_SPACE", "MiB free").await?;
     app.expect_digest("hue", &live).await?;
     app.expect_side_databases(0, 0).await?;
     app.admit("vinh", 1).await?;

@@ -29,10 +29,8 @@ async fn logins_follow_a_tenant_and_an_erasure_leaves_nothing_of_it() -> Result<
 
 async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
     let fleet = app.fleet;
-    let (reader, writer) = (
-        Login::reader(fleet.api(), "hue").await?,
-        Login::writer(fleet.api(), "hue").await?,
-    );
+    let (reader, writer) =
+        (Login::reader(fleet.api(), "hue").await?, Login::writer(fleet.api(), "hue").await?);
     let works_on = async |group| {
         let postgres = fleet.postgres(group)?;
         let (mut reading, mut writing) = (reader.session(postgres).await?, writer.session(postgres).await?);
@@ -54,11 +52,7 @@ async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
 async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     let (fleet, copy) = (app.fleet, app.file("far"));
     fs::create_dir(&copy)?;
-    app.expect(
-        &format!("backup store add {copy} --region vn --name far --copy-of vn"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("backup store add {copy} --region vn --name far --copy-of vn"), 0, &[])?;
     let neighbour = app.back_up("vinh").await?;
     app.expect("tenant erase hue --confirm hue", 4, &["only a deleted tenant"])?;
     app.expect("tenant erasure hue", 3, &[])?;
@@ -87,16 +81,10 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     app.expect("tenant unhold hue", 0, &[])?;
     app.expect("tenant erase hue", 2, &["--confirm hue"])?;
     app.expect("tenant erase hue --confirm vinh", 2, &[])?;
-    app.expect(
-        "tenant erase hue --dry-run",
-        0,
-        &["hue would be erased", "store far"],
-    )?;
+    app.expect("tenant erase hue --dry-run", 0, &["hue would be erased", "store far"])?;
     ensure!(folders.iter().all(|folder| folder.join("key").exists()));
 
-    let receipt = app
-        .admin
-        .json("tenant erase hue --confirm hue --timeout 120s", 0)?;
+    let receipt = app.admin.json("tenant erase hue --confirm hue --timeout 120s", 0)?;
     for subject in [
         "databases on group vn-1",
         "databases on group eu-1",
@@ -119,14 +107,7 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
 
 fn save(app: &Hospitals<'_>, store: &Path, name: &str) -> Result<String> {
     let saved = app.file(name);
-    ensure!(
-        Command::new("cp")
-            .arg("-r")
-            .arg(store)
-            .arg(&saved)
-            .status()?
-            .success()
-    );
+    ensure!(Command::new("cp").arg("-r").arg(store).arg(&saved).status()?.success());
     Ok(saved)
 }
 
@@ -135,10 +116,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     let expect_keys = |state: &str, why: &str| {
         let receipt = app.admin.json("tenant erasure hue", 0)?;
         let is_explained = receipt.to_string().contains(why);
-        ensure!(
-            state_of(&receipt, "saved copies of its keys") == state && is_explained,
-            "{receipt:#}"
-        );
+        ensure!(state_of(&receipt, "saved copies of its keys") == state && is_explained, "{receipt:#}");
         Ok(())
     };
     let opens = |store: &str, slug: &str, key: &str| {
@@ -150,10 +128,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     let (first, recovery) = (app.file("first.key"), app.file("recovery.key"));
     fs::copy(app.fleet.dir().join("root.key"), &first)?;
     for store in saved {
-        ensure!(
-            opens(store, "hue", &first)?,
-            "deleting the key does not reach {store}"
-        );
+        ensure!(opens(store, "hue", &first)?, "deleting the key does not reach {store}");
     }
     expect_keys("remains", "rotate and retire")?;
     let keys = app.admin.json("key ls", 0)?;
@@ -162,36 +137,20 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
         let file = app.file(&format!("{digits}.key"));
         fs::write(&file, digits.repeat(32))?;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
-        app.expect(
-            &format!("key provider file --recovery-key {recovery} --secret-file {file}"),
-            0,
-            &[],
-        )?;
+        app.expect(&format!("key provider file --recovery-key {recovery} --secret-file {file}"), 0, &[])?;
         anyhow::Ok(file)
     };
-    app.expect(
-        &format!("key recovery --root-key {first} --out {recovery}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("key recovery --root-key {first} --out {recovery}"), 0, &[])?;
     replace_provider("5a")?;
     app.expect("key rotate --wal", 0, &[])?;
     for key in keys.iter().filter(|key| key["kind"] == "root") {
-        app.expect(
-            &format!("key retire {}", key["id"].as_str().context("no id")?),
-            0,
-            &[],
-        )?;
+        app.expect(&format!("key retire {}", key["id"].as_str().context("no id")?), 0, &[])?;
     }
     expect_keys("remains", "still opens earlier key rings")?;
     let (provider, ring) = (replace_provider("6b")?, app.file("ring.json"));
     expect_keys("remains", "the recovery key still opens")?;
     let (chained, alone) = (app.file("chained.key"), app.file("alone.key"));
-    app.expect(
-        &format!("key recovery --root-key {recovery} --out {chained} --replace"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("key recovery --root-key {recovery} --out {chained} --replace"), 0, &[])?;
     app.expect(&format!("key check {chained}"), 0, &["it also holds recovery/"])?;
     for store in saved {
         ensure!(opens(store, "hue", &chained)?, "{chained} holds the older keys");
@@ -206,10 +165,7 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
     app.expect(&format!("key export --out {ring}"), 0, &[])?;
     let live = app.fleet.backup_dir("vn").display().to_string();
     for key in [provider, ring, alone] {
-        ensure!(
-            opens(&live, "vinh", &key)?,
-            "{key} must still open the neighbour's backup"
-        );
+        ensure!(opens(&live, "vinh", &key)?, "{key} must still open the neighbour's backup");
         for store in saved {
             ensure!(!opens(store, "hue", &key)?, "{key} opens {store}");
         }
@@ -220,7 +176,5 @@ async fn no_key_opens(app: &Hospitals<'_>, saved: &[String]) -> Result<()> {
 fn state_of<'a>(receipt: &'a Value, subject: &str) -> &'a str {
     let mut entries = receipt["entries"].as_array().into_iter().flatten();
     let entry = entries.find(|entry| entry["subject"] == subject);
-    entry
-        .and_then(|entry| entry["state"].as_str())
-        .unwrap_or("missing")
+    entry.and_then(|entry| entry["state"].as_str()).unwrap_or("missing")
 }

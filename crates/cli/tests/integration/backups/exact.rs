@@ -126,18 +126,13 @@ async fn awkward_schemas_come_back_the_same_or_their_differences_are_named() -> 
 
 async fn expect_results(app: &Channel<'_>, slug: &str, cases: &[(&str, &str, &str)]) -> Result<()> {
     for (_, query, result) in cases {
-        app.expect_sql(slug, &format!("SET search_path = public; {query}"), result)
-            .await?;
+        app.expect_sql(slug, &format!("SET search_path = public; {query}"), result).await?;
     }
     Ok(())
 }
 
 async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
-    app.expect(
-        "tenant create hue --region vn --allow-region eu --channel exact",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create hue --region vn --allow-region eu --channel exact", 0, &[])?;
     expect_results(app, "hue", &CASES).await.context("before")?;
     let output = app.expect("tenant move hue --to eu", 0, &["row hashes are the backup's"])?;
     ensure!(!output.contains("not checked"), "{output}");
@@ -160,35 +155,19 @@ async fn comes_back_the_same(app: &Channel<'_>) -> Result<()> {
 async fn differences_are_named(app: &Channel<'_>) -> Result<()> {
     app.expect("tenant create dalat --region vn --channel broken", 0, &[])?;
     app.expect("backup create dalat", 0, &[])?;
-    app.sql("dalat", "INSERT INTO public.reference VALUES (21)")
-        .await?;
-    let (restore, count) = (
-        "restore dalat --backup latest --confirm dalat",
-        "SELECT count(*) FROM public.reference",
-    );
-    let output = app.expect(
-        restore,
-        8,
-        &[&DIFFERENCES[..], &["RESTORE_DIFFERS", "--accept-differences"]].concat(),
-    )?;
+    app.sql("dalat", "INSERT INTO public.reference VALUES (21)").await?;
+    let (restore, count) =
+        ("restore dalat --backup latest --confirm dalat", "SELECT count(*) FROM public.reference");
+    let output =
+        app.expect(restore, 8, &[&DIFFERENCES[..], &["RESTORE_DIFFERS", "--accept-differences"]].concat())?;
     ensure!(!output.contains(NAME), "the error quotes a row");
     app.expect_sql("dalat", count, "21").await?;
 
-    app.expect(
-        &format!("{restore} --accept-differences"),
-        0,
-        &["accepted differences"],
-    )?;
+    app.expect(&format!("{restore} --accept-differences"), 0, &["accepted differences"])?;
     app.expect_sql("dalat", count, "19").await?;
     // The dump role may not query this view, so it was refreshed.
-    app.expect_sql("dalat", "SELECT count(*) FROM public.names", "2")
-        .await?;
-    let refused = app
-        .sql("dalat", "INSERT INTO public.patient VALUES ('Trần')")
-        .await;
-    ensure!(
-        refused.is_err(),
-        "a constraint that is NOT VALID must hold for new rows"
-    );
+    app.expect_sql("dalat", "SELECT count(*) FROM public.names", "2").await?;
+    let refused = app.sql("dalat", "INSERT INTO public.patient VALUES ('Trần')").await;
+    ensure!(refused.is_err(), "a constraint that is NOT VALID must hold for new rows");
     Ok(())
 }

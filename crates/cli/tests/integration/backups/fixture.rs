@@ -86,11 +86,7 @@ impl<'a> Hospitals<'a> {
             INSERT INTO ward.visit SELECT id, current_date FROM new"#;
         until(&format!("a write to {slug}"), TIMEOUT, async || {
             let pool = self.pool(slug).await?;
-            sqlx::query(insert)
-                .bind(format!("{NAME}\t\\N\n{slug}"))
-                .bind(count)
-                .execute(&pool)
-                .await?;
+            sqlx::query(insert).bind(format!("{NAME}\t\\N\n{slug}")).bind(count).execute(&pool).await?;
             Ok(Some(()))
         })
         .await
@@ -119,61 +115,33 @@ impl<'a> Hospitals<'a> {
         let count = "SELECT count(*) FILTER (WHERE datname ~ '_new_'), count(*) FILTER (WHERE datname ~ '_old_'), \
             (SELECT count(*) FROM pg_roles WHERE rolname ~ '_new_') FROM pg_database";
         let found = self.as_superuser("postgres", count).await?;
-        ensure!(
-            found == format!("{loading}|{replaced}|0"),
-            "side databases: {found}"
-        );
+        ensure!(found == format!("{loading}|{replaced}|0"), "side databases: {found}");
         Ok(())
     }
 
     pub async fn as_superuser(&self, database: &str, sql: &str) -> Result<String> {
-        self.fleet
-            .primary(GROUP)
-            .await?
-            .postgres()
-            .ask(database, sql)
-            .await
+        self.fleet.primary(GROUP).await?.postgres().ask(database, sql).await
     }
 
     /// The digest of what plain `pg_restore` makes of a dump.
     pub async fn digest_of_dump(&self, file: &str) -> Result<String> {
         self.as_superuser("postgres", "CREATE DATABASE plain").await?;
         let args = ["--exit-on-error", "--no-owner", "--no-privileges", file];
-        run(
-            self.fleet.primary(GROUP).await?.postgres(),
-            "pg_restore",
-            "plain",
-            &args,
-        )?;
+        run(self.fleet.primary(GROUP).await?.postgres(), "pg_restore", "plain", &args)?;
         let digest = self.as_superuser("plain", DIGEST).await?;
-        self.as_superuser("postgres", "DROP DATABASE plain WITH (FORCE)")
-            .await?;
+        self.as_superuser("postgres", "DROP DATABASE plain WITH (FORCE)").await?;
         Ok(digest)
     }
 
     pub async fn list(&self, slug: &str) -> Result<v1::ListBackupsResponse> {
-        let request = v1::ListBackupsRequest {
-            tenant: slug.to_owned(),
-            ..Default::default()
-        };
-        Ok(self
-            .fleet
-            .api()
-            .backups()
-            .list_backups(request)
-            .await?
-            .into_inner())
+        let request = v1::ListBackupsRequest { tenant: slug.to_owned(), ..Default::default() };
+        Ok(self.fleet.api().backups().list_backups(request).await?.into_inner())
     }
 
     /// Takes a backup.
     pub async fn back_up(&self, slug: &str) -> Result<v1::Backup> {
         self.done(self.start_backup(slug).await?).await?;
-        self.list(slug)
-            .await?
-            .backups
-            .into_iter()
-            .next()
-            .context("no backup")
+        self.list(slug).await?.backups.into_iter().next().context("no backup")
     }
 
     pub async fn start_backup(&self, slug: &str) -> Result<Operation> {
@@ -218,25 +186,15 @@ impl<'a> Hospitals<'a> {
 
     /// The files of a backup in the fleet's folder store: its parts, then its manifest.
     pub fn objects(&self, backup: &v1::Backup) -> Result<Vec<PathBuf>> {
-        files_below(
-            &self
-                .fleet
-                .backup_dir("vn")
-                .join(format!("tenants/{}/{}", backup.owner_id, backup.id)),
-        )
+        files_below(&self.fleet.backup_dir("vn").join(format!("tenants/{}/{}", backup.owner_id, backup.id)))
     }
 }
 
 /// Runs `pg_dump` or `pg_restore` as a superuser.
 pub fn run(postgres: &Postgres, program: &str, database: &str, args: &[&str]) -> Result<()> {
     let mut command = Command::new(program);
-    command
-        .args(["-U", "ctl_agent", "-d", database, "-h"])
-        .arg(postgres.socket_dir());
-    let output = command
-        .args(["-p", &postgres.port().to_string()])
-        .args(args)
-        .output()?;
+    command.args(["-U", "ctl_agent", "-d", database, "-h"]).arg(postgres.socket_dir());
+    let output = command.args(["-p", &postgres.port().to_string()]).args(args).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{program}: {errors}");
     Ok(())

@@ -38,15 +38,9 @@ async fn a_database_is_imported_as_it_is_and_stays_so() -> Result<()> {
     every_format_loads(&app).await.context("formats")?;
     invalid_bytes_are_refused(&app).await.context("encodings")?;
     fleet.add_backup_stores(0).await?;
-    a_move_refuses_every_write(&app, &failpoints)
-        .await
-        .context("move")?;
-    a_table_created_during_a_move_stops_it(&app, &failpoints)
-        .await
-        .context("late table")?;
-    a_sequence_used_during_a_move_stops_it(&app, &failpoints)
-        .await
-        .context("late id")?;
+    a_move_refuses_every_write(&app, &failpoints).await.context("move")?;
+    a_table_created_during_a_move_stops_it(&app, &failpoints).await.context("late table")?;
+    a_sequence_used_during_a_move_stops_it(&app, &failpoints).await.context("late id")?;
 
     for command in [
         "tenant move live --to eu",
@@ -57,9 +51,7 @@ async fn a_database_is_imported_as_it_is_and_stays_so() -> Result<()> {
         app.expect(command, 0, &[])?;
         if !command.starts_with("tenant delete") {
             expect(&app, "live", CONTENTS, EXPECTED).await.context(command)?;
-            expect(&app, "live", PROPERTIES, "2|Đá|1")
-                .await
-                .context(command)?;
+            expect(&app, "live", PROPERTIES, "2|Đá|1").await.context(command)?;
             expect(&app, "live", "SELECT lo_unlink(lo_creat(-1))::text", "1").await?;
         }
     }
@@ -96,11 +88,7 @@ async fn large_objects_are_allowed(app: &Hospitals<'_>) -> Result<()> {
     app.push(&[("2_run.sql", RUN_AS_OWNER)])?;
     let command = import("old", &format!("{DUMPS}/9.6.sql"));
     app.expect(&command, 2, &["has large objects", "--large-objects"])?;
-    app.expect(
-        &format!("schema push app {} --large-objects", app.folder()),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("schema push app {} --large-objects", app.folder()), 0, &[])?;
     app.expect("schema show app", 0, &["large objects allowed"])?;
     app.expect("tenant migrate hue", 0, &[])?;
     expect(app, "hue", "SELECT lo_from_bytea(7, 'a')::text", "7").await
@@ -113,51 +101,27 @@ async fn every_format_loads(app: &Hospitals<'_>) -> Result<()> {
     let schema = fs::read_to_string(format!("{DUMPS}/source.sql"))?;
     source.ask("app", &format!("{schema}; {RUN_AS_OWNER}")).await?;
     let (folder, inserts) = (app.file("app"), app.file("app.sql.gz"));
-    run(
-        source,
-        "pg_dump",
-        "app",
-        &["--format=directory", "--file", &folder],
-    )?;
-    run(
-        source,
-        "pg_dump",
-        "app",
-        &["--inserts", "--clean", "--compress=1", "--file", &inserts],
-    )?;
+    run(source, "pg_dump", "app", &["--format=directory", "--file", &folder])?;
+    run(source, "pg_dump", "app", &["--inserts", "--clean", "--compress=1", "--file", &inserts])?;
     let (host, port) = (source.socket_dir().display(), source.port());
     let url = format!("postgresql:///app?host={host}&port={port}&user=ctl_agent");
 
-    let kept = [
-        "locale: vi-VN",
-        "timezone = Asia/Ho_Chi_Minh",
-        "app.secret is not kept",
-    ];
+    let kept = ["locale: vi-VN", "timezone = Asia/Ho_Chi_Minh", "app.secret is not kept"];
     app.expect(&format!("{} --dry-run", import("live", &url)), 0, &kept)?;
-    let unknown_zone = format!(
-        "{} --database-setting timezone=Mars/Olympus",
-        import("live", &url)
-    );
+    let unknown_zone = format!("{} --database-setting timezone=Mars/Olympus", import("live", &url));
     app.expect(&unknown_zone, 8, &["DATABASE_SETTING"])?;
     for (slug, from, said) in [
         ("live", url, &kept[..]),
         ("folder", folder, &kept),
         ("new", format!("{DUMPS}/18.sql"), &kept),
         ("inserts", inserts, &["does not record its locale"]),
-        (
-            "old",
-            format!("{DUMPS}/9.6.sql"),
-            &["time zone is not in the dump"],
-        ),
+        ("old", format!("{DUMPS}/9.6.sql"), &["time zone is not in the dump"]),
     ] {
         app.expect(&import(slug, &from), 0, said)?;
         expect(app, slug, CONTENTS, EXPECTED).await?;
     }
     expect(app, "new", PROPERTIES, "2|Đá|1").await?;
-    source
-        .ask("postgres", "DROP DATABASE app WITH (FORCE)")
-        .await
-        .map(drop)
+    source.ask("postgres", "DROP DATABASE app WITH (FORCE)").await.map(drop)
 }
 
 async fn invalid_bytes_are_refused(app: &Hospitals<'_>) -> Result<()> {
@@ -170,11 +134,7 @@ async fn invalid_bytes_are_refused(app: &Hospitals<'_>) -> Result<()> {
     source.ask("postgres", "DROP DATABASE ascii WITH (FORCE)").await?;
 
     let command = import("ascii", &file);
-    app.expect(
-        &command,
-        2,
-        &["row 1 of table public.a; row 1 of table public.b", "--encoding"],
-    )?;
+    app.expect(&command, 2, &["row 1 of table public.a; row 1 of table public.b", "--encoding"])?;
     app.expect(&format!("{command} --encoding latin1"), 0, &[])?;
     expect(app, "ascii", "SELECT body FROM b", "grün").await
 }
@@ -208,10 +168,7 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
     let operation = start_move(app, "live", OTHER).await?;
     failpoints.reached().await?;
     let commit = sqlx::raw_sql("COMMIT").execute(&mut earlier).await;
-    ensure!(
-        commit.is_err(),
-        "a transaction from before the move committed after its dump"
-    );
+    ensure!(commit.is_err(), "a transaction from before the move committed after its dump");
 
     expect(app, "live", CONTENTS, EXPECTED).await?;
     let mut frozen = session(app, "live").await?;
@@ -220,11 +177,7 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ensure!(error.starts_with(code), "{write}: {error}");
     }
     for write in sequence_writes {
-        let error = sqlx::raw_sql(write)
-            .execute(&mut frozen)
-            .await
-            .err()
-            .context(write)?;
+        let error = sqlx::raw_sql(write).execute(&mut frozen).await.err().context(write)?;
         let code = error.as_database_error().and_then(|error| error.code());
         ensure!(code.as_deref() == Some(READ_ONLY), "{write}: {error}");
     }
@@ -246,12 +199,9 @@ async fn a_table_created_during_a_move_stops_it(app: &Hospitals<'_>, failpoints:
     failpoints.reached().await?;
     let create = "BEGIN READ WRITE; \
         SELECT run('EXPLAIN ANALYZE CREATE TABLE public.late TABLESPACE pg_default AS SELECT 7 AS n'); COMMIT";
-    sqlx::raw_sql(create)
-        .execute(&mut session(app, "live").await?)
-        .await?;
+    sqlx::raw_sql(create).execute(&mut session(app, "live").await?).await?;
     failpoints.release()?;
-    app.undone(operation, "WRITTEN_DURING_MOVE", "public.late")
-        .await?;
+    app.undone(operation, "WRITTEN_DURING_MOVE", "public.late").await?;
     expect(app, "live", "SELECT n::text FROM public.late", "7").await?;
     expect(app, "live", "SELECT run('DROP TABLE public.late')::text", "").await
 }
@@ -264,8 +214,7 @@ async fn a_sequence_used_during_a_move_stops_it(app: &Hospitals<'_>, failpoints:
     let error = attempt(&mut session(app, "live").await?, nextval).await?;
     ensure!(error.is_none(), "{error:?}");
     failpoints.release()?;
-    app.undone(operation, "WRITTEN_DURING_MOVE", "desk.author_id_seq")
-        .await?;
+    app.undone(operation, "WRITTEN_DURING_MOVE", "desk.author_id_seq").await?;
     // The value 3 is not handed out again.
     expect(app, "live", "SELECT nextval('author_id_seq')::text", "4").await?;
     expect(app, "live", "SELECT setval('author_id_seq', 2)::text", "2").await
@@ -277,8 +226,5 @@ async fn attempt(session: &mut PgConnection, write: &str) -> Result<Option<Strin
     let result = sqlx::raw_sql(sql).execute(&mut *session).await;
     sqlx::raw_sql("ROLLBACK").execute(session).await?;
     let code = |error: sqlx::Error| Some(error.as_database_error()?.code()?.into_owned());
-    result
-        .err()
-        .map(|error| code(error).context("no SQLSTATE"))
-        .transpose()
+    result.err().map(|error| code(error).context("no SQLSTATE")).transpose()
 }

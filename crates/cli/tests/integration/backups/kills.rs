@@ -79,10 +79,7 @@ async fn during_the_dump(app: &Hospitals<'_>) -> Result<()> {
     let backup = app.start_backup("hue").await?;
     let waits =
         "SELECT count(*) FROM pg_stat_activity WHERE usename = 'ctl_dump' AND wait_event_type = 'Lock'";
-    until("a blocked dump", TIMEOUT, async || {
-        app.expect_sql("hue", waits, "1").await.map(Some)
-    })
-    .await?;
+    until("a blocked dump", TIMEOUT, async || app.expect_sql("hue", waits, "1").await.map(Some)).await?;
     kill(app.fleet, Victim::Postgres, || Ok(())).await?;
     drop(blocker);
     app.done(backup).await?;
@@ -122,9 +119,6 @@ async fn kill(fleet: &Fleet, victim: Victim, while_down: impl FnOnce() -> Result
         Victim::Postgres => {}
         Victim::Leader => leader.start()?,
     }
-    until("PostgreSQL", TIMEOUT, async || {
-        agent.postgres().ask("postgres", "SELECT").await.map(Some)
-    })
-    .await?;
+    until("PostgreSQL", TIMEOUT, async || agent.postgres().ask("postgres", "SELECT").await.map(Some)).await?;
     fleet.wait_whole().await
 }

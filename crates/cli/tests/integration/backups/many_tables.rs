@@ -17,9 +17,7 @@ const COUNTS: &str = "SELECT sum(split_part(counts, ' ', 1)::int), sum(split_par
          FROM t%s t JOIN t1 p ON p.id = t.parent_id', n), false, false, '')))[1]::text) AS one (counts)";
 
 fn schema() -> String {
-    let texts: String = (1..=10)
-        .map(|n| format!(", remark_of_department_{n} text"))
-        .collect();
+    let texts: String = (1..=10).map(|n| format!(", remark_of_department_{n} text")).collect();
     let table = |n| {
         format!(
             "CREATE TABLE t{n} (id serial PRIMARY KEY, parent_id integer REFERENCES t1, full_name text, email text, \
@@ -62,12 +60,7 @@ async fn two_thousand_tables_are_restored_checked_and_masked() -> Result<()> {
 
     let files = tempfile::tempdir()?;
     let rules = files.path().join("mask.toml").display().to_string();
-    expect(
-        &app,
-        &format!("mask init erp {rules}"),
-        0,
-        "rules for 2000 tables",
-    )?;
+    expect(&app, &format!("mask init erp {rules}"), 0, "rules for 2000 tables")?;
     ensure!(fs::metadata(&rules)?.len() > 1 << 20);
     let copy = format!("restore erp --as test --mask {rules}");
     expect(&app, &copy, 0, "the rows are masked")?;
@@ -76,12 +69,7 @@ async fn two_thousand_tables_are_restored_checked_and_masked() -> Result<()> {
     app.sql("erp", "ALTER TABLE t1999 ADD extra text").await?;
     let check = format!("mask check erp {rules}");
     expect(&app, &check, 10, "public.t1999.extra has no rule")?;
-    expect(
-        &app,
-        "schema drift app",
-        10,
-        "unexpected column public.t1999.extra",
-    )?;
+    expect(&app, "schema drift app", 10, "unexpected column public.t1999.extra")?;
     drop(app);
     fleet.shutdown().await
 }

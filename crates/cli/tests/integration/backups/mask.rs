@@ -119,15 +119,9 @@ async fn no_planted_value_reaches_a_masked_copy_or_a_log() -> Result<()> {
     };
     clinic.plant().await.context("planting")?;
     clinic.bad_rules_stop_the_copy().context("bad rules")?;
-    clinic
-        .is_copied_and_exported()
-        .await
-        .context("a copy and an export")?;
+    clinic.is_copied_and_exported().await.context("a copy and an export")?;
     clinic.a_draft_works().await.context("a draft")?;
-    clinic
-        .the_rules_of_releases_give_the_same_values(&fleet)
-        .await
-        .context("releases")?;
+    clinic.the_rules_of_releases_give_the_same_values(&fleet).await.context("releases")?;
     nothing_leaked(&fleet).await?;
     clinic.a_copy_expires().await.context("expiry")?;
     drop(clinic);
@@ -146,28 +140,19 @@ impl Clinic<'_> {
 
     fn expect(&self, command: &str, code: i32, texts: &[&str]) -> Result<()> {
         let output = self.app.expect(command, code, texts)?;
-        ensure!(
-            !PLANTED.iter().any(|planted| output.contains(planted)),
-            "{output}"
-        );
+        ensure!(!PLANTED.iter().any(|planted| output.contains(planted)), "{output}");
         Ok(())
     }
 
     async fn plant(&self) -> Result<()> {
         self.expect("backup policy --every off", 0, &[])?;
-        self.expect(
-            &format!("schema push app {} --large-objects", self.app.folder()),
-            0,
-            &[],
-        )?;
+        self.expect(&format!("schema push app {} --large-objects", self.app.folder()), 0, &[])?;
         self.app.onboard("vn", &["hue"]).await?;
         // The tenant stays where it is, and its copies go to its new home.
         self.expect("tenant set hue --allow-region eu --region eu", 0, &[])?;
         // As the application: a superuser's statements are logged.
         sqlx::raw_sql(ROWS).execute(&self.app.pool("hue").await?).await?;
-        self.app
-            .sql("hue", "REFRESH MATERIALIZED VIEW names; ANALYZE")
-            .await?;
+        self.app.sql("hue", "REFRESH MATERIALIZED VIEW names; ANALYZE").await?;
         self.expect("backup create hue", 0, &[])
     }
 
@@ -187,39 +172,26 @@ impl Clinic<'_> {
         ];
         self.expect(&format!("mask check hue {bad}"), 10, &problems)?;
         self.expect(&format!("restore hue --as test --mask {bad}"), 8, &problems)?;
-        self.expect(
-            &format!("tenant export hue {} --mask {bad}", self.path("bad.dump")),
-            8,
-            &problems,
-        )?;
+        self.expect(&format!("tenant export hue {} --mask {bad}", self.path("bad.dump")), 8, &problems)?;
         ensure!(!fs::exists(self.path("bad.dump"))?);
         self.expect(&format!("restore hue --mask {bad} --confirm hue"), 2, &["--as"])?;
         for (key, why) in [("\n", "is empty"), ("short", "16 to 1024 bytes")] {
             let key = self.file("key", key)?;
-            self.expect(
-                &format!("restore hue --as test --mask {bad} --mask-key-file {key}"),
-                2,
-                &[why],
-            )?;
+            self.expect(&format!("restore hue --as test --mask {bad} --mask-key-file {key}"), 2, &[why])?;
         }
         self.expect("tenant copies", 0, &["no copies"])
     }
 
     async fn is_copied_and_exported(&self) -> Result<()> {
-        let mask = format!(
-            "--mask {} --mask-key-file {}",
-            self.file("rules.toml", RULES)?,
-            self.file("key", KEY)?
-        );
+        let mask =
+            format!("--mask {} --mask-key-file {}", self.file("rules.toml", RULES)?, self.file("key", KEY)?);
         let copy = format!("restore hue --as test {mask} --expire-after 7d");
         self.expect(&copy, 0, &["the rows are masked, so they were not compared"])?;
         self.app.expect_sql("test", FACTS, EXPECTED).await?;
         self.app.expect_sql("test", READINGS, PLAUSIBLE).await?;
         let charts =
             "SELECT DISTINCT chart - 'name', label FROM patient, unit WHERE chart ->> 'name' LIKE '% % %'";
-        self.app
-            .expect_sql("test", charts, r#"{"tests": [{"code": "K"}]}|pressure"#)
-            .await?;
+        self.app.expect_sql("test", charts, r#"{"tests": [{"code": "K"}]}|pressure"#).await?;
         self.app.expect_versions("hue=1 test=1")?;
 
         let dump = self.path("masked.dump");
@@ -231,29 +203,15 @@ impl Clinic<'_> {
             "not checked: the constraints on public.patient.name",
         ];
         self.expect(&format!("-q tenant export hue {dump} {mask}"), 0, &warning)?;
-        self.expect(
-            &format!("mask check hue {}", self.path("rules.toml")),
-            0,
-            &warning,
-        )?;
+        self.expect(&format!("mask check hue {}", self.path("rules.toml")), 0, &warning)?;
         let target = self.app.fleet.postgres(TARGET)?;
         target.ask("postgres", "CREATE DATABASE plain").await?;
-        run(
-            target,
-            "pg_restore",
-            "plain",
-            &["--exit-on-error", "--no-owner", "--jobs=2", &dump],
-        )?;
+        run(target, "pg_restore", "plain", &["--exit-on-error", "--no-owner", "--jobs=2", &dump])?;
         let facts = target.ask("plain", FACTS).await?;
         ensure!(facts == EXPECTED, "{facts}");
         // The same key gives the same values.
-        self.app
-            .expect_sql("test", DIGEST, &target.ask("plain", DIGEST).await?)
-            .await?;
-        target
-            .ask("postgres", "DROP DATABASE plain WITH (FORCE)")
-            .await
-            .map(drop)
+        self.app.expect_sql("test", DIGEST, &target.ask("plain", DIGEST).await?).await?;
+        target.ask("postgres", "DROP DATABASE plain WITH (FORCE)").await.map(drop)
     }
 
     async fn a_draft_works(&self) -> Result<()> {
@@ -268,9 +226,7 @@ impl Clinic<'_> {
             self.app.sql("drafted", tokens).await? != self.app.sql("test", tokens).await?,
             "the key is not random"
         );
-        self.app
-            .expect_sql("drafted", "SELECT migration_name FROM _prisma_migrations", "init")
-            .await
+        self.app.expect_sql("drafted", "SELECT migration_name FROM _prisma_migrations", "init").await
     }
 
     async fn the_rules_of_releases_give_the_same_values(&self, fleet: &Fleet) -> Result<()> {
@@ -278,30 +234,22 @@ impl Clinic<'_> {
         fs::create_dir(self.path("notes"))?;
         let schema = "CREATE TABLE note (id bigint PRIMARY KEY, body text);";
         let migration = self.file("notes/001_note.up.sql", schema)?;
-        for (name, commit, more_files, rows) in [
-            ("release-2", "a5b9de59", None, 170),
-            ("release-3", "36594f30", Some("./notes"), 180),
-        ] {
+        for (name, commit, more_files, rows) in
+            [("release-2", "a5b9de59", None, 170), ("release-3", "36594f30", Some("./notes"), 180)]
+        {
             let archive = format!("{RELEASES}/{commit}.tar.gz");
             let mut tar = Command::new("tar");
             tar.args(["-xzf", &archive, "./mask.toml", "./mask.key", "./masked.dump"]);
             ensure!(tar.args(more_files).current_dir(&self.files).status()?.success());
             let schema = fs::read_to_string(&migration)?;
-            let files = [
-                ("001_note.up.sql", schema.as_str()),
-                ("001_note.down.sql", "DROP TABLE note;"),
-            ];
+            let files = [("001_note.up.sql", schema.as_str()), ("001_note.down.sql", "DROP TABLE note;")];
             let notes = Channel::new(fleet, name, &files).await?;
             notes.onboard("vn", &[name]).await?;
             let insert = "INSERT INTO note SELECT n, 'ghi chú ' || n FROM generate_series(1, 170) n";
             notes.sql(name, insert).await?;
             let [rules, key, old] = ["mask.toml", "mask.key", "masked.dump"].map(|file| self.path(file));
             let new = self.path(&format!("{name}.dump"));
-            self.expect(
-                &format!("tenant export {name} {new} --mask {rules} --mask-key-file {key}"),
-                0,
-                &[],
-            )?;
+            self.expect(&format!("tenant export {name} {new} --mask {rules} --mask-key-file {key}"), 0, &[])?;
             let (old, new) = (rows_in_dump(&old)?, rows_in_dump(&new)?);
             ensure!(old.len() == rows && old == new, "{name}: {old:?} {new:?}");
         }
@@ -310,11 +258,7 @@ impl Clinic<'_> {
 
     async fn a_copy_expires(&self) -> Result<()> {
         self.expect("tenant copies", 0, &["drafted hue yes never test hue yes 2"])?;
-        self.expect(
-            "tenant expire hue --after 1s --confirm hue",
-            4,
-            &["only a copy can expire"],
-        )?;
+        self.expect("tenant expire hue --after 1s --confirm hue", 4, &["only a copy can expire"])?;
         self.expect("tenant hold test", 0, &[])?;
         self.expect("tenant expire test --after 1s --confirm test", 0, &["legal hold"])?;
         self.expect("tenant expire drafted --after 1s --confirm drafted", 0, &[])?;
@@ -331,30 +275,16 @@ async fn nothing_leaked(fleet: &Fleet) -> Result<()> {
     target.ask("postgres", "CHECKPOINT").await?;
     let patterns = PLANTED.into_iter().chain([KEY]).flat_map(|text| ["-e", text]);
     let mut grep = std::process::Command::new("grep");
-    grep.env("LC_ALL", "C")
-        .args(["-rlsF", "--devices=skip"])
-        .args(patterns);
-    let found = grep
-        .arg(fleet.dir())
-        .args([source.data_dir(), target.data_dir()])
-        .output()?
-        .stdout;
+    grep.env("LC_ALL", "C").args(["-rlsF", "--devices=skip"]).args(patterns);
+    let found = grep.arg(fleet.dir()).args([source.data_dir(), target.data_dir()]).output()?.stdout;
     let found = String::from_utf8(found)?;
     let is_in =
         |path: &str, folder: &str| std::path::Path::new(path).starts_with(source.data_dir().join(folder));
-    ensure!(
-        found.lines().any(|path| is_in(path, "pg_wal")),
-        "the search misses even the source's WAL"
-    );
-    let leaks: Vec<&str> = found
-        .lines()
-        .filter(|path| !is_in(path, "pg_wal") && !is_in(path, "base"))
-        .collect();
+    ensure!(found.lines().any(|path| is_in(path, "pg_wal")), "the search misses even the source's WAL");
+    let leaks: Vec<&str> =
+        found.lines().filter(|path| !is_in(path, "pg_wal") && !is_in(path, "base")).collect();
     ensure!(leaks.is_empty(), "{leaks:?}");
-    ensure!(
-        !leak_scan::files(&target.data_dir().join("log"))?.is_empty(),
-        "the target has no log to search"
-    );
+    ensure!(!leak_scan::files(&target.data_dir().join("log"))?.is_empty(), "the target has no log to search");
     Ok(())
 }
 

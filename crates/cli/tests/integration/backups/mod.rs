@@ -38,9 +38,7 @@ async fn a_tenant_is_restored_while_its_neighbour_works() -> Result<()> {
     restore::replaces_and_undoes(&app).await.context("restore")?;
     restore::makes_a_copy(&app).await.context("--as")?;
     damage::is_never_restored(&app).await.context("damage")?;
-    damage::spares_extract_of_intact_backups(&app)
-        .await
-        .context("extract")?;
+    damage::spares_extract_of_intact_backups(&app).await.context("extract")?;
     restore::undeletes(&app).await.context("undelete")?;
     drop(app);
     fleet.shutdown().await

@@ -15,14 +15,10 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let add = |name: &str| {
         let folder = fleet.backup_dir(name);
-        format!(
-            "backup store add file://{} --name {name} --region vn --pitr-days 7",
-            folder.display()
-        )
+        format!("backup store add file://{} --name {name} --region vn --pitr-days 7", folder.display())
     };
     let shows = async |command: &str, text: &str| {
-        app.eventually(command, |shown| shown.to_string().contains(text))
-            .await
+        app.eventually(command, |shown| shown.to_string().contains(text)).await
     };
 
     app.back_up("hue").await?;
@@ -39,8 +35,7 @@ async fn an_empty_mount_point_gets_no_archive_backup_or_key_ring() -> Result<()>
     app.open_window("hue").await?;
     let store = Unmounted::begin(&fleet, "second")?;
     let backup = app.start_backup("hue").await?;
-    app.undone(backup, "BACKUP_STORE", "none of its WAL archives")
-        .await?;
+    app.undone(backup, "BACKUP_STORE", "none of its WAL archives").await?;
     app.expect("key rotate --wal --no-wait", 0, &[])?;
     shows("key ls", "none of its WAL archives").await?;
     store.end()?;
@@ -60,10 +55,7 @@ impl Unmounted {
         let (mount_point, contents) = (fleet.backup_dir(store), fleet.dir().join("unmounted"));
         fs::rename(&mount_point, &contents)?;
         fs::create_dir(&mount_point)?;
-        Ok(Unmounted {
-            mount_point,
-            contents,
-        })
+        Ok(Unmounted { mount_point, contents })
     }
 
     /// Fails if anything was written to the mount point.

@@ -15,21 +15,9 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     fleet.add_backup_stores(7).await?;
     app.open_window("vinh").await?;
     app.expect("backup ls vinh", 0, &["to now"])?;
-    app.expect(
-        &restore("vinh", &early),
-        2,
-        &["outside the window", "any time from"],
-    )?;
-    app.expect(
-        &restore("vinh", "2999-01-01T00:00:00+07:00"),
-        2,
-        &["in the future"],
-    )?;
-    app.expect(
-        &restore("vinh", "2026-01-01T00:00:00"),
-        2,
-        &["no offset or time zone"],
-    )?;
+    app.expect(&restore("vinh", &early), 2, &["outside the window", "any time from"])?;
+    app.expect(&restore("vinh", "2999-01-01T00:00:00+07:00"), 2, &["in the future"])?;
+    app.expect(&restore("vinh", "2026-01-01T00:00:00"), 2, &["no offset or time zone"])?;
 
     // It is not in the base backup.
     app.onboard("vn", &["hue"]).await?;
@@ -47,9 +35,7 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     ensure!(restored.get("warnings").is_none(), "{restored}");
     app.expect_digest("hue", &after).await?;
     app.admit("hue", 1).await?;
-    sqlx::query("SELECT FROM patient")
-        .execute(&mut *neighbour)
-        .await?;
+    sqlx::query("SELECT FROM patient").execute(&mut *neighbour).await?;
     drop(neighbour);
     app.expect_digest("vinh", &neighbours).await?;
 
@@ -97,34 +83,16 @@ async fn a_lost_group_is_recovered_elsewhere_up_to_its_last_archived_commit() ->
         expected.push((slug, app.digest(slug).await?));
     }
     // Nothing forces it: the agent has these commits archived within about a minute.
-    let segment = app
-        .as_superuser(
-            "postgres",
-            "SELECT pg_walfile_name(pg_current_wal_insert_lsn() - 50)",
-        )
-        .await?;
+    let segment =
+        app.as_superuser("postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn() - 50)").await?;
     app.wait_archived(&segment).await?;
     fleet.lose_host(GROUP)?;
 
     let recover = format!("group recover {GROUP} --to eu-1 --confirm {GROUP}");
     app.expect(&recover, 4, &["not fenced"])?;
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
-    app.expect(
-        &format!("{recover} --tenants older --from-backups"),
-        0,
-        &["older yes"],
-    )?;
-    app.expect(
-        &recover,
-        2,
-        &[
-            "LOST AT MOST",
-            "hue yes",
-            "vinh yes",
-            "local no",
-            "does not allow",
-        ],
-    )?;
+    app.expect(&format!("{recover} --tenants older --from-backups"), 0, &["older yes"])?;
+    app.expect(&recover, 2, &["LOST AT MOST", "hue yes", "vinh yes", "local no", "does not allow"])?;
     for (slug, digest) in expected {
         app.expect_digest(slug, &digest).await?;
         app.admit(slug, 1).await?;
@@ -139,20 +107,16 @@ pub fn restore(slug: &str, time: &str) -> String {
 
 /// Returns the microsecond before its commit, and that of the commit.
 async fn delete_patients(app: &Hospitals<'_>, slug: &str) -> Result<(String, String)> {
-    let start = app
-        .as_superuser("postgres", "SELECT pg_current_wal_flush_lsn()")
-        .await?;
+    let start = app.as_superuser("postgres", "SELECT pg_current_wal_flush_lsn()").await?;
     let delete = "WITH gone AS (DELETE FROM patient) SELECT pg_current_xact_id()";
     let xid = app.sql(slug, delete).await?;
-    app.as_superuser("postgres", "CREATE EXTENSION pg_walinspect")
-        .await?;
+    app.as_superuser("postgres", "CREATE EXTENSION pg_walinspect").await?;
     let commit = format!(
         "SELECT to_json(split_part(description, ';', 1)::timestamptz) #>> '{{}}' \
          FROM pg_get_wal_records_info('{start}', pg_current_wal_flush_lsn()) WHERE record_type = 'COMMIT' AND xid = '{xid}'"
     );
     let commit: jiff::Timestamp = app.as_superuser("postgres", &commit).await?.parse()?;
-    app.as_superuser("postgres", "DROP EXTENSION pg_walinspect")
-        .await?;
+    app.as_superuser("postgres", "DROP EXTENSION pg_walinspect").await?;
     let before = commit - jiff::SignedDuration::from_micros(1);
     Ok((before.to_string(), commit.to_string()))
 }
@@ -166,26 +130,18 @@ impl Hospitals<'_> {
 
     /// By the clock of the group's primary.
     pub async fn now(&self) -> Result<String> {
-        self.as_superuser("postgres", "SELECT to_json(clock_timestamp()) #>> '{}'")
-            .await
+        self.as_superuser("postgres", "SELECT to_json(clock_timestamp()) #>> '{}'").await
     }
 
     pub async fn window(&self, slug: &str) -> Result<v1::RestoreWindow> {
-        self.list(slug)
-            .await?
-            .summary
-            .and_then(|summary| summary.window)
-            .context("no window")
+        self.list(slug).await?.summary.and_then(|summary| summary.window).context("no window")
     }
 
     /// Waits until the present can be restored.
     pub async fn open_window(&self, slug: &str) -> Result<v1::RestoreWindow> {
         until("a window up to the present", TIMEOUT, async || {
             let window = self.window(slug).await?;
-            ensure!(
-                window.closed_reason.is_empty() && !window.ranges.is_empty(),
-                "{window:?}"
-            );
+            ensure!(window.closed_reason.is_empty() && !window.ranges.is_empty(), "{window:?}");
             Ok(Some(window))
         })
         .await
@@ -204,9 +160,7 @@ impl Hospitals<'_> {
         let request = v1::RestoreTenantRequest {
             request_id: reeve_client::request_id(),
             tenant: slug.to_owned(),
-            source: Some(v1::RestoreSource {
-                source: Some(restore_source::Source::Time(time)),
-            }),
+            source: Some(v1::RestoreSource { source: Some(restore_source::Source::Time(time)) }),
             confirm: slug.to_owned(),
             ..Default::default()
         };
@@ -217,21 +171,13 @@ impl Hospitals<'_> {
     /// A tenant in `vn` with 100 patients, which allows `eu` too.
     pub async fn onboard_movable(&self, slug: &str) -> Result<()> {
         let mut order = tenants::order(slug, &format!("{slug}.example"), "vn", "app");
-        order
-            .region_policy
-            .get_or_insert_default()
-            .allowed
-            .push("eu".to_owned());
+        order.region_policy.get_or_insert_default().allowed.push("eu".to_owned());
         self.done(tenants::create(self.fleet.api(), order).await?).await?;
         self.admit(slug, 100).await
     }
 
     pub async fn no_scratch_server(&self, member: &str) -> Result<()> {
-        let folder = self
-            .fleet
-            .postgres(member)?
-            .data_dir()
-            .with_added_extension("reeve");
+        let folder = self.fleet.postgres(member)?.data_dir().with_added_extension("reeve");
         until("the scratch server's removal", TIMEOUT, async || {
             Ok((folder.exists() && !folder.join("scratch").exists()).then_some(()))
         })

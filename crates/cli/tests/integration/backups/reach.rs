@@ -31,18 +31,12 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
     let (time, all) = moment(&app).await?;
     app.admit("hue", 1).await?;
 
-    let copy = app
-        .admin
-        .json(&format!("restore hue --time {time} --as all"), 0)?;
+    let copy = app.admin.json(&format!("restore hue --time {time} --as all"), 0)?;
     app.expect_digest("all", &all).await?;
     let warning = copy["warnings"][0].as_str().context("no warning")?;
     ensure!(warning.contains("clock jumped"), "{warning}");
     let (_, earlier) = warning.rsplit_once("restore to ").context("no earlier time")?;
-    app.expect(
-        &format!("restore hue --time {earlier} --as first"),
-        0,
-        &["clock jumped"],
-    )?;
+    app.expect(&format!("restore hue --time {earlier} --as first"), 0, &["clock jumped"])?;
     app.expect_digest("first", &first).await?;
 
     let out = open_folder()?;
@@ -53,10 +47,7 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
         out.path().join("server").display()
     );
     let restored = app.admin.json(&offline, 0)?;
-    ensure!(
-        restored["warnings"].to_string().contains("clock jumped"),
-        "{restored}"
-    );
+    ensure!(restored["warnings"].to_string().contains("clock jumped"), "{restored}");
     let database = app.database("hue")?;
     ensure!(ask(&restored, &database, PATIENTS)? == "107", "{restored}");
 
@@ -66,18 +57,11 @@ async fn a_clock_that_jumped_loses_no_row_and_is_named() -> Result<()> {
     let noticed = || fs::read_to_string(&log).map(|log| log.matches("clock has jumped").count());
     let earlier = noticed()?;
     clock.set("+7200").await?;
-    until("the agent to notice", TIMEOUT, async || {
-        Ok((noticed()? > earlier).then_some(()))
-    })
-    .await?;
+    until("the agent to notice", TIMEOUT, async || Ok((noticed()? > earlier).then_some(()))).await?;
     app.admit("hue", 1).await?;
     // In place, because a copy needs a reload, in which libfaketime gives PostgreSQL 15 the real time.
     let just_now = || (jiff::Timestamp::now() - jiff::SignedDuration::from_secs(1)).to_string();
-    app.expect(
-        &restore("hue", &just_now()),
-        0,
-        &["clock jumped", "older or newer"],
-    )?;
+    app.expect(&restore("hue", &just_now()), 0, &["clock jumped", "older or newer"])?;
     app.expect_digest("hue", &before).await?;
     let (_, ahead) = moment(&app).await?;
     app.expect(&restore("hue", "latest"), 0, &[])?;
@@ -116,9 +100,8 @@ async fn no_time_is_lost_with_a_file_of_the_archiver_or_a_change_of_key() -> Res
             switch_wal(&app).await?;
             app.wait_archived(&segment).await?;
             let stored = files_below(&fleet.backup_dir("vn"))?;
-            let is_stored = stored
-                .iter()
-                .any(|file| file.to_string_lossy().contains(&format!("/{segment}-")));
+            let is_stored =
+                stored.iter().any(|file| file.to_string_lossy().contains(&format!("/{segment}-")));
             ensure!(is_stored, "without {name}, segment {segment} was discarded");
         }
     }
@@ -140,12 +123,7 @@ async fn no_time_is_lost_with_a_file_of_the_archiver_or_a_change_of_key() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_reaches() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn", "eu"])
-        .members(2)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).members(2).start().await?;
     let app = Hospitals::new(&fleet, &[]).await?;
     fleet.add_backup_stores(7).await?;
     app.onboard_movable("hue").await?;
@@ -172,9 +150,8 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
     app.expect("backup ls hue", 0, &["a restore will try"])?;
 
-    let history = files_below(&fleet.backup_dir("vn"))?
-        .into_iter()
-        .find(|file| file.ends_with("00000002.history"));
+    let history =
+        files_below(&fleet.backup_dir("vn"))?.into_iter().find(|file| file.ends_with("00000002.history"));
     let history = history.context("no history file")?;
     fs::rename(&history, history.with_extension("away"))?;
     app.expect(
@@ -185,11 +162,7 @@ async fn a_lost_group_that_had_a_switchover_is_recovered_as_far_as_its_archive_r
     fs::rename(history.with_extension("away"), &history)?;
 
     let recover = format!("group recover {GROUP} --to eu-1 --confirm {GROUP} --time");
-    app.expect(
-        &format!("{recover} {lost}"),
-        8,
-        &["no commit after that time; its last one is at"],
-    )?;
+    app.expect(&format!("{recover} {lost}"), 8, &["no commit after that time; its last one is at"])?;
     app.expect(&format!("{recover} {time}"), 0, &["hue yes"])?;
     app.expect_digest("hue", &digest).await?;
     drop(app);

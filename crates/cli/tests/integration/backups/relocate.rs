@@ -19,10 +19,7 @@ const READ_ONLY: &str = "25006";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     let failpoints = Failpoints::new()?;
-    let fleet = failpoints
-        .enable(small_fleet().regions(["vn", "eu"]))
-        .start()
-        .await?;
+    let fleet = failpoints.enable(small_fleet().regions(["vn", "eu"])).start().await?;
     let app = Hospitals::new(&fleet, &["local"]).await?;
     app.onboard_movable("hue").await?;
     app.expect("tenant move hue --to eu", 3, &["store"])?;
@@ -43,42 +40,24 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     failpoints.reached().await?;
     only_reads(&app).await.context("frozen")?;
     // Same number of rows, other contents.
-    let staged = on(
-        &fleet,
-        TARGET,
-        "SELECT datname FROM pg_database WHERE datname ~ '_new_'",
-    )
-    .await?;
-    fleet
-        .postgres(TARGET)?
-        .ask(&staged, "UPDATE patient SET sex = 'male' WHERE id = 1")
-        .await?;
+    let staged = on(&fleet, TARGET, "SELECT datname FROM pg_database WHERE datname ~ '_new_'").await?;
+    fleet.postgres(TARGET)?.ask(&staged, "UPDATE patient SET sex = 'male' WHERE id = 1").await?;
     failpoints.release()?;
-    app.undone(operation, "RESTORE_DIFFERS", "rows that differ")
-        .await?;
+    app.undone(operation, "RESTORE_DIFFERS", "rows that differ").await?;
     app.expect_digest("hue", &before).await?;
     app.admit("hue", 1).await?;
     expect_left(&fleet, TARGET, "0|0").await?;
 
     under_load(&app, async || {
-        app.expect("tenant move hue --to eu --offline", 0, &["refuses its writes"])
-            .map(drop)
+        app.expect("tenant move hue --to eu --offline", 0, &["refuses its writes"]).map(drop)
     })
     .await?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == TARGET);
     // The other tenant, with its five roles, and the kept database.
     expect_left(&fleet, GROUP, "2|5").await?;
     let before = app.digest("hue").await?;
-    app.expect(
-        &format!("group drain {GROUP} --to eu"),
-        2,
-        &["local", "does not allow"],
-    )?;
-    app.expect(
-        &format!("group drain {TARGET} --to vn --offline"),
-        0,
-        &["hue vn-1", "yes"],
-    )?;
+    app.expect(&format!("group drain {GROUP} --to eu"), 2, &["local", "does not allow"])?;
+    app.expect(&format!("group drain {TARGET} --to vn --offline"), 0, &["hue vn-1", "yes"])?;
     app.expect_digest("hue", &before).await?;
     app.admit("hue", 1).await?;
     app.expect("isolation scan --all", 0, &[])?;
@@ -121,10 +100,8 @@ async fn a_move_survives_kills_and_leaves_earlier_times_restorable() -> Result<(
     ];
     let with_kills = async || {
         failpoints.set(moments[0].0)?;
-        let operation = until("the target", TIMEOUT, async || {
-            start_move(&app, "hue", TARGET).await.map(Some)
-        })
-        .await?;
+        let operation =
+            until("the target", TIMEOUT, async || start_move(&app, "hue", TARGET).await.map(Some)).await?;
         for (index, (_, member)) in moments.into_iter().enumerate() {
             failpoints.reached().await?;
             fleet.lose_host(member)?;
@@ -150,10 +127,7 @@ pub async fn start_move(app: &Hospitals<'_>, slug: &str, to: &str) -> Result<Ope
         request_id: reeve_client::request_id(),
         tenant: slug.to_owned(),
         to: to.to_owned(),
-        options: Some(v1::MoveOptions {
-            offline: true,
-            ..Default::default()
-        }),
+        options: Some(v1::MoveOptions { offline: true, ..Default::default() }),
         ..Default::default()
     };
     let response = app.fleet.api().backups().move_tenant(request).await?;
@@ -163,9 +137,7 @@ pub async fn start_move(app: &Hospitals<'_>, slug: &str, to: &str) -> Result<Ope
 async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     let mut session = until("a session", TIMEOUT, async || {
         let mut session: PgConnection = app.pool("hue").await?.acquire().await?.detach();
-        sqlx::query("SELECT count(*) FROM patient")
-            .execute(&mut session)
-            .await?;
+        sqlx::query("SELECT count(*) FROM patient").execute(&mut session).await?;
         Ok(Some(session))
     })
     .await?;
@@ -175,11 +147,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
         "BEGIN READ WRITE; DELETE FROM patient",
         "BEGIN READ WRITE; DELETE FROM ward.visit_rest",
     ] {
-        let error = sqlx::raw_sql(write)
-            .execute(&mut session)
-            .await
-            .err()
-            .context(write)?;
+        let error = sqlx::raw_sql(write).execute(&mut session).await.err().context(write)?;
         let code = error.as_database_error().and_then(|error| error.code());
         ensure!(code.as_deref() == Some(READ_ONLY), "{write}: {error}");
         sqlx::raw_sql("ROLLBACK").execute(&mut session).await?;
@@ -194,21 +162,10 @@ async fn under_load(app: &Hospitals<'_>, work: impl AsyncFnOnce() -> Result<()>)
     work().await?;
     is_over.store(true, SeqCst);
     let written = tokio::time::timeout(TIMEOUT, writer).await??;
-    ensure!(
-        written.is_sorted_by(|a, b| a.0 < b.0),
-        "the sequence went back: {written:?}"
-    );
-    let rows = app
-        .sql(
-            "hue",
-            "SELECT id || ' ' || name FROM patient WHERE name LIKE 'load %'",
-        )
-        .await?;
+    ensure!(written.is_sorted_by(|a, b| a.0 < b.0), "the sequence went back: {written:?}");
+    let rows = app.sql("hue", "SELECT id || ' ' || name FROM patient WHERE name LIKE 'load %'").await?;
     for (id, name) in &written {
-        let found: Vec<&str> = rows
-            .lines()
-            .filter(|row| row.ends_with(&format!(" {name}")))
-            .collect();
+        let found: Vec<&str> = rows.lines().filter(|row| row.ends_with(&format!(" {name}"))).collect();
         ensure!(found == [format!("{id} {name}")], "{id} {name}: {found:?}");
     }
     Ok(())
@@ -220,10 +177,7 @@ async fn write(service: reeve_client::Fleet, is_over: Arc<AtomicBool>) -> Vec<(i
     for attempt in 0.. {
         let (is_last, name) = (is_over.load(SeqCst), format!("load {attempt}"));
         let insert = async {
-            let mut transaction = pool(&service, "hue")
-                .await?
-                .begin_with("BEGIN READ WRITE")
-                .await?;
+            let mut transaction = pool(&service, "hue").await?.begin_with("BEGIN READ WRITE").await?;
             let insert = sqlx::query_scalar("INSERT INTO patient (name) VALUES ($1) RETURNING id");
             let id: i64 = insert.bind(&name).fetch_one(&mut *transaction).await?;
             transaction.commit().await?;

@@ -9,10 +9,7 @@ const PUBLIC_CAN_CONNECT: &str = "SELECT has_database_privilege('public', curren
 
 pub async fn needs_a_store(app: &Hospitals<'_>) -> Result<()> {
     app.expect("backup create hue", 3, &["reeve backup store add"])?;
-    app.eventually("alert ls", |alerts| {
-        alerts.to_string().contains("BackupStoreMissing")
-    })
-    .await
+    app.eventually("alert ls", |alerts| alerts.to_string().contains("BackupStoreMissing")).await
 }
 
 pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
@@ -30,21 +27,11 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     app.sql("hue", "DELETE FROM patient WHERE id > 10").await?;
     let after = app.digest("hue").await?;
     app.expect("restore hue --backup latest", 2, &["--confirm"])?;
-    app.expect(
-        &format!("restore vinh --backup {} --confirm vinh", backup.id),
-        3,
-        &["BACKUP_NOT_FOUND"],
-    )?;
+    app.expect(&format!("restore vinh --backup {} --confirm vinh", backup.id), 3, &["BACKUP_NOT_FOUND"])?;
 
-    let (own, other) = (
-        app.long_transaction("hue").await?,
-        app.long_transaction("vinh").await?,
-    );
+    let (own, other) = (app.long_transaction("hue").await?, app.long_transaction("vinh").await?);
     app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
-    ensure!(
-        own.commit().await.is_err(),
-        "a transaction in the replaced database committed"
-    );
+    ensure!(own.commit().await.is_err(), "a transaction in the replaced database committed");
     other.rollback().await.context("the neighbour's session")?;
     app.expect_digest("hue", &before).await?;
     app.expect_digest("vinh", &neighbour).await?;

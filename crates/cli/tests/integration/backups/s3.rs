@@ -16,21 +16,10 @@ const URL: &str = "s3://backups/vn";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
-    let (fleet, server) = (
-        small_fleet().start().await?,
-        Server::start(Options::default()).await?,
-    );
+    let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    let flags = format!(
-        "{} --ca-file {}",
-        flags(&app, &server.endpoint())?,
-        server.ca_file().display()
-    );
-    app.expect(
-        &format!("backup store add {URL} --region vn --pitr-days 0 {flags}"),
-        0,
-        &[],
-    )?;
+    let flags = format!("{} --ca-file {}", flags(&app, &server.endpoint())?, server.ca_file().display());
+    app.expect(&format!("backup store add {URL} --region vn --pitr-days 0 {flags}"), 0, &[])?;
     let before = app.digest("hue").await?;
 
     for rule in [
@@ -49,27 +38,17 @@ async fn a_bucket_that_fails_loses_nothing() -> Result<()> {
     let backups = app.list("hue").await?.backups;
     app.admit("hue", 1).await?;
     server.fail(Rule::each("GET", "/00000000", Fault::FlipAnswer { byte: 100 }));
-    app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "read back")
-        .await?;
+    app.undone(app.start_backup("hue").await?, "BACKUP_STORE", "read back").await?;
     server.heal();
     ensure!(app.list("hue").await?.backups == backups);
 
-    server.fail(Rule::first(
-        1,
-        "GET",
-        "/00000000",
-        Fault::CutAnswer { after: 100 },
-    ));
+    server.fail(Rule::first(1, "GET", "/00000000", Fault::CutAnswer { after: 100 }));
     app.done(app.start_restore("hue", "latest").await?).await?;
     app.expect_digest("hue", &before).await?;
 
     drop(server);
-    app.undone(app.start_restore("hue", "latest").await?, "BACKUP_STORE", "")
-        .await?;
-    ensure!(
-        app.list("hue").await?.backups == backups,
-        "a store that is down is not damage"
-    );
+    app.undone(app.start_restore("hue", "latest").await?, "BACKUP_STORE", "").await?;
+    ensure!(app.list("hue").await?.backups == backups, "a store that is down is not damage");
     drop(app);
     fleet.shutdown().await
 }
@@ -83,11 +62,7 @@ async fn seaweedfs_keeps_backups_that_outlive_the_registry() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let flags = flags(&app, &endpoint)?;
-    app.expect(
-        &format!("backup store add {URL} --region vn --pitr-days 0 {flags}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("backup store add {URL} --region vn --pitr-days 0 {flags}"), 0, &[])?;
     let expired = app.back_up("hue").await?;
     app.add_scans("hue", 9).await?;
     let (before, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
@@ -95,17 +70,11 @@ async fn seaweedfs_keeps_backups_that_outlive_the_registry() -> Result<()> {
     app.expect("restore hue --backup latest --confirm hue", 0, &[])?;
     app.expect_digest("hue", &before).await?;
     app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
-    until("expiry", TIMEOUT, async || {
-        Ok((app.list("hue").await?.backups.len() == 1).then_some(()))
-    })
-    .await?;
+    until("expiry", TIMEOUT, async || Ok((app.list("hue").await?.backups.len() == 1).then_some(()))).await?;
     let logs = [fleet.node(1)?.log(), fleet.agent(GROUP)?.log()].map(Path::to_owned);
     for file in files_below(&fleet.dir().join("n1"))?.into_iter().chain(logs) {
         let text = fs::read(&file).unwrap_or_default();
-        ensure!(
-            !String::from_utf8_lossy(&text).contains(SECRET_KEY),
-            "{file:?} holds the secret key"
-        );
+        ensure!(!String::from_utf8_lossy(&text).contains(SECRET_KEY), "{file:?} holds the secret key");
     }
 
     let (key, out) = (fleet.dir().join("root.key"), app.file("hue.dump"));
@@ -124,9 +93,7 @@ pub fn flags(app: &Hospitals<'_>, endpoint: &str) -> Result<String> {
     let (access, secret) = (app.file("access.key"), app.file("secret.key"));
     fs::write(&access, format!("{ACCESS_KEY}\n"))?;
     fs::write(&secret, format!("{SECRET_KEY}\n"))?;
-    Ok(format!(
-        "--endpoint {endpoint} --access-key-file {access} --secret-key-file {secret}"
-    ))
+    Ok(format!("--endpoint {endpoint} --access-key-file {access} --secret-key-file {secret}"))
 }
 
 const SERVICES: [&str; 4] = ["s3", "master", "volume", "filer"];
@@ -161,18 +128,9 @@ async fn start_seaweedfs(dir: &Path) -> Result<Option<(SeaweedFs, String)>> {
         "credentials": [{ "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY }],
         "actions": ["Admin", "Read", "Write", "List"],
     });
-    fs::write(
-        dir.join("s3.json"),
-        json!({ "identities": [identity] }).to_string(),
-    )?;
+    fs::write(dir.join("s3.json"), json!({ "identities": [identity] }).to_string())?;
     let mut weed = Command::new(String::from_utf8(tool.stdout)?.trim());
-    weed.args([
-        "server",
-        "-dir=.",
-        "-ip=127.0.0.1",
-        "-ip.bind=127.0.0.1",
-        "-master.telemetry=false",
-    ]);
+    weed.args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]);
     weed.args([
         "-master.volumeSizeLimitMB=64",
         "-volume.max=32",
@@ -183,32 +141,16 @@ async fn start_seaweedfs(dir: &Path) -> Result<Option<(SeaweedFs, String)>> {
     weed.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
     let ports = free_ports(8)?;
     for (service, ports) in SERVICES.iter().zip(ports.chunks(2)) {
-        weed.args([
-            format!("-{service}.port={}", ports[0]),
-            format!("-{service}.port.grpc={}", ports[1]),
-        ]);
+        weed.args([format!("-{service}.port={}", ports[0]), format!("-{service}.port.grpc={}", ports[1])]);
     }
-    weed.current_dir(dir)
-        .stdout(Stdio::null())
-        .stderr(File::create(dir.join("log"))?);
+    weed.current_dir(dir).stdout(Stdio::null()).stderr(File::create(dir.join("log"))?);
     let (server, endpoint) = (
-        SeaweedFs {
-            _process: weed.kill_on_drop(true).spawn()?,
-            ports: ports.clone(),
-        },
+        SeaweedFs { _process: weed.kill_on_drop(true).spawn()?, ports: ports.clone() },
         format!("http://127.0.0.1:{}", ports[0]),
     );
     until("SeaweedFS to create a bucket", TIMEOUT, async || {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sSf",
-            "--noproxy",
-            "*",
-            "-X",
-            "PUT",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-        ]);
+        curl.args(["-sSf", "--noproxy", "*", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3"]);
         curl.args([
             "-H",
             "x-amz-content-sha256: UNSIGNED-PAYLOAD",
@@ -216,11 +158,7 @@ async fn start_seaweedfs(dir: &Path) -> Result<Option<(SeaweedFs, String)>> {
             &format!("{ACCESS_KEY}:{SECRET_KEY}"),
         ]);
         let output = curl.arg(format!("{endpoint}/{BUCKET}")).output().await?;
-        ensure!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(Some(()))
     })
     .await?;

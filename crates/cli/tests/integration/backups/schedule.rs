@@ -19,17 +19,10 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     .await?;
 
     app.expect("tenant hold hue --reason lawsuit", 0, &[])?;
-    app.expect(
-        "backup policy hue --every 2s --drill-every 2s --daily 0 --weekly 0 --monthly 0",
-        0,
-        &[],
-    )?;
+    app.expect("backup policy hue --every 2s --drill-every 2s --daily 0 --weekly 0 --monthly 0", 0, &[])?;
     until("scheduled backups and a drill", TIMEOUT, async || {
         let list = app.list("hue").await?;
-        let drill = list
-            .summary
-            .and_then(|summary| summary.last_drill)
-            .context("no drill")?;
+        let drill = list.summary.and_then(|summary| summary.last_drill).context("no drill")?;
         ensure!(drill.error.is_empty() && drill.took.is_some(), "{drill:?}");
         Ok((list.backups.len() >= 4).then_some(()))
     })
@@ -43,10 +36,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
         Ok(<[_; 1]>::try_from(backups).ok())
     })
     .await?;
-    ensure!(
-        app.objects(&first).is_err(),
-        "an expired backup is still in the store"
-    );
+    ensure!(app.objects(&first).is_err(), "an expired backup is still in the store");
     ensure!(last[0].kept_as == "latest", "{last:?}");
 
     // A row that breaks a constraint, as after a bug or on a bad disk, is backed up. Only a drill finds it.
@@ -54,10 +44,7 @@ async fn backups_drills_and_expiry_follow_the_policy() -> Result<()> {
     app.sql("hue", corrupt).await?;
     app.back_up("hue").await?;
     app.expect("backup verify hue --drill", 8, &["RESTORE_DIFFERS", "ward.visit"])?;
-    app.eventually("alert ls", |alerts| {
-        alerts.to_string().contains("RestoreDrillFailed")
-    })
-    .await?;
+    app.eventually("alert ls", |alerts| alerts.to_string().contains("RestoreDrillFailed")).await?;
     app.expect_side_databases(0, 1).await?;
     drop(app);
     fleet.shutdown().await

@@ -12,10 +12,7 @@ use super::fixture::{Failpoints, GROUP, Hospitals, TIMEOUT};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result<()> {
     let failpoints = Failpoints::new()?;
-    let fleet = failpoints
-        .enable(Fleet::builder().nodes(1).members(3))
-        .start()
-        .await?;
+    let fleet = failpoints.enable(Fleet::builder().nodes(1).members(3)).start().await?;
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let before = app.digest("hue").await?;
@@ -31,10 +28,7 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     failpoints.release()?;
     app.done(restore).await?;
     let ended = String::from_utf8(dump.wait_with_output().await?.stderr)?;
-    ensure!(
-        ended.contains("administrator command"),
-        "the failover waited for a dump: {ended}"
-    );
+    ensure!(ended.contains("administrator command"), "the failover waited for a dump: {ended}");
     app.expect_digest("hue", &before).await?;
     app.expect_side_databases(0, 1).await?;
     fleet.restore_host(primary.name())?;
@@ -53,15 +47,9 @@ async fn a_standby_takes_the_backup_and_a_restore_follows_a_failover() -> Result
     app.sql("hue", "VACUUM (FREEZE) cut").await?;
     app.sql("hue", "CHECKPOINT").await?;
     let lsn = app.sql("hue", "SELECT pg_current_wal_flush_lsn()").await?;
-    for standby in fleet
-        .agents()
-        .iter()
-        .filter(|agent| agent.name() != primary.name())
-    {
-        let (standby, replayed) = (
-            standby.postgres(),
-            format!("SELECT (pg_last_wal_replay_lsn() >= '{lsn}')::int"),
-        );
+    for standby in fleet.agents().iter().filter(|agent| agent.name() != primary.name()) {
+        let (standby, replayed) =
+            (standby.postgres(), format!("SELECT (pg_last_wal_replay_lsn() >= '{lsn}')::int"));
         until("the replay", TIMEOUT, async || {
             Ok((standby.ask("postgres", &replayed).await? == "1").then_some(()))
         })
@@ -87,29 +75,13 @@ async fn block_replay(app: &Hospitals<'_>, primary: &str) -> Result<Child> {
     let standby = standby.context("no standby")?.postgres();
     let database = app.sql("hue", "SELECT current_database()").await?;
     let mut psql = Command::new("psql");
-    psql.args([
-        "-X",
-        "-U",
-        "ctl_dump",
-        "-d",
-        &database,
-        "-p",
-        &standby.port().to_string(),
-        "-h",
-    ]);
-    psql.arg(standby.socket_dir())
-        .args(["-c", "LOCK patient IN ACCESS SHARE MODE; SELECT pg_sleep(600)"]);
-    let dump = psql
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
+    psql.args(["-X", "-U", "ctl_dump", "-d", &database, "-p", &standby.port().to_string(), "-h"]);
+    psql.arg(standby.socket_dir()).args(["-c", "LOCK patient IN ACCESS SHARE MODE; SELECT pg_sleep(600)"]);
+    let dump = psql.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let sleeps =
         "SELECT count(*) FROM pg_stat_activity WHERE usename = 'ctl_dump' AND wait_event = 'PgSleep'";
-    until("the lock", TIMEOUT, async || {
-        Ok((standby.ask("postgres", sleeps).await? == "1").then_some(()))
-    })
-    .await?;
+    until("the lock", TIMEOUT, async || Ok((standby.ask("postgres", sleeps).await? == "1").then_some(())))
+        .await?;
     app.sql("hue", "ALTER TABLE patient ADD ward text").await?;
     let waits =
         "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event_type = 'Lock'";

@@ -36,9 +36,7 @@ async fn a_backup_that_does_not_load(app: &Hospitals<'_>) -> Result<()> {
     .await?;
     app.admit("hue", 1).await?;
     app.expect_side_databases(0, 0).await?;
-    app.as_superuser(&database, "DROP FUNCTION public.raw")
-        .await
-        .map(drop)
+    app.as_superuser(&database, "DROP FUNCTION public.raw").await.map(drop)
 }
 
 async fn removes_a_backup(app: &Hospitals<'_>) -> Result<()> {
@@ -53,8 +51,7 @@ async fn removes_a_backup(app: &Hospitals<'_>) -> Result<()> {
     app.expect(&remove(&removed.id), 0, &[])?;
     ensure!(!fs::exists(folder)? && app.objects(kept)?.len() == 2);
     app.expect(&remove(&removed.id), 3, &["BACKUP_NOT_FOUND"])?;
-    app.expect(&remove(&kept.id), 4, &["only usable backup", "--force"])
-        .map(drop)
+    app.expect(&remove(&kept.id), 4, &["only usable backup", "--force"]).map(drop)
 }
 
 async fn a_time_before_a_deletion(app: &Hospitals<'_>) -> Result<()> {
@@ -64,25 +61,13 @@ async fn a_time_before_a_deletion(app: &Hospitals<'_>) -> Result<()> {
     let wiped = app.digest("hue").await?;
     app.expect("tenant delete hue --confirm hue", 0, &[])?;
     app.expect_side_databases(0, 0).await?;
-    app.expect(
-        "backup ls hue",
-        0,
-        &["final restored in a drill", "(it was deleted)"],
-    )?;
+    app.expect("backup ls hue", 0, &["final restored in a drill", "(it was deleted)"])?;
 
     let ago = ["--time '3 days ago' means", "outside the window"];
-    let output = app
-        .admin
-        .command("restore hue --as copy")
-        .args(["--time", "3 days ago"])
-        .output()?;
+    let output = app.admin.command("restore hue --as copy").args(["--time", "3 days ago"]).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(ago.iter().all(|text| errors.contains(text)), "{errors}");
-    app.expect(
-        "restore hue --time latest --as copy",
-        0,
-        &["the last time that can be restored"],
-    )?;
+    app.expect("restore hue --time latest --as copy", 0, &["the last time that can be restored"])?;
     app.expect_digest("copy", &wiped).await?;
 
     app.expect("tenant undelete hue", 0, &[])?;

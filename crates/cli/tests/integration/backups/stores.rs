@@ -16,11 +16,7 @@ async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let (first, copy) = (folder(&app, "first", 0o755)?, folder(&app, "copy", 0o755)?);
-    app.expect(
-        &format!("backup store add {} --region vn", first.display()),
-        0,
-        &[GROUP, "passed"],
-    )?;
+    app.expect(&format!("backup store add {} --region vn", first.display()), 0, &[GROUP, "passed"])?;
     refuses_what_cannot_work(&app, &first).await.context("refusals")?;
     copy_outlives_the_first(&app, &first, &copy.display().to_string(), &copy).await?;
     drop(app);
@@ -29,28 +25,15 @@ async fn a_store_is_tested_first_and_its_copy_outlives_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bucket_is_a_copy_and_keeps_its_keys_if_new_ones_fail() -> Result<()> {
-    let (fleet, server) = (
-        small_fleet().start().await?,
-        Server::start(Options::default()).await?,
-    );
+    let (fleet, server) = (small_fleet().start().await?, Server::start(Options::default()).await?);
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     fleet.add_backup_stores(7).await?;
     let target = format!("s3://backups/vn {}", bucket_flags(&app, &server)?);
-    copy_outlives_the_first(
-        &app,
-        &fleet.backup_dir("vn"),
-        &target,
-        &server.folder().join("vn"),
-    )
-    .await?;
+    copy_outlives_the_first(&app, &fleet.backup_dir("vn"), &target, &server.folder().join("vn")).await?;
 
     let elsewhere = Server::start(Options::default()).await?;
     let add = |flags: &str| format!("backup store add s3://backups/vn --region vn --name far {flags}");
-    app.expect(
-        &add(&bucket_flags(&app, &elsewhere)?),
-        1,
-        &["backups are not there"],
-    )?;
+    app.expect(&add(&bucket_flags(&app, &elsewhere)?), 1, &["backups are not there"])?;
     let flags = bucket_flags(&app, &server)?;
     fs::write(app.file("secret.key"), "mistyped")?;
     app.expect(&add(&flags), 1, &["secret key does not match"])?;
@@ -65,36 +48,19 @@ async fn a_bucket_is_a_copy_and_keeps_its_keys_if_new_ones_fail() -> Result<()> 
 async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<()> {
     let server = Server::start(Options::default()).await?;
     let flags = bucket_flags(app, &server)?;
-    let careless = Server::start(Options {
-        ignores_conditions: true,
-        ..Options::default()
-    })
-    .await?;
+    let careless = Server::start(Options { ignores_conditions: true, ..Options::default() }).await?;
     fs::create_dir(server.folder().with_file_name("with.dots"))?;
     symlink(first, app.file("alias"))?;
     let cases = [
         (app.file("absent"), "is not a folder on this host"),
-        (
-            format!("{} --copy-of vn", app.file("alias")),
-            "the same place as store vn",
-        ),
-        (
-            format!("s3://backups/vn {}", bucket_flags(app, &careless)?),
-            "ignores conditional writes",
-        ),
+        (format!("{} --copy-of vn", app.file("alias")), "the same place as store vn"),
+        (format!("s3://backups/vn {}", bucket_flags(app, &careless)?), "ignores conditional writes"),
         (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
         // Root can write there, but PostgreSQL's user cannot enter. Any other agent cannot write.
-        (
-            folder(app, "closed", 0o500)?.display().to_string(),
-            "Permission denied",
-        ),
+        (folder(app, "closed", 0o500)?.display().to_string(), "Permission denied"),
     ];
     for (store, why) in cases {
-        app.expect(
-            &format!("backup store add {store} --region vn --name new"),
-            1,
-            &[GROUP, why],
-        )?;
+        app.expect(&format!("backup store add {store} --region vn --name new"), 1, &[GROUP, why])?;
     }
     let stores = stores(app).await?;
     ensure!(stores.len() == 1 && stores[0].current, "{stores:?}");
@@ -108,75 +74,41 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
 /// `target` is how `store add` names the copy, and `copy` is where its files are.
 async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str, copy: &Path) -> Result<()> {
     let expired = app.back_up("hue").await?;
-    app.expect(
-        &format!("backup store add {target} --region vn --name far --copy-of vn"),
-        0,
-        &["passed"],
-    )?;
+    app.expect(&format!("backup store add {target} --region vn --name far --copy-of vn"), 0, &["passed"])?;
     app.open_window("hue").await?;
     until("the first base backup to be copied", TIMEOUT, async || {
-        pgbackrest(app, "copy-to", "info")
-            .await
-            .map(|info| info.contains("full backup").then_some(()))
+        pgbackrest(app, "copy-to", "info").await.map(|info| info.contains("full backup").then_some(()))
     })
     .await?;
     // The agent would take the next one tomorrow.
-    pgbackrest(
-        app,
-        "archive",
-        "backup --type=diff --exclude=log/ --exclude=reeve_server.key",
-    )
-    .await?;
+    pgbackrest(app, "archive", "backup --type=diff --exclude=log/ --exclude=reeve_server.key").await?;
     app.admit("hue", 1).await?;
     let (backed_up, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
     app.admit("hue", 1).await?;
     let (time, at_time) = (app.now().await?, app.digest("hue").await?);
     app.admit("hue", 1).await?;
-    let segment = app
-        .as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
-        .await?;
+    let segment = app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)").await?;
     let holds = |part: &str| {
-        Ok::<_, anyhow::Error>(
-            files_below(copy)?
-                .iter()
-                .any(|f| f.to_string_lossy().contains(part)),
-        )
+        Ok::<_, anyhow::Error>(files_below(copy)?.iter().any(|f| f.to_string_lossy().contains(part)))
     };
     until("the copy to catch up", TIMEOUT, async || {
-        let status = stores(app)
-            .await?
-            .into_iter()
-            .find_map(|store| store.copy)
-            .context("no copy")?;
-        ensure!(
-            status.pending_backups + status.pending_archives == 0,
-            "{status:?}"
-        );
-        ensure!(
-            pgbackrest(app, "copy-to", "info").await?.contains("diff backup"),
-            "{status:?}"
-        );
+        let status = stores(app).await?.into_iter().find_map(|store| store.copy).context("no copy")?;
+        ensure!(status.pending_backups + status.pending_archives == 0, "{status:?}");
+        ensure!(pgbackrest(app, "copy-to", "info").await?.contains("diff backup"), "{status:?}");
         Ok(holds(&format!("{segment}-"))?.then_some(()))
     })
     .await?;
 
     ensure!(holds(&expired.id)?);
     app.expect("backup policy hue --daily 0 --weekly 0 --monthly 0", 0, &[])?;
-    until("expiry", TIMEOUT, async || {
-        Ok((app.list("hue").await?.backups.len() == 1).then_some(()))
-    })
-    .await?;
+    until("expiry", TIMEOUT, async || Ok((app.list("hue").await?.backups.len() == 1).then_some(()))).await?;
     ensure!(!holds(&expired.id)?, "expiry did not reach the copy");
     app.expect("backup policy hue --daily 7", 0, &[])?;
 
     let before = files_below(copy)?;
     fs::rename(first, first.with_extension("lost"))?;
     fs::create_dir(first)?;
-    app.expect(
-        &format!("restore hue --backup {} --confirm hue", backup.id),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("restore hue --backup {} --confirm hue", backup.id), 0, &[])?;
     app.expect_digest("hue", &backed_up).await?;
     app.expect(&format!("restore hue --time {time} --confirm hue"), 0, &[])?;
     app.expect_digest("hue", &at_time).await?;
@@ -187,8 +119,7 @@ async fn copy_outlives_the_first(app: &Hospitals<'_>, first: &Path, target: &str
 
     app.expect("backup store rm vn --force", 0, &[])?;
     ensure!(app.back_up("hue").await?.store == "far");
-    app.expect(&format!("backup verify hue {}", backup.id), 0, &[])
-        .map(drop)
+    app.expect(&format!("backup verify hue {}", backup.id), 0, &[]).map(drop)
 }
 
 /// Runs pgBackRest as PostgreSQL's user, with one of the agent's configurations.
@@ -217,11 +148,6 @@ fn bucket_flags(app: &Hospitals<'_>, server: &Server) -> Result<String> {
 }
 
 async fn stores(app: &Hospitals<'_>) -> Result<Vec<v1::Store>> {
-    let listed = app
-        .fleet
-        .api()
-        .backups()
-        .list_stores(v1::ListStoresRequest::default())
-        .await?;
+    let listed = app.fleet.api().backups().list_stores(v1::ListStoresRequest::default()).await?;
     Ok(listed.into_inner().stores)
 }

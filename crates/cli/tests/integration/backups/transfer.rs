@@ -16,9 +16,7 @@ pub(super) async fn databases_are_exported_and_imported(app: &Hospitals<'_>) -> 
     from_another_server(app).await.context("a live database")?;
     bad_dumps_leave_nothing(app).await.context("bad dumps")?;
     let source = app.fleet.postgres(SOURCE)?;
-    source
-        .ask("postgres", "DROP DATABASE legacy WITH (FORCE)")
-        .await?;
+    source.ask("postgres", "DROP DATABASE legacy WITH (FORCE)").await?;
     Ok(())
 }
 
@@ -62,10 +60,7 @@ async fn from_another_server(app: &Hospitals<'_>) -> Result<()> {
 }
 
 async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
-    let (file, neighbour) = (
-        app.file("bad.dump"),
-        app.sql("hue", "SELECT current_database()").await?,
-    );
+    let (file, neighbour) = (app.file("bad.dump"), app.sql("hue", "SELECT current_database()").await?);
     let command = format!("{} --schema-version 1", import("bad", &file));
     let whole = fs::read(app.file("hue.dump"))?;
     fs::write(&file, &whole[..whole.len() / 2])?;
@@ -85,27 +80,16 @@ async fn bad_dumps_leave_nothing(app: &Hospitals<'_>) -> Result<()> {
     for (sql, reason) in [
         (while_loading("CREATE ROLE intruder SUPERUSER"), "RESTORE_DIFFERS"),
         (while_loading("SET ROLE ctl_agent"), "RESTORE_DIFFERS"),
-        (
-            while_loading(&format!("GRANT {neighbour} TO SESSION_USER")),
-            "RESTORE_DIFFERS",
-        ),
-        (
-            while_loading("PERFORM pg_read_file('PG_VERSION')"),
-            "RESTORE_DIFFERS",
-        ),
+        (while_loading(&format!("GRANT {neighbour} TO SESSION_USER")), "RESTORE_DIFFERS"),
+        (while_loading("PERFORM pg_read_file('PG_VERSION')"), "RESTORE_DIFFERS"),
         (while_loading(&format!("RAISE '{NAME}'")), "RESTORE_DIFFERS"),
         ("CREATE EXTENSION file_fdw".to_owned(), "EXTENSION"),
-        (
-            "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'".to_owned(),
-            "RESTORE_DIFFERS",
-        ),
+        ("CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'".to_owned(), "RESTORE_DIFFERS"),
     ] {
         source.ask("postgres", "CREATE DATABASE source").await?;
         source.ask("source", &sql).await?;
         run(source, "pg_dump", "source", &["--format=custom", "--file", &file])?;
-        source
-            .ask("postgres", "DROP DATABASE source WITH (FORCE)")
-            .await?;
+        source.ask("postgres", "DROP DATABASE source WITH (FORCE)").await?;
         let output = app.expect(&command, 8, &[reason]).context(sql)?;
         ensure!(!output.contains(NAME), "the error quotes a row");
     }

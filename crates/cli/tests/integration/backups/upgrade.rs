@@ -50,11 +50,7 @@ async fn from_15_to_18_and_back() -> Result<()> {
     app.expect_sql("vinh", major, "18").await?;
     app.expect("group progress vn-1", 0, &["PostgreSQL 15 to 18"])?;
     app.expect("group uncordon vn-1", 0, &[])?;
-    app.expect(
-        "tenant move vinh --to vn-1",
-        2,
-        &["cannot load a dump of version 18"],
-    )?;
+    app.expect("tenant move vinh --to vn-1", 2, &["cannot load a dump of version 18"])?;
     app.expect("group upgrade eu-1 --to vn-1", 2, &["move-back"])?;
     drop(app);
     fleet.shutdown().await
@@ -68,8 +64,7 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
         app.onboard_movable(slug).await?;
     }
     let id = app.sql("vinh", "SELECT current_database()").await?;
-    app.as_superuser(&id, &format!("SET ROLE {id}_ddl; {CHANGED_SINCE_15}"))
-        .await?;
+    app.as_superuser(&id, &format!("SET ROLE {id}_ddl; {CHANGED_SINCE_15}")).await?;
     let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
 
     app.expect("group set-member vn-1 vn-1 --priority 0", 2, &["or `never`"])?;
@@ -87,11 +82,7 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     let broken = "ALTER TABLE patient ADD CONSTRAINT few CHECK (id < 50) NOT VALID; \
         UPDATE pg_constraint SET convalidated = true WHERE conname = 'few'";
     app.as_superuser(&id, broken).await?;
-    app.expect(
-        UPGRADE,
-        8,
-        &["1 of 2 tenants did not pass their trial", "RESTORE_DIFFERS"],
-    )?;
+    app.expect(UPGRADE, 8, &["1 of 2 tenants did not pass their trial", "RESTORE_DIFFERS"])?;
     let accepting = format!("{UPGRADE} --accept-differences");
     app.expect(&accepting, 2, &["one tenant at a time"])?;
     let named = ["accepted differences:", "few", "NOT VALID"];
@@ -105,8 +96,7 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     ensure!(named.iter().all(|text| error.contains(text)), "{progress}");
     let left = "SELECT count(*) + (SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_') FROM pg_database WHERE datname ~ '^t_'";
     ensure!(fleet.postgres(TARGET)?.ask("postgres", left).await? == "0");
-    app.as_superuser(&id, "ALTER TABLE patient DROP CONSTRAINT few")
-        .await?;
+    app.as_superuser(&id, "ALTER TABLE patient DROP CONSTRAINT few").await?;
 
     let report = app.admin.json(UPGRADE, 0)?;
     println!("{report:#}");
@@ -118,17 +108,10 @@ async fn upgrade_and_go_back(fleet: &Fleet) -> Result<Hospitals<'_>> {
     ensure!(app.admin.json("group get vn-1", 0)?["cordoned"] == true);
     app.expect_digest("vinh", &vinh).await?;
 
-    app.expect(
-        "tenant move-back vinh --compare",
-        0,
-        &["nothing that was checked has changed"],
-    )?;
+    app.expect("tenant move-back vinh --compare", 0, &["nothing that was checked has changed"])?;
     app.admit("hue", 5).await?;
-    let lost = [
-        "patient has 105 rows, and the backup 100",
-        "loses every write of hue since",
-        "--confirm hue",
-    ];
+    let lost =
+        ["patient has 105 rows, and the backup 100", "loses every write of hue since", "--confirm hue"];
     app.expect("tenant move-back hue", 2, &lost)?;
     app.expect("tenant move-back hue --confirm hue", 0, &["going back to vn-1"])?;
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == GROUP);

@@ -45,10 +45,7 @@ async fn times_on_both_sides_of_a_failover_are_restored() -> Result<()> {
         app.expect_digest("hue", &digest).await?;
     }
     let window = app.open_window("hue").await?;
-    ensure!(
-        window.ranges.len() == 1 && window.ranges[0].start_time == start,
-        "{window:?}"
-    );
+    ensure!(window.ranges.len() == 1 && window.ranges[0].start_time == start, "{window:?}");
     drop(app);
     fleet.shutdown().await
 }
@@ -79,20 +76,15 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
     let (time, digest) = moment(&app).await?;
     let lost = fleet.wait_replicated(GROUP).await?.name();
     fleet.lose_host(lost)?;
-    until("a failover", TIMEOUT, async || {
-        Ok((fleet.primary(GROUP).await?.name() != lost).then_some(()))
-    })
-    .await?;
+    until("a failover", TIMEOUT, async || Ok((fleet.primary(GROUP).await?.name() != lost).then_some(())))
+        .await?;
     app.admit("hue", 1).await?;
     app.as_superuser("postgres", "CHECKPOINT").await?;
     fleet.restore_host(lost)?;
     store.end()?;
 
     let window = app.open_window("hue").await?;
-    ensure!(
-        window.ranges.len() == 1 && window.ranges[0].start_time == start,
-        "{window:?}"
-    );
+    ensure!(window.ranges.len() == 1 && window.ranges[0].start_time == start, "{window:?}");
 
     // An archive of release 0.2 may lack the history file of a primary that never reached the store.
     let files = files_below(&repository(&fleet)?)?;
@@ -161,16 +153,9 @@ async fn a_store_that_is_down_loses_nothing_and_a_missing_segment_is_noticed() -
     })
     .await?;
     let files = files_below(&repository(&fleet)?)?;
-    let stored = files
-        .iter()
-        .find(|file| file.to_string_lossy().contains(&format!("{segment}-")));
+    let stored = files.iter().find(|file| file.to_string_lossy().contains(&format!("{segment}-")));
     fs::remove_file(stored.context("the segment is not in the store")?)?;
-    app.undone(
-        app.start_restore_to("hue", &in_gap).await?,
-        "WAL_MISSING",
-        &segment,
-    )
-    .await?;
+    app.undone(app.start_restore_to("hue", &in_gap).await?, "WAL_MISSING", &segment).await?;
     app.expect_digest("hue", &live).await?;
 
     alert(&app, "WalSegmentMissing").await?;
@@ -205,9 +190,7 @@ async fn unmounts_during_writes_and_before_a_new_wal_key_lose_no_time() -> Resul
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, found)
-            .await
-            .context(text.to_owned())?;
+        tokio::time::timeout(TIMEOUT, found).await.context(text.to_owned())?;
         Unmounted::begin(&fleet, "vn")
     };
     let store = unmount_at("/bundle/").await?;
@@ -317,10 +300,7 @@ async fn an_old_pgbackrest_is_reported_and_a_bucket_holds_the_archive() -> Resul
     // Before 2.53, pgBackRest cannot verify a certificate for an address.
     let flags = super::s3::flags(&app, &server.endpoint().replace("127.0.0.1", "localhost"))?;
     let ca = server.ca_file();
-    let add = format!(
-        "backup store add s3://backups/vn --region vn {flags} --ca-file {}",
-        ca.display()
-    );
+    let add = format!("backup store add s3://backups/vn --region vn {flags} --ca-file {}", ca.display());
     app.expect(&add, 1, &["pgBackRest 2.33 is too old", "--pitr-days 0"])?;
     app.expect(&format!("{add} --no-check"), 0, &["not checked"])?;
     alert(&app, "WalArchiveStalled").await?;
@@ -365,15 +345,12 @@ pub async fn moment(app: &Hospitals<'_>) -> Result<(String, String)> {
 
 /// Ends the current segment after a commit, and returns its name.
 pub async fn switch_wal(app: &Hospitals<'_>) -> Result<String> {
-    app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()")
-        .await?;
-    app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
-        .await
+    app.as_superuser("postgres", "SELECT pg_sleep(0.01), pg_current_xact_id()").await?;
+    app.as_superuser("postgres", "SELECT pg_walfile_name(pg_switch_wal() - 1)").await
 }
 
 async fn alert(app: &Hospitals<'_>, name: &str) -> Result<()> {
-    app.eventually("alert ls", |alerts| alerts.to_string().contains(name))
-        .await
+    app.eventually("alert ls", |alerts| alerts.to_string().contains(name)).await
 }
 
 fn restart_agent(fleet: &Fleet) -> Result<()> {

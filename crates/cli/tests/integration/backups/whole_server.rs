@@ -47,8 +47,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     let before_last = app.as_superuser("postgres", switch).await?;
     app.wait_archived(&before_last).await?;
     app.onboard_movable("late").await?;
-    app.wait_archived(&app.as_superuser("postgres", switch).await?)
-        .await?;
+    app.wait_archived(&app.as_superuser("postgres", switch).await?).await?;
     fleet.lose_host(GROUP)?;
     app.expect(&format!("group fence {GROUP} --confirm {GROUP}"), 0, &[])?;
 
@@ -56,26 +55,16 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
 
     let recover = format!("group recover {GROUP} --to {TARGET} --confirm {GROUP}");
     let wal = files_below(&fleet.backup_dir("vn").join("instances"))?;
-    let hidden = wal
-        .iter()
-        .find(|file| file.to_string_lossy().contains(&format!("/{before_last}-")));
+    let hidden = wal.iter().find(|file| file.to_string_lossy().contains(&format!("/{before_last}-")));
     let (hidden, aside) = (hidden.context("no such segment")?, fleet.dir().join("segment"));
     fs::rename(hidden, &aside)?;
     app.expect(&recover, 8, &["WAL_MISSING", &before_last, "--time 20"])?;
     fs::rename(&aside, hidden)?;
 
     let recover = format!("{recover} --time");
-    app.expect(
-        &format!("{recover} 2020-01-01T00:00:00Z"),
-        2,
-        &["not in the WAL archive"],
-    )?;
+    app.expect(&format!("{recover} 2020-01-01T00:00:00Z"), 2, &["not in the WAL archive"])?;
     let recover = format!("{recover} {time}");
-    app.expect(
-        &format!("{recover} --dry-run"),
-        4,
-        &["hue no server", "after that time"],
-    )?;
+    app.expect(&format!("{recover} --dry-run"), 4, &["hue no server", "after that time"])?;
     let target = fleet.postgres(TARGET)?;
     target.ask("postgres", "CREATE DATABASE reports").await?;
     app.expect(&recover, 8, &["SERVER_NOT_EMPTY", "reports", "was not restored"])?;
@@ -126,11 +115,7 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
     let (folder, store) = (open_folder()?, app.fleet.backup_dir("vn"));
     let key = app.fleet.dir().join("root.key");
     let command = |key: &Path, rest: &str| {
-        format!(
-            "backup restore-server {} --root-key {} {rest}",
-            store.display(),
-            key.display()
-        )
+        format!("backup restore-server {} --root-key {} {rest}", store.display(), key.display())
     };
     let out = |name: &str| folder.path().join(name);
     let into = |name: &str| format!("{GROUP} --out {}", out(name).display());
@@ -142,21 +127,15 @@ fn restores_without_a_registry(app: &Hospitals<'_>, time: &str) -> Result<()> {
     ensure!(!out("then").exists(), "a failed restore left its folder");
 
     let hue = app.database("hue")?;
-    for (name, flags, patients) in [
-        ("then", format!("--time {time}"), "100"),
-        ("last", "--time latest".to_owned(), "7"),
-    ] {
-        let restored = app
-            .admin
-            .json(&command(&key, &format!("{} {flags}", into(name))), 0)?;
+    for (name, flags, patients) in
+        [("then", format!("--time {time}"), "100"), ("last", "--time latest".to_owned(), "7")]
+    {
+        let restored = app.admin.json(&command(&key, &format!("{} {flags}", into(name))), 0)?;
         ensure!(restored["wal_missing"] == false && !out(name).join("pgbackrest.conf").exists());
         ensure!(ask(&restored, &hue, PATIENTS)? == patients, "{restored}");
         ensure!(ask(&restored, &hue, TICKET)? == "1", "{restored}");
         let unlogged = format!("unlogged tables of {hue} come back empty: public.draft");
-        ensure!(
-            restored["warnings"] == serde_json::json!([unlogged]),
-            "{restored}"
-        );
+        ensure!(restored["warnings"] == serde_json::json!([unlogged]), "{restored}");
     }
     app.expect(&command(&key, &into("last")), 2, &["cannot be created"])?;
     ensure!(out("last/data/PG_VERSION").exists());
@@ -181,45 +160,21 @@ fn the_wal_archive_of_release_0_3_is_restored() -> Result<()> {
 fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     let folder = open_folder()?;
     let run = |program: &str, args: &[&str]| {
-        let output = Command::new(program)
-            .args(args)
-            .current_dir(folder.path())
-            .output()?;
-        ensure!(
-            output.status.success(),
-            "{program}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let output = Command::new(program).args(args).current_dir(folder.path()).output()?;
+        ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };
     run("tar", &["-xzf", &format!("{RELEASES}/{commit}.tar.gz")])?;
     run("chmod", &["-R", "a+rX", "store"])?;
     let time = fs::read_to_string(folder.path().join("time-with-150-rows"))?;
     let restore = |flags: &[&str]| -> Result<Value> {
-        let command = [
-            "backup",
-            "restore-server",
-            "store",
-            "vn-1",
-            "--root-key",
-            key,
-            "-o",
-            "json",
-        ];
-        Ok(serde_json::from_slice(&run(
-            env!("CARGO_BIN_EXE_reeve"),
-            &[&command, flags].concat(),
-        )?)?)
+        let command = ["backup", "restore-server", "store", "vn-1", "--root-key", key, "-o", "json"];
+        Ok(serde_json::from_slice(&run(env!("CARGO_BIN_EXE_reeve"), &[&command, flags].concat())?)?)
     };
-    for (flags, rows) in [
-        (&["--out", "last"][..], "170"),
-        (&["--out", "then", "--time", time.trim()], "150"),
-    ] {
+    for (flags, rows) in [(&["--out", "last"][..], "170"), (&["--out", "then", "--time", time.trim()], "150")]
+    {
         let restored = restore(flags)?;
-        ensure!(
-            ask(&restored, database, "SELECT count(*) FROM note")? == rows,
-            "{restored}"
-        );
+        ensure!(ask(&restored, database, "SELECT count(*) FROM note")? == rows, "{restored}");
     }
     let wal = files_below(&folder.path().join("store/instances"))?;
     let is_eighth = |file: &&PathBuf| file.to_string_lossy().contains("/000000010000000000000008-");
@@ -249,16 +204,11 @@ pub fn ask(restored: &Value, database: &str, sql: &str) -> Result<String> {
     let path = |field: &str| restored[field].as_str().map(Path::new).context("no path");
     let owner = fs::metadata(path("data_dir")?)?;
     let mut postgres = Command::new(path("bin_dir")?.join("postgres"));
-    postgres
-        .args(["--single", "-D"])
-        .arg(path("data_dir")?)
-        .arg(database);
+    postgres.args(["--single", "-D"]).arg(path("data_dir")?).arg(database);
     postgres.uid(owner.uid()).gid(owner.gid()).current_dir("/");
     let mut child = postgres.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     writeln!(child.stdin.take().context("no input")?, "{sql}")?;
     let output = String::from_utf8(child.wait_with_output()?.stdout)?;
-    let value = output
-        .split_once(" = \"")
-        .and_then(|(_, rest)| rest.split_once('"'));
+    let value = output.split_once(" = \"").and_then(|(_, rest)| rest.split_once('"'));
     Ok(value.with_context(|| format!("no row: {output}"))?.0.to_owned())
 }

@@ -36,12 +36,8 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         .regions(["vn"])
         .schema("ehr", SMALL_EHR)
         // A new leader restarts each alert's quiet period, so elections on a busy machine would delay the test.
-        .node_settings(toml::from_str(&format!(
-            "[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"
-        ))?)
-        .agent_settings(toml::from_str(
-            "[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1",
-        )?);
+        .node_settings(toml::from_str(&format!("[raft]\nprofile = 'wan'\n[alerts]\nwebhook = {url:?}"))?)
+        .agent_settings(toml::from_str("[isolation]\nevery_s = 1\nrepair = []\n[health]\nevery_s = 1")?);
     let fleet = fleet.start().await?;
     fleet.add_backup_stores(0).await?;
     let admin = Admin::of(&fleet)?;
@@ -57,71 +53,37 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
 
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let role = format!("{}_a", made.tenant_id);
-    postgres
-        .ask("postgres", &format!("ALTER ROLE {role} PASSWORD 'another'"))
-        .await?;
+    postgres.ask("postgres", &format!("ALTER ROLE {role} PASSWORD 'another'")).await?;
 
     let raised = admin.json("alert test --note night", 0)?;
     ensure!(raised["alerts"][0]["kind"] == "Test", "{raised}");
     alert(&admin, "the test to arrive", "Test", |one| one["told"] == true).await?;
     let (code, output) = admin.code_and_output("alert test")?;
-    ensure!(
-        code == Some(4) && output.contains("resolves within a minute"),
-        "{code:?} {output}"
-    );
+    ensure!(code == Some(4) && output.contains("resolves within a minute"), "{code:?} {output}");
 
     // A webhook that is away hears of it when it is back, from whoever leads then.
     received.refuse(true);
     let leader = fleet.leader().await?;
     leader.kill9()?;
     postgres.ask("postgres", "CREATE ROLE intruder SUPERUSER").await?;
-    let broken = alert(
-        &admin,
-        "the wall to be told of",
-        "IsolationFindingCritical",
-        |_| true,
-    )
-    .await?;
-    ensure!(
-        broken["subject"] == "vn-1" && broken["severity"] == "critical",
-        "{broken}"
-    );
+    let broken = alert(&admin, "the wall to be told of", "IsolationFindingCritical", |_| true).await?;
+    ensure!(broken["subject"] == "vn-1" && broken["severity"] == "critical", "{broken}");
     ensure!(broken["told"] == false, "it cannot have been told: {broken}");
-    until("the webhook to be asked", TIMEOUT, async || {
-        Ok(received.has_refused().then_some(()))
-    })
-    .await?;
+    until("the webhook to be asked", TIMEOUT, async || Ok(received.has_refused().then_some(()))).await?;
     received.refuse(false);
-    alert(&admin, "the webhook to know", "IsolationFindingCritical", |one| {
-        one["told"] == true
-    })
-    .await?;
-    ensure!(
-        received.of("IsolationFindingCritical") == ["firing"],
-        "{:?}",
-        received.all()
-    );
-    ensure!(
-        received.of("Test").first().map(String::as_str) == Some("firing"),
-        "{:?}",
-        received.all()
-    );
+    alert(&admin, "the webhook to know", "IsolationFindingCritical", |one| one["told"] == true).await?;
+    ensure!(received.of("IsolationFindingCritical") == ["firing"], "{:?}", received.all());
+    ensure!(received.of("Test").first().map(String::as_str) == Some("firing"), "{:?}", received.all());
     leader.start()?;
 
     let id = broken["id"].as_str().unwrap_or_default();
     let acked = admin.json(&format!("alert ack {id} --note on-my-way"), 0)?;
     let by = acked["alerts"][0]["acknowledged_by"].as_str().unwrap_or_default();
-    ensure!(
-        by.contains("/person/") && acked["alerts"][0]["note"] == "on-my-way",
-        "{acked}"
-    );
+    ensure!(by.contains("/person/") && acked["alerts"][0]["note"] == "on-my-way", "{acked}");
     let (_, table) = admin.code_and_output("alert ls")?;
     ensure!(table.contains(": on-my-way"), "{table}");
     let (code, printed) = admin.code_and_output("alert ack a_0000000000000000")?;
-    ensure!(
-        code == Some(3) && printed.contains("alert ls --all"),
-        "{code:?} {printed}"
-    );
+    ensure!(code == Some(3) && printed.contains("alert ls --all"), "{code:?} {printed}");
     let (code, printed) = admin.code_and_output("alert ack nothing")?;
     ensure!(code == Some(2) && printed.contains("alert"), "{code:?} {printed}");
 
@@ -130,31 +92,13 @@ async fn what_is_wrong_is_told_looked_after_and_over_whoever_leads() -> Result<(
         one["resolve_time"] != "" && one["told"] == true
     })
     .await?;
-    ensure!(
-        over["acknowledged_by"] == by,
-        "who looked after it is kept: {over}"
-    );
-    let away = alert(&admin, "the tenant to be missed", "TenantsNotReady", |one| {
-        one["told"] == true
-    })
-    .await?;
-    ensure!(
-        away["detail"]
-            .as_str()
-            .is_some_and(|text| text.contains("login refused")),
-        "{away}"
-    );
+    ensure!(over["acknowledged_by"] == by, "who looked after it is kept: {over}");
+    let away = alert(&admin, "the tenant to be missed", "TenantsNotReady", |one| one["told"] == true).await?;
+    ensure!(away["detail"].as_str().is_some_and(|text| text.contains("login refused")), "{away}");
     admin.json("secret rotate cho-ray --leaked", 0)?;
     for kind in ["TenantsNotReady", "IsolationFindingCritical", "Test"] {
-        alert(&admin, "all to be over", kind, |one| {
-            one["resolve_time"] != "" && one["told"] == true
-        })
-        .await?;
-        ensure!(
-            received.of(kind) == ["firing", "resolved"],
-            "{kind}: {:?}",
-            received.all()
-        );
+        alert(&admin, "all to be over", kind, |one| one["resolve_time"] != "" && one["told"] == true).await?;
+        ensure!(received.of(kind) == ["firing", "resolved"], "{kind}: {:?}", received.all());
     }
     let records = admin.json("audit tail --limit 300", 0)?;
     let actions = records["records"].as_array().cloned().unwrap_or_default();

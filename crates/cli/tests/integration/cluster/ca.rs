@@ -31,10 +31,7 @@ async fn enroll(fleet: &Fleet, token: &JoinToken) -> Result<TempDir> {
 
 /// One call over a new connection.
 async fn call(nodes: &[String], credentials: &Credentials) -> Result<()> {
-    Api::connect(nodes, credentials)?
-        .access()
-        .who_am_i(WhoAmIRequest {})
-        .await?;
+    Api::connect(nodes, credentials)?.access().who_am_i(WhoAmIRequest {}).await?;
     Ok(())
 }
 
@@ -47,23 +44,16 @@ struct Load {
 impl Load {
     async fn start(fleet: &Fleet, files: IdentityFiles) -> Result<(Load, reeve_client::Fleet)> {
         let (nodes, rounds) = (fleet.addresses(), Arc::new(AtomicU64::new(0)));
-        let service = reeve_client::Fleet::builder()
-            .nodes(nodes.clone())
-            .identity(files.clone())
-            .build()?;
+        let service = reeve_client::Fleet::builder().nodes(nodes.clone()).identity(files.clone()).build()?;
         // One pool for the whole time, as an application that keeps it has.
         let (pool, counted) = (pool(&service, "hue").await?, rounds.clone());
         let task = tokio::spawn(async move {
             loop {
                 for node in &nodes {
-                    call(std::slice::from_ref(node), &files.credentials()?)
-                        .await
-                        .context("a call")?;
+                    call(std::slice::from_ref(node), &files.credentials()?).await.context("a call")?;
                 }
                 let mut connection = pool.acquire().await.context("a connection")?.detach();
-                sqlx::query("INSERT INTO patient (name) VALUES ('Lan')")
-                    .execute(&mut connection)
-                    .await?;
+                sqlx::query("INSERT INTO patient (name) VALUES ('Lan')").execute(&mut connection).await?;
                 connection.close().await?;
                 counted.fetch_add(1, Ordering::SeqCst);
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -89,27 +79,15 @@ impl Load {
 fn sync(fleet: &Fleet, folder: &TempDir) -> Result<()> {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_reeve"));
     command.args("ca sync --cert client.crt --key client.key --ca root.crt --nodes".split(' '));
-    let output = command
-        .arg(fleet.addresses().join(","))
-        .current_dir(folder.path())
-        .output()?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let output = command.arg(fleet.addresses().join(",")).current_dir(folder.path()).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     let settings = toml::from_str("access.ca_check_interval_ms = 500")?;
-    let fleet = Fleet::builder()
-        .regions(["vn"])
-        .members(2)
-        .node_settings(settings)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["hue"]).await?;
     fleet.wait_replicated("vn-1").await?;
@@ -122,44 +100,24 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     app.expect("ca status", 0, &["automatic, at", "rotation none"])?;
     let wrong = format!("ca renew --root-key {}", ehr.path().join("client.key").display());
     app.expect(&wrong, 2, &["not the key of the cluster's root CA"])?;
-    app.expect(
-        &format!("ca renew --root-key {}", fleet.dir().join("root.key").display()),
-        2,
-        &["no PEM"],
-    )?;
-    app.expect(
-        "ca rotate start",
-        0,
-        &["the old one issues", "person/lan", "reeve ca sync"],
-    )?;
-    app.eventually("ca status", |status| status["behind_count"] == 1)
-        .await?;
+    app.expect(&format!("ca renew --root-key {}", fleet.dir().join("root.key").display()), 2, &["no PEM"])?;
+    app.expect("ca rotate start", 0, &["the old one issues", "person/lan", "reeve ca sync"])?;
+    app.eventually("ca status", |status| status["behind_count"] == 1).await?;
     app.expect("ca rotate switch", 4, &["would cut off", "person/lan"])?;
     // To the new root, back, and to it again.
     for step in ["switch", "revert", "switch", "finish"] {
         sync(&fleet, &lan)?;
         app.eventually("ca status", is_ready).await?;
-        load.wait_progress()
-            .await
-            .with_context(|| format!("before {step}"))?;
+        load.wait_progress().await.with_context(|| format!("before {step}"))?;
         app.expect(&format!("ca rotate {step}"), 0, &[])?;
     }
     app.expect("ca rotate revert", 4, &["no rotation"])?;
 
-    let roots = app.admin.json("ca bundle", 0)?["roots_pem"]
-        .as_str()
-        .context("no bundle")?
-        .to_owned();
+    let roots = app.admin.json("ca bundle", 0)?["roots_pem"].as_str().context("no bundle")?.to_owned();
     ensure!(bundle::certificates(&roots).len() == 1 && roots != before.roots_pem());
     until("only the new root everywhere", TIMEOUT, async || {
         let mut trusted = vec![fs::read_to_string(ehr.path().join("root.crt"))?];
-        trusted.push(
-            service
-                .resolve(&Selector::slug("hue")?)
-                .await?
-                .server_ca_pem()
-                .to_owned(),
-        );
+        trusted.push(service.resolve(&Selector::slug("hue")?).await?.server_ca_pem().to_owned());
         for node in fleet.nodes() {
             trusted.push(fs::read_to_string(node.config().with_file_name("root.crt"))?);
         }
@@ -176,10 +134,7 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
     let old = fleet.dir().join("old-admin");
     fs::create_dir(&old)?;
     let stale = stale_admin(&fleet, &old, &both)?;
-    ensure!(
-        call(&fleet.addresses(), &stale).await.is_err(),
-        "the old root is still trusted"
-    );
+    ensure!(call(&fleet.addresses(), &stale).await.is_err(), "the old root is still trusted");
 
     // Everything restarts from its files, replicates, joins and signs records under the new root.
     for node in fleet.nodes() {
@@ -190,19 +145,10 @@ async fn the_root_is_replaced_and_no_call_or_transaction_fails() -> Result<()> {
         agent.stop().await?;
         agent.start()?;
     }
-    app.eventually("group get vn-1", |group| {
-        group["replication"]["can_fail_over"] == true
-    })
-    .await?;
+    app.eventually("group get vn-1", |group| group["replication"]["can_fail_over"] == true).await?;
     app.expect("tenant create vinh --region vn --channel app", 0, &[])?;
-    let token = app
-        .admin
-        .json("cluster join-token --role service --name lab", 0)?;
-    enroll(
-        &fleet,
-        &JoinToken::parse(token["token"].as_str().context("no token")?)?,
-    )
-    .await?;
+    let token = app.admin.json("cluster join-token --role service --name lab", 0)?;
+    enroll(&fleet, &JoinToken::parse(token["token"].as_str().context("no token")?)?).await?;
     for agent in fleet.agents() {
         let log = fs::read_to_string(agent.log())?;
         ensure!(!log.contains("failed verification"), "{log}");
@@ -215,28 +161,17 @@ fn stale_admin(fleet: &Fleet, folder: &std::path::Path, roots: &str) -> Result<C
     std::os::unix::fs::symlink(fleet.dir().join("ca"), folder.join("ca"))?;
     reeve_bootstrap::renew_admin(fleet.cluster(), folder, &fleet.admin().spiffe().kind().name())?;
     let read = |name: &str| fs::read_to_string(folder.join("admin").join(name));
-    Ok(Credentials::from_pem(
-        &read("admin.crt")?,
-        &read("admin.key")?,
-        roots,
-    )?)
+    Ok(Credentials::from_pem(&read("admin.crt")?, &read("admin.key")?, roots)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_lived_issuing_ca_renews_itself_before_it_expires() -> Result<()> {
     let settings = toml::from_str("[access]\nca_check_interval_ms = 500\nissuing_ca_lifetime_ms = 40000")?;
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions::<String>([])
-        .node_settings(settings)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions::<String>([]).node_settings(settings).start().await?;
     let credentials = fleet.enroll(Role::Service, "ehr", &[]).await?;
     let nodes = fleet.addresses();
-    let _service = reeve_client::Fleet::builder()
-        .nodes(nodes.clone())
-        .credentials(credentials.clone())
-        .build()?;
+    let _service =
+        reeve_client::Fleet::builder().nodes(nodes.clone()).credentials(credentials.clone()).build()?;
     Admin::of(&fleet)?.json("ca renew", 0)?;
     let short = until("a certificate from the short-lived CA", TIMEOUT, async || {
         let end = credentials.not_after();
@@ -255,10 +190,7 @@ async fn a_short_lived_issuing_ca_renews_itself_before_it_expires() -> Result<()
 async fn a_cluster_from_release_0_1_renews_its_ca_once_it_is_given_the_root_key() -> Result<()> {
     const VERSION: &str = "REEVE_PRETEND_VERSION";
     let builder = Fleet::builder().nodes(1).regions::<String>([]);
-    let fleet = builder
-        .node_env(VERSION, &RELEASE_0_1.to_string())
-        .start()
-        .await?;
+    let fleet = builder.node_env(VERSION, &RELEASE_0_1.to_string()).start().await?;
     let node = fleet.node(1)?;
     node.stop().await?;
     node.set_env(VERSION, &Versions::KNOWN.max.to_string());

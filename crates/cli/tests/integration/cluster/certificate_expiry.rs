@@ -40,10 +40,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     site.psql("INSERT INTO patient (mrn, family_name, given_name, birth_date) VALUES ('OLD-1', 'Trần', 'An', '1990-01-01')")?;
     site.ok("reeve cluster join-token --role admin --name late --ttl 24h --out late.token")?;
     site.ok("reeve cluster join-token --role agent --name vn-1 --region vn --out early.token")?;
-    site.fails(
-        "reeve-agent --config agent.toml join --token-file early.token",
-        "already joined",
-    )?;
+    site.fails("reeve-agent --config agent.toml join --token-file early.token", "already joined")?;
     agent.stop().await?;
     let rotation = site.json("reeve secret rotate cho-ray --no-wait")?;
     for node in fleet.nodes() {
@@ -53,10 +50,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     site.set_clock(60 * DAY);
     site.fails("reeve whoami", "admin-token")?;
     site.fails(&registry(""), "renew-certificate")?;
-    site.fails(
-        &registry("--set keys.path=missing.key renew-certificate"),
-        "the root key is required",
-    )?;
+    site.fails(&registry("--set keys.path=missing.key renew-certificate"), "the root key is required")?;
     let steps = guide_steps::steps(LONG_SHUTDOWN)?;
     let (on_nodes, others) = steps.split_at(steps.iter().take_while(|step| step.machine == "n1").count());
     for node in fleet.nodes() {
@@ -74,43 +68,25 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
         )?;
     }
     site.follow(&guide_steps::steps(ADMIN_ACCESS)?).await?;
-    site.fails(
-        "reeve cluster enroll --token-file late.token --name late",
-        "TOKEN_",
-    )?;
-    site.fails(
-        "reeve cluster check",
-        "the certificate of spiffe://hospital/agent/vn-1 expired 59 days ago",
-    )?;
+    site.fails("reeve cluster enroll --token-file late.token --name late", "TOKEN_")?;
+    site.fails("reeve cluster check", "the certificate of spiffe://hospital/agent/vn-1 expired 59 days ago")?;
     site.ok("reeve cluster join-token --role agent --name vn-2 --region vn --out other.token")?;
     fs::write(site.path("foreign.token"), JoinToken::mint([7; 32])?.to_string())?;
-    for (token, why) in [
-        ("other", "is for agent vn-2"),
-        ("foreign", "is for another cluster"),
-    ] {
-        site.fails(
-            &format!("reeve-agent --config agent.toml join --token-file {token}.token"),
-            why,
-        )?;
+    for (token, why) in [("other", "is for agent vn-2"), ("foreign", "is for another cluster")] {
+        site.fails(&format!("reeve-agent --config agent.toml join --token-file {token}.token"), why)?;
     }
     site.follow(others).await?;
 
     // Each node has exchanged the certificate that it signed itself, and the audit log has all of it.
     for node in fleet.nodes() {
         let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
-        ensure!(
-            issued == if node.id() == 1 { 1 } else { 2 },
-            "node {}: {issued}",
-            node.id()
-        );
+        ensure!(issued == if node.id() == 1 { 1 } else { 2 }, "node {}: {issued}", node.id());
     }
     ensure!(site.audited("admin.recover", "person/ann")? == 4);
     site.ok("reeve audit export audit.jsonl")?;
     site.ok("reeve audit verify audit.jsonl")?;
     // An operation that was open during the shutdown ends, and new ones run.
-    let id = rotation["id"]
-        .as_str()
-        .with_context(|| format!("no id in {rotation}"))?;
+    let id = rotation["id"].as_str().with_context(|| format!("no id in {rotation}"))?;
     site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
     site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
     ensure!(site.psql("SELECT family_name FROM patient WHERE mrn = 'OLD-1'")? == "Trần");
@@ -132,16 +108,11 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     ensure!(lifetime(&site.credentials("lan")?)? == 30 * DAY + HOUR);
 
     site.travel(9 * HOUR).await?;
-    let at_once: Vec<_> = (0..8)
-        .map(|_| site.command("reeve whoami")?.spawn().context("spawn"))
-        .collect::<Result<_>>()?;
+    let at_once: Vec<_> =
+        (0..8).map(|_| site.command("reeve whoami")?.spawn().context("spawn")).collect::<Result<_>>()?;
     for command in at_once {
         let output = command.wait_with_output()?;
-        ensure!(
-            output.status.success() && output.stderr.is_empty(),
-            "{}",
-            text(&output)
-        );
+        ensure!(output.status.success() && output.stderr.is_empty(), "{}", text(&output));
     }
     ensure!(site.audited("certificate.issue", "person/admin")? == 1);
 
@@ -152,10 +123,7 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     fs::write(site.path("both.pem"), &both)?;
     site.wait_for_check("--context vera").await?;
     let checked = site.ok("reeve cluster check --context vera --cert both.pem --key ./both.pem")?;
-    for expected in [
-        "your certificate expires in 2",
-        "your certificate was not renewed",
-    ] {
+    for expected in ["your certificate expires in 2", "your certificate was not renewed"] {
         ensure!(checked.contains(expected), "{checked}");
     }
     ensure!(fs::read_to_string(site.path("both.pem"))? == both);
@@ -171,27 +139,15 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     site.ok("reeve whoami")?;
     site.fails("reeve whoami --context lan", "it expired at")?;
     // The registry refuses it too, when lan's own clock says that it is still valid.
-    let behind = site
-        .command("reeve whoami --context lan --timeout 2s")?
-        .env("FAKETIME", "+30d")
-        .output()?;
-    ensure!(
-        !behind.status.success() && !text(&behind).contains("it expired at"),
-        "{}",
-        text(&behind)
-    );
+    let behind = site.command("reeve whoami --context lan --timeout 2s")?.env("FAKETIME", "+30d").output()?;
+    ensure!(!behind.status.success() && !text(&behind).contains("it expired at"), "{}", text(&behind));
 
     let before = site.credentials("vera")?.serial();
     site.ok("reeve principal revoke spiffe://hospital/person/vera --confirm spiffe://hospital/person/vera")?;
     site.fails("reeve whoami --context vera", "PRINCIPAL_REVOKED")?;
-    ensure!(
-        site.credentials("vera")?.serial() == before,
-        "a revoked person has renewed"
-    );
+    ensure!(site.credentials("vera")?.serial() == before, "a revoked person has renewed");
 
-    fleet
-        .node(1)?
-        .set_env("REEVE_REGISTRY_ACCESS__PERSON_IDLE_MS", "172800000");
+    fleet.node(1)?.set_env("REEVE_REGISTRY_ACCESS__PERSON_IDLE_MS", "172800000");
     site.travel(31 * DAY).await?;
     site.ok("reeve whoami")?;
     ensure!(lifetime(&site.credentials("hospital")?)? == 2 * DAY + HOUR);
@@ -219,18 +175,9 @@ async fn recovery_needs_the_root_key_and_enrolling_keeps_the_admins_context() ->
     fs::write(site.path("other.key"), "07".repeat(32))?;
     fs::write(site.path("notes.txt"), "mine")?;
     for (arguments, why) in [
-        (
-            "--set keys.path=missing.key admin-token --name ann --out ann.token",
-            "the root key is required",
-        ),
-        (
-            "--set keys.path=other.key admin-token --name ann --out ann.token",
-            "is not this node's root key",
-        ),
-        (
-            "admin-token --name vera --out ann.token",
-            "vera is enrolled as auditor",
-        ),
+        ("--set keys.path=missing.key admin-token --name ann --out ann.token", "the root key is required"),
+        ("--set keys.path=other.key admin-token --name ann --out ann.token", "is not this node's root key"),
+        ("admin-token --name vera --out ann.token", "vera is enrolled as auditor"),
         ("admin-token --name a/b --out ann.token", "--name"),
         ("admin-token --name ann --out notes.txt", "is not a token"),
         ("renew-certificate", "stop it first"),
@@ -278,12 +225,7 @@ struct Site<'a> {
 impl<'a> Site<'a> {
     /// With the folder and the context that `cluster init` leaves.
     fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
-        let site = Site {
-            fleet,
-            dir: tempfile::tempdir()?,
-            clock: Clock::new()?,
-            env: Vec::new(),
-        };
+        let site = Site { fleet, dir: tempfile::tempdir()?, clock: Clock::new()?, env: Vec::new() };
         symlink(fleet.dir(), site.path("reeve-hospital"))?;
         let files = fleet.admin_files();
         let context = CliContext::new(&fleet.addresses(), &files.ca, &files.cert, &files.key)?;
@@ -303,14 +245,8 @@ impl<'a> Site<'a> {
     fn set_clock(&mut self, seconds: u64) {
         self.env = self.clock.ahead(seconds);
         for (key, value) in &self.env {
-            self.fleet
-                .nodes()
-                .iter()
-                .for_each(|node| node.set_env(key, value));
-            self.fleet
-                .agents()
-                .iter()
-                .for_each(|agent| agent.set_env(key, value));
+            self.fleet.nodes().iter().for_each(|node| node.set_env(key, value));
+            self.fleet.agents().iter().for_each(|agent| agent.set_env(key, value));
         }
     }
 
@@ -376,10 +312,7 @@ impl<'a> Site<'a> {
     fn fails(&self, words: &str, why: &str) -> Result<()> {
         let output = self.command(words)?.output()?;
         let printed = text(&output);
-        ensure!(
-            !output.status.success() && printed.contains(why),
-            "{words}: expected {why:?} in {printed}"
-        );
+        ensure!(!output.status.success() && printed.contains(why), "{words}: expected {why:?} in {printed}");
         Ok(())
     }
 
@@ -399,33 +332,24 @@ impl<'a> Site<'a> {
         self.ok(&format!(
             "reeve cluster join-token --context hospital --role {role} --name {name} --out {name}.token"
         ))?;
-        self.ok(&format!(
-            "reeve cluster enroll --token-file {name}.token --name {name} {flags}"
-        ))?;
+        self.ok(&format!("reeve cluster enroll --token-file {name}.token --name {name} {flags}"))?;
         Ok(())
     }
 
     /// How many audit records have this action and a resource that ends like this.
     fn audited(&self, action: &str, resource: &str) -> Result<usize> {
         let export = self.ok("reeve audit tail --shard fleet --limit 1000 -q -o jsonl")?;
-        let records: Vec<Value> = export
-            .lines()
-            .map(serde_json::from_str)
-            .collect::<Result<_, _>>()?;
+        let records: Vec<Value> = export.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
         let matches = |record: &&Value| {
             record["action"] == action
-                && record["resource"]
-                    .as_str()
-                    .is_some_and(|text| text.ends_with(resource))
+                && record["resource"].as_str().is_some_and(|text| text.ends_with(resource))
         };
         Ok(records.iter().filter(matches).count())
     }
 
     fn context(&self, name: &str) -> Result<CliContext> {
         let mut contexts = Contexts::load(&self.path("home/config.toml"))?.contexts;
-        contexts
-            .remove(name)
-            .with_context(|| format!("no context {name}"))
+        contexts.remove(name).with_context(|| format!("no context {name}"))
     }
 
     fn credentials(&self, name: &str) -> Result<Credentials> {
@@ -436,24 +360,13 @@ impl<'a> Site<'a> {
     /// Replaces a person's certificate by one of 8 hours.
     fn reissue_as_the_last_release(&self, name: &str) -> Result<()> {
         let read = |file: &str| fs::read_to_string(self.fleet.dir().join("ca").join(file));
-        let root = Authority {
-            cert_pem: read("root.crt")?,
-            key_pem: read("root.key")?.into(),
-        };
+        let root = Authority { cert_pem: read("root.crt")?, key_pem: read("root.key")?.into() };
         let now = SystemTime::now();
         let issuing = ca::issuing(&root, "hospital", now)?;
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
-        let (key, id) = (
-            KeyRequest::generate()?,
-            SpiffeId::parse(&format!("spiffe://hospital/person/{name}"))?,
-        );
-        let issued = issuer.issue(
-            &key.csr_pem,
-            &id,
-            &Usage::Client,
-            Duration::from_secs(8 * HOUR),
-            now,
-        )?;
+        let (key, id) =
+            (KeyRequest::generate()?, SpiffeId::parse(&format!("spiffe://hospital/person/{name}"))?);
+        let issued = issuer.issue(&key.csr_pem, &id, &Usage::Client, Duration::from_secs(8 * HOUR), now)?;
         let context = self.context(name)?;
         fs::write(context.cert, issued.chain_pem)?;
         Ok(fs::write(context.key, key.key_pem.as_bytes())?)
@@ -470,10 +383,7 @@ fn expiry(node: &Node) -> Result<SystemTime> {
 }
 
 fn lifetime(credentials: &Credentials) -> Result<u64> {
-    Ok(credentials
-        .not_after()
-        .duration_since(credentials.issued())?
-        .as_secs())
+    Ok(credentials.not_after().duration_since(credentials.issued())?.as_secs())
 }
 
 fn text(output: &Output) -> String {

@@ -56,46 +56,26 @@ async fn a_bundle_says_how_the_registry_is_and_keeps_what_is_secret() -> Result<
     let home = tempfile::tempdir()?;
     let file = home.path().join("reeve.tar.gz");
 
-    let ran = reeve(
-        &fleet,
-        home.path(),
-        &["debug", "bundle", &file.display().to_string()],
-    )?;
+    let ran = reeve(&fleet, home.path(), &["debug", "bundle", &file.display().to_string()])?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     let parts = unpack(&std::fs::read(&file)?)?;
     let names: Vec<&str> = parts.iter().map(|(name, _)| name.as_str()).collect();
     ensure!(
         names
-            == [
-                "MANIFEST.txt",
-                "status.json",
-                "check.json",
-                "groups.json",
-                "client.json"
-            ]
-            .map(|name| format!("reeve/{name}")),
+            == ["MANIFEST.txt", "status.json", "check.json", "groups.json", "client.json"]
+                .map(|name| format!("reeve/{name}")),
         "{names:?}"
     );
     let status: serde_json::Value = serde_json::from_str(&parts[1].1)?;
-    ensure!(
-        status["quorum"]["voters"] == 3 && status["tenants"] == 1,
-        "{status}"
-    );
+    ensure!(status["quorum"]["voters"] == 3 && status["tenants"] == 1, "{status}");
 
     let files = fleet.admin_files();
-    let secret = token
-        .rsplit(['.', ':', '-'])
-        .next()
-        .context("an odd token")?
-        .to_owned();
+    let secret = token.rsplit(['.', ':', '-']).next().context("an odd token")?.to_owned();
     let kept = [
         ("the token", token),
         ("the token's secret", secret),
         ("the admin's key", middle(&std::fs::read_to_string(files.key)?)),
-        (
-            "the admin's certificate",
-            middle(&std::fs::read_to_string(files.cert)?),
-        ),
+        ("the admin's certificate", middle(&std::fs::read_to_string(files.cert)?)),
         ("a tenant's name", "cho-ray".to_owned()),
         ("a tenant's id", made.tenant_id),
     ];
@@ -110,11 +90,8 @@ async fn a_bundle_says_how_the_registry_is_and_keeps_what_is_secret() -> Result<
     for node in fleet.nodes() {
         node.kill9()?;
     }
-    let ran = reeve(
-        &fleet,
-        home.path(),
-        &["debug", "bundle", &file.display().to_string(), "--timeout", "3s"],
-    )?;
+    let ran =
+        reeve(&fleet, home.path(), &["debug", "bundle", &file.display().to_string(), "--timeout", "3s"])?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     let parts = unpack(&std::fs::read(&file)?)?;
     let (_, manifest) = parts.first().context("an empty bundle")?;

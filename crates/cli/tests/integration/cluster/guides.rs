@@ -30,10 +30,7 @@ const LEFT_OUT: [(&str, &str); 7] = [
         "reeve-agent --config agent.toml",
         "needs PostgreSQL; crates/cli/tests/integration/recovery/agent_records.rs has the records",
     ),
-    (
-        "reeve cluster join-token --role service --name kiosk",
-        "needs a tenant, and so PostgreSQL",
-    ),
+    ("reeve cluster join-token --role service --name kiosk", "needs a tenant, and so PostgreSQL"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,66 +45,39 @@ async fn the_page_is_carried_out_from_the_first_node_to_the_loss_of_all() -> Res
     operator.play("People's names", &[]).await?;
 
     // One node at a time, the leader last.
-    let leader = operator.status().await?["leader_id"]
-        .as_u64()
-        .context("nobody leads")?;
+    let leader = operator.status().await?["leader_id"].as_u64().context("nobody leads")?;
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.chain([leader]) {
-        operator
-            .play("Upgrade the registry", &[("n2", &format!("n{id}"))])
-            .await?;
+        operator.play("Upgrade the registry", &[("n2", &format!("n{id}"))]).await?;
     }
     let after = operator.status().await?;
-    ensure!(
-        after["leader_id"] != leader,
-        "whoever stops hands leadership over: {after}"
-    );
+    ensure!(after["leader_id"] != leader, "whoever stops hands leadership over: {after}");
 
     operator.play("Add a node", &[("n2", "n4")]).await?;
     operator.play("Replace a node", &[]).await?;
-    ensure!(
-        operator.voters().await? == [2, 3, 4].into(),
-        "the new one is there for the old one"
-    );
+    ensure!(operator.voters().await? == [2, 3, 4].into(), "the new one is there for the old one");
     operator.play("Rejoin a damaged node", &[]).await?;
-    ensure!(
-        operator.voters().await? == [3, 4, 5].into(),
-        "it came back under a new id"
-    );
+    ensure!(operator.voters().await? == [3, 4, 5].into(), "it came back under a new id");
     operator.play("Back up the registry", &[]).await?;
 
     let before = operator.status().await?;
     operator.lose_everything()?;
     let blocks = guide_steps::steps("Recover from total loss")?;
-    let second = blocks
-        .iter()
-        .position(|step| step.words.starts_with("reeve cluster recover"));
+    let second = blocks.iter().position(|step| step.words.starts_with("reeve cluster recover"));
     let (restore, recover) = blocks.split_at(second.context("the page has no second way")?);
     operator.carry_out(restore, &[]).await?;
     operator.came_back(&before).await?;
     // The other way, as if the first had not been there.
     operator.lose_everything()?;
     operator.carry_out(recover, &[]).await?;
-    operator
-        .carry_out(&[Step::on_workstation("reeve cluster check")], &[])
-        .await?;
+    operator.carry_out(&[Step::on_workstation("reeve cluster check")], &[]).await?;
     operator.came_back(&before).await?;
 
     // These need a clock that is two months ahead.
-    operator
-        .played
-        .extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
-    ensure!(
-        operator.played == guide_steps::headings(),
-        "{:?} were carried out",
-        operator.played
-    );
+    operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
+    ensure!(operator.played == guide_steps::headings(), "{:?} were carried out", operator.played);
     let left_out: BTreeSet<_> = LEFT_OUT.iter().map(|(words, _)| *words).collect();
-    ensure!(
-        operator.left_out == left_out,
-        "only these were left out: {:?}",
-        operator.left_out
-    );
+    ensure!(operator.left_out == left_out, "only these were left out: {:?}", operator.left_out);
     for (words, why) in LEFT_OUT {
         println!("left out: {words} … ({why})");
     }
@@ -156,9 +126,7 @@ impl Operator {
     /// Carries a section out; some words mean others this time.
     async fn play(&mut self, heading: &str, renamed: &[(&str, &str)]) -> Result<()> {
         let steps = guide_steps::steps(heading)?;
-        self.carry_out(&steps, renamed)
-            .await
-            .with_context(|| format!("docs/guides, {heading}"))
+        self.carry_out(&steps, renamed).await.with_context(|| format!("docs/guides, {heading}"))
     }
 
     async fn carry_out(&mut self, steps: &[Step], renamed: &[(&str, &str)]) -> Result<()> {
@@ -186,10 +154,7 @@ impl Operator {
             self.left_out.insert(*left_out);
             return Ok(());
         }
-        ensure!(
-            !words.starts_with("sudo "),
-            "it needs root, and no table of this test has it"
-        );
+        ensure!(!words.starts_with("sudo "), "it needs root, and no table of this test has it");
         if let Some(config) = in_foreground(words) {
             return self.start(machine, Some(config));
         }
@@ -242,14 +207,8 @@ impl Operator {
     /// Keeps a node running: with this configuration, or with the one that it had.
     fn start(&mut self, machine: &str, config: Option<&str>) -> Result<()> {
         let had = self.services.get(machine).map(|service| service.config.clone());
-        let config = config
-            .map(str::to_owned)
-            .or(had)
-            .context("nothing was started there yet")?;
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(machine))?;
+        let config = config.map(str::to_owned).or(had).context("nothing was started there yet")?;
+        let log = File::options().create(true).append(true).open(self.log(machine))?;
         let [_, _, http] = self.ports[machine];
         let child = Command::new(reeve_local::registry_program()?)
             .args(["--config", &config])
@@ -261,8 +220,7 @@ impl Operator {
             .stderr(log)
             .spawn()?;
         let child = Some(child);
-        self.services
-            .insert(machine.to_owned(), Service { config, child });
+        self.services.insert(machine.to_owned(), Service { config, child });
         Ok(())
     }
 
@@ -313,15 +271,9 @@ impl Operator {
     async fn came_back(&self, before: &Value) -> Result<()> {
         let after = self.status().await?;
         ensure!(after["cluster"] == before["cluster"], "{after}");
-        ensure!(
-            after["cluster_id"] != before["cluster_id"],
-            "it is a new cluster: {after}"
-        );
+        ensure!(after["cluster_id"] != before["cluster_id"], "it is a new cluster: {after}");
         let revision = |status: &Value| status["freshness"]["revision"].as_u64();
-        ensure!(
-            revision(&after) > revision(before),
-            "{after}\nbegan before\n{before}"
-        );
+        ensure!(revision(&after) > revision(before), "{after}\nbegan before\n{before}");
         Ok(())
     }
 

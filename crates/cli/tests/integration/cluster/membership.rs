@@ -76,26 +76,17 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     let cluster = fleet.cluster();
 
     let before = admin.json("status", 0)?;
-    ensure!(
-        before["quorum"]["voters"] == 3 && before["quorum"]["spare"] == 1,
-        "{before}"
-    );
+    ensure!(before["quorum"]["voters"] == 3 && before["quorum"]["spare"] == 1, "{before}");
     for id in 1..=3 {
         let node = node(&before, id)?;
-        ensure!(
-            node["disk"] == "ok" && node["program_version"].is_string(),
-            "{node}"
-        );
+        ensure!(node["disk"] == "ok" && node["program_version"].is_string(), "{node}");
     }
     ensure!(admin.json("check", 0)?["passed"] == true);
 
     let leader = before["leader_id"].as_u64().context("nobody leads")?;
     let transfer_target = leader % 3 + 1;
     let handed = admin.json(&format!("transfer-leader --to {transfer_target}"), 0)?;
-    ensure!(
-        handed["from"] == leader && handed["to"] == transfer_target,
-        "{handed}"
-    );
+    ensure!(handed["from"] == leader && handed["to"] == transfer_target, "{handed}");
     ensure!(admin.json("status", 0)?["leader_id"] == transfer_target);
 
     // Whoever is neither: it dies, and from then on the old leader is needed.
@@ -110,31 +101,20 @@ async fn leadership_moves_and_a_dead_node_leaves_but_a_needed_one_stays() -> Res
     ensure!(status["quorum"]["spare"] == 0, "{status}");
 
     admin.refused(&format!("remove-node {dead}"), 2, "add --confirm")?;
-    admin.refused(
-        &format!("remove-node {dead} --confirm other/{dead}"),
-        2,
-        "CONFIRMATION_MISSING",
-    )?;
+    admin.refused(&format!("remove-node {dead} --confirm other/{dead}"), 2, "CONFIRMATION_MISSING")?;
     admin.refused("remove-node 77 --confirm x/77", 3, "there is no node 77")?;
-    until(
-        "the dead node to count as such",
-        std::time::Duration::from_secs(60),
-        async || {
-            let status = admin.json("status", 0)?;
-            let silent = node(&status, dead)?["last_heard_ms"].as_u64();
-            // A leader that was elected after the kill has never had an answer from it.
-            let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
-            Ok((silent.as_secs() > 10).then_some(()))
-        },
-    )
+    until("the dead node to count as such", std::time::Duration::from_secs(60), async || {
+        let status = admin.json("status", 0)?;
+        let silent = node(&status, dead)?["last_heard_ms"].as_u64();
+        // A leader that was elected after the kill has never had an answer from it.
+        let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
+        Ok((silent.as_secs() > 10).then_some(()))
+    })
     .await?;
     let needed = format!("remove-node {leader} --confirm {cluster}/{leader}");
     admin.refused(&needed, 4, "QUORUM_AT_RISK")?;
     let removed = admin.json(&format!("remove-node {dead} --confirm {cluster}/{dead}"), 0)?;
-    ensure!(
-        removed["voters_before"] == 3 && removed["voters"] == 2,
-        "{removed}"
-    );
+    ensure!(removed["voters_before"] == 3 && removed["voters"] == 2, "{removed}");
     let members = admin.json("members", 0)?;
     ensure!(members["nodes"].as_array().map(Vec::len) == Some(2), "{members}");
     Ok(())
@@ -156,22 +136,14 @@ fn say(command: &Value) -> Result<Child> {
     let mut words = command.as_str().context("no command")?.split(' ');
     ensure!(words.next() == Some("reeve-registry"), "{command}");
     let mut started = Command::new(reeve_local::registry_program()?);
-    let quiet = started
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    let quiet = started.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     Ok(quiet.args(words).spawn()?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_is_shown_and_a_second_votes_after_the_two_commands_that_were_printed() -> Result<()> {
     let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(no_regions)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let home = tempfile::tempdir()?;
     let dir = home.path().join("n2");
     let admin = Admin { fleet: &fleet, home };
@@ -202,10 +174,7 @@ async fn one_node_is_shown_and_a_second_votes_after_the_two_commands_that_were_p
     .await?;
     let members = admin.json("members", 0)?;
     let addresses = members["nodes"].as_array().context("no nodes")?;
-    ensure!(
-        addresses.iter().any(|node| node["api_address"] == at(0)),
-        "{members}"
-    );
+    ensure!(addresses.iter().any(|node| node["api_address"] == at(0)), "{members}");
     Ok(())
 }
 
@@ -219,24 +188,10 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
     // Each is asked through a node that does not lead.
     let request_transfer = |node: u64, to: u64| {
         let node = at(&fleet, node);
-        let request_transfer = v1::TransferLeaderRequest {
-            to_node_id: to,
-            ..Default::default()
-        };
-        async move {
-            anyhow::Ok(
-                node?
-                    .api()
-                    .cluster()
-                    .transfer_leader(request_transfer)
-                    .await
-                    .map(drop),
-            )
-        }
+        let request_transfer = v1::TransferLeaderRequest { to_node_id: to, ..Default::default() };
+        async move { anyhow::Ok(node?.api().cluster().transfer_leader(request_transfer).await.map(drop)) }
     };
-    let refused = request_transfer(transfer_target, 77)
-        .await?
-        .expect_err("there is no such node");
+    let refused = request_transfer(transfer_target, 77).await?.expect_err("there is no such node");
     ensure!(info(&refused).reason == Reason::NodeNotFound, "{refused}");
     request_transfer(dead, transfer_target).await??;
     until("the heir to lead", TIMEOUT, async || {
@@ -261,23 +216,12 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
             ..Default::default()
         };
         let node = at(&fleet, through);
-        async move {
-            anyhow::Ok(
-                node?
-                    .api()
-                    .cluster()
-                    .remove_node(request_transfer)
-                    .await
-                    .map(drop),
-            )
-        }
+        async move { anyhow::Ok(node?.api().cluster().remove_node(request_transfer).await.map(drop)) }
     };
     until("the dead node to count as such", TIMEOUT, async || {
         let seen = cluster_at(at(&fleet, transfer_target)?).await?;
         let silent = seen.nodes.into_iter().find(|node| node.id == dead);
-        let silent = silent
-            .and_then(|node| node.last_heard)
-            .context("it was never heard")?;
+        let silent = silent.and_then(|node| node.last_heard).context("it was never heard")?;
         Ok((silent.seconds > 10).then_some(()))
     })
     .await?;
@@ -289,16 +233,8 @@ async fn any_node_may_be_asked_to_hand_over_and_to_remove_and_the_leader_decides
     }
     remove("gone", dead, before).await??;
     let seen = cluster_at(at(&fleet, before)?).await?;
-    ensure!(
-        !seen
-            .nodes
-            .iter()
-            .any(|node| node.id == dead && !node.api_address.is_empty()),
-        "{seen:?}"
-    );
-    remove("gone", dead, transfer_target)
-        .await?
-        .context("it was said twice, and happened once")?;
+    ensure!(!seen.nodes.iter().any(|node| node.id == dead && !node.api_address.is_empty()), "{seen:?}");
+    remove("gone", dead, transfer_target).await?.context("it was said twice, and happened once")?;
     Ok(())
 }
 
@@ -316,10 +252,7 @@ fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(admin: &Admi
     let (code, out, err) = Admin::end(admin.command("members").args(["-o", "name"]))?;
     ensure!((code, out.as_str()) == (Some(0), "1\n"), "{code:?}\n{out}\n{err}");
     let (code, _, err) = Admin::end(admin.command("check").args(["-o", "name"]))?;
-    ensure!(
-        code == Some(2) && err.contains("it is supported by"),
-        "{code:?}\n{err}"
-    );
+    ensure!(code == Some(2) && err.contains("it is supported by"), "{code:?}\n{err}");
 
     for (form, begins) in [("table", "reported by"), ("json", "{\"cluster\":")] {
         let mut watching = admin.command("status --watch --every 50ms");
@@ -338,10 +271,7 @@ fn status_is_watched_until_ctrl_c_and_members_are_named_for_scripts(admin: &Admi
         let pid = rustix::process::Pid::from_child(&watching);
         rustix::process::kill_process(pid, rustix::process::Signal::INT)?;
         let ended = watching.wait()?;
-        ensure!(
-            ended.code() == Some(0),
-            "{form}: Ctrl-C is how one leaves, and it ended with {ended}"
-        );
+        ensure!(ended.code() == Some(0), "{form}: Ctrl-C is how one leaves, and it ended with {ended}");
     }
     Ok(())
 }

@@ -33,28 +33,15 @@ async fn receive(State(requests): State<Requests>, uri: Uri, headers: HeaderMap,
 async fn expect(requests: &Requests, path: &str, event_type: &str, secrets: &[&str]) -> Result<()> {
     let find = async || {
         let all = requests.lock().clone();
-        Ok(all
-            .into_iter()
-            .find(|(to, _, body)| to == path && body.contains(event_type)))
+        Ok(all.into_iter().find(|(to, _, body)| to == path && body.contains(event_type)))
     };
     let (_, headers, body) = until(event_type, TIMEOUT, find).await?;
-    let (id, timestamp) = (
-        headers["webhook-id"].to_str()?,
-        headers["webhook-timestamp"].to_str()?.parse()?,
-    );
+    let (id, timestamp) = (headers["webhook-id"].to_str()?, headers["webhook-timestamp"].to_str()?.parse()?);
     let mut signatures = Vec::new();
     for secret in secrets {
-        signatures.push(sign(
-            &secret_key(secret).context("no secret")?,
-            id,
-            timestamp,
-            body.as_bytes(),
-        ));
+        signatures.push(sign(&secret_key(secret).context("no secret")?, id, timestamp, body.as_bytes()));
     }
-    ensure!(
-        headers["webhook-signature"] == signatures.join(" "),
-        "{event_type}: {headers:?}"
-    );
+    ensure!(headers["webhook-signature"] == signatures.join(" "), "{event_type}: {headers:?}");
     Ok(())
 }
 
@@ -63,9 +50,7 @@ async fn a_webhook_gets_credentials_a_new_url_and_a_new_secret_and_keeps_its_eve
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let (ca, requests, folder) = (Ca::new("Clinic")?, Requests::default(), tempfile::tempdir()?);
-    let url = ca
-        .serve(Router::new().fallback(receive).with_state(requests.clone()))
-        .await?;
+    let url = ca.serve(Router::new().fallback(receive).with_state(requests.clone())).await?;
     let (own, dir) = (ca.issue("reeve")?, folder.path().display());
     let files = [
         ("ca", ca.pem()),
@@ -75,16 +60,10 @@ async fn a_webhook_gets_credentials_a_new_url_and_a_new_secret_and_keeps_its_eve
         ("token", format!("{TOKEN}\n")),
     ];
     for (name, text) in files {
-        fs::write(
-            folder.path().join(name),
-            format!("\u{feff}{}", text.replace('\n', "\r\n")),
-        )?;
+        fs::write(folder.path().join(name), format!("\u{feff}{}", text.replace('\n', "\r\n")))?;
     }
     let secret = |command: &str| -> Result<String> {
-        Ok(app.admin.json(command, 0)?["secret"]
-            .as_str()
-            .context("no secret")?
-            .to_owned())
+        Ok(app.admin.json(command, 0)?["secret"].as_str().context("no secret")?.to_owned())
     };
     let set = |flags: &str, code, text| app.expect(&format!("webhook set billing {flags}"), code, &[text]);
     let (identity, token) = (
@@ -97,11 +76,7 @@ async fn a_webhook_gets_credentials_a_new_url_and_a_new_secret_and_keeps_its_eve
     app.expect("webhook test billing", 10, &["not trusted", "--ca-file"])?;
     set(&format!("--ca-file {dir}/ca"), 0, "was changed")?;
     app.expect("webhook test billing", 10, &["asks for a client certificate"])?;
-    set(
-        &identity.replace("/key", "/other-key"),
-        2,
-        "--client-key: the key does not match",
-    )?;
+    set(&identity.replace("/key", "/other-key"), 2, "--client-key: the key does not match")?;
     set(&format!("--url {url}/v2 {identity}"), 0, "was changed")?;
     expect(&requests, "/v2", "tenant.created", &[&first]).await?;
     set("--url https://127.0.0.1:1/", 2, "the stored bearer token is for")?;
@@ -117,25 +92,13 @@ async fn a_webhook_gets_credentials_a_new_url_and_a_new_secret_and_keeps_its_eve
 
     let shown = [
         app.expect("webhook ls -o wide", 0, &["ca,client_certificate,bearer_token"])?,
-        app.expect(
-            "audit tail --shard fleet --limit 100 -o wide",
-            0,
-            &["secret rotated"],
-        )?,
+        app.expect("audit tail --shard fleet --limit 100 -o wide", 0, &["secret rotated"])?,
         fs::read_to_string(fleet.node(1)?.log())?,
     ]
     .concat();
     let key_line = own.key.lines().nth(2).context("no key")?;
-    ensure!(
-        [TOKEN, key_line, &first, &second, &third]
-            .iter()
-            .all(|secret| !shown.contains(secret))
-    );
-    set(
-        &format!("--no-credentials --ca-file {dir}/ca {identity}"),
-        0,
-        "was changed",
-    )?;
+    ensure!([TOKEN, key_line, &first, &second, &third].iter().all(|secret| !shown.contains(secret)));
+    set(&format!("--no-credentials --ca-file {dir}/ca {identity}"), 0, "was changed")?;
     app.expect("webhook test billing", 10, &["401", "--bearer-token-file"])?;
     Ok(())
 }

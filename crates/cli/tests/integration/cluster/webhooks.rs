@@ -48,18 +48,10 @@ async fn receive(
         _ => {}
     }
     let mut received = receiver.inner.lock();
-    let header = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default()
-    };
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let event: Value = serde_json::from_str(&body).unwrap_or_default();
     let key = received.secrets.get(&path).and_then(|secret| secret_key(secret));
-    let (id, timestamp) = (
-        header("webhook-id"),
-        header("webhook-timestamp").parse().unwrap_or(0),
-    );
+    let (id, timestamp) = (header("webhook-id"), header("webhook-timestamp").parse().unwrap_or(0));
     let is_valid = key
         .is_some_and(|key| sign(&key, id, timestamp, body.as_bytes()) == header("webhook-signature"))
         && header("content-type") == "application/cloudevents+json"
@@ -81,22 +73,14 @@ async fn receive(
 impl Receiver {
     async fn start() -> Result<Receiver> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let receiver = Receiver {
-            url: format!("http://{}", listener.local_addr()?),
-            ..Receiver::default()
-        };
-        let app = Router::new()
-            .route("/{path}", post(receive))
-            .with_state(receiver.clone());
+        let receiver = Receiver { url: format!("http://{}", listener.local_addr()?), ..Receiver::default() };
+        let app = Router::new().route("/{path}", post(receive)).with_state(receiver.clone());
         tokio::spawn(axum::serve(listener, app).into_future());
         Ok(receiver)
     }
 
     fn subscribe(&self, app: &Channel<'_>, name: &str, flags: &str) -> Result<String> {
-        let add = format!(
-            "webhook add {name} --url {}/{name}?key=in-the-query{flags}",
-            self.url
-        );
+        let add = format!("webhook add {name} --url {}/{name}?key=in-the-query{flags}", self.url);
         let added = app.admin.json(&add, 0)?;
         let secret = added["secret"].as_str().context("no secret")?.to_owned();
         self.inner.lock().secrets.insert(name.to_owned(), secret.clone());
@@ -104,10 +88,7 @@ impl Receiver {
     }
 
     fn refuse(&self, path: &str, slug: &str, status: StatusCode) {
-        self.inner
-            .lock()
-            .refusals
-            .insert((path.to_owned(), slug.to_owned()), status);
+        self.inner.lock().refusals.insert((path.to_owned(), slug.to_owned()), status);
     }
 
     fn accept_all(&self) {
@@ -125,18 +106,13 @@ impl Receiver {
     async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
         until(&format!("the events of {about} at {path}"), TIMEOUT, async || {
             let (events, mut ids) = (self.events(path), BTreeSet::new());
-            let own = events
-                .iter()
-                .filter(|event| event["data"]["slug"] == about || event["subject"] == about);
+            let own =
+                events.iter().filter(|event| event["data"]["slug"] == about || event["subject"] == about);
             let first = own.filter(|event| ids.insert(event["id"].to_string()));
-            let types: Vec<&str> = first
-                .filter_map(|event| event["type"].as_str()?.rsplit('.').next())
-                .collect();
+            let types: Vec<&str> =
+                first.filter_map(|event| event["type"].as_str()?.rsplit('.').next()).collect();
             let invalid = self.inner.lock().invalid.clone();
-            ensure!(
-                types.join(" ") == expected && invalid.is_empty(),
-                "{types:?}; invalid: {invalid:?}"
-            );
+            ensure!(types.join(" ") == expected && invalid.is_empty(), "{types:?}; invalid: {invalid:?}");
             Ok(Some(()))
         })
         .await
@@ -145,12 +121,8 @@ impl Receiver {
 
 async fn listed(app: &Channel<'_>, name: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
     let is_it = |hook: &Value| hook["name"] == name && holds(hook);
-    app.eventually("webhook ls", |all| {
-        all["webhooks"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(is_it))
-    })
-    .await
+    app.eventually("webhook ls", |all| all["webhooks"].as_array().is_some_and(|all| all.iter().any(is_it)))
+        .await
 }
 
 fn has_error(hook: &Value, text: &str) -> bool {
@@ -166,11 +138,9 @@ async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.expect("backup policy --every off", 0, &[])?;
     let secret = receiver.subscribe(&app, "all", "")?;
-    for (name, flags) in [
-        ("hung", ""),
-        ("moved", ""),
-        ("picky", " --event tenant.created,reeve.tenant.suspended"),
-    ] {
+    for (name, flags) in
+        [("hung", ""), ("moved", ""), ("picky", " --event tenant.created,reeve.tenant.suspended")]
+    {
         receiver.subscribe(&app, name, flags)?;
     }
     app.expect("webhook test all", 0, &["accepted the test event evt_"])?;
@@ -183,10 +153,7 @@ async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
     app.expect("tenant resume hue", 0, &[])?;
     app.onboard("vn", &["vinh"]).await?;
     receiver.expect("picky", "vinh", "created").await?;
-    listed(&app, "picky", |hook| {
-        has_error(hook, "422") && hook["pending"] == 2
-    })
-    .await?;
+    listed(&app, "picky", |hook| has_error(hook, "422") && hook["pending"] == 2).await?;
     receiver.accept_all();
 
     app.push(&[("2_visit.sql", "CREATE TABLE visit (id int PRIMARY KEY);")])?;
@@ -218,29 +185,15 @@ async fn every_kind_of_event_arrives_past_failing_endpoints() -> Result<()> {
     // Removing the host stops even a replay, which then repeats the same events.
     app.expect("allowed-host rm loopback", 0, &[])?;
     app.expect("webhook test all", 10, &["not an allowed host"])?;
-    app.expect(
-        "webhook replay all --since 2000-01-01T00:00:00Z",
-        0,
-        &["11 events"],
-    )?;
-    listed(&app, "all", |hook| {
-        has_error(hook, "not an allowed host") && hook["pending"] == 11
-    })
-    .await?;
+    app.expect("webhook replay all --since 2000-01-01T00:00:00Z", 0, &["11 events"])?;
+    listed(&app, "all", |hook| has_error(hook, "not an allowed host") && hook["pending"] == 11).await?;
     ensure!(receiver.events("all").len() == events.len());
     app.expect("allowed-host add 127.0.0.1:*", 0, &[])?;
     listed(&app, "all", |hook| hook["state"] == "ok" && hook["pending"] == 0).await?;
-    ensure!(
-        receiver.events("all")[events.len()..] == events[1..],
-        "{:#?}",
-        receiver.events("all")
-    );
+    ensure!(receiver.events("all")[events.len()..] == events[1..], "{:#?}", receiver.events("all"));
 
-    let shown = [
-        app.expect("webhook ls -o wide", 0, &[])?,
-        fs::read_to_string(fleet.node(1)?.log())?,
-    ]
-    .concat();
+    let shown =
+        [app.expect("webhook ls -o wide", 0, &[])?, fs::read_to_string(fleet.node(1)?.log())?].concat();
     ensure!(!shown.contains(&secret) && !shown.contains("in-the-query"));
     app.expect("webhook rm hung", 0, &["was removed"])?;
     Ok(())
@@ -260,12 +213,7 @@ fn break_store(fleet: &Fleet) -> Result<()> {
 async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     // A new leader waits a minute before it commits progress, so elections on a busy machine would delay the test.
     let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
-    let fleet = Fleet::builder()
-        .regions(["vn"])
-        .members(2)
-        .node_settings(settings)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
     let receiver = Receiver::start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     receiver.subscribe(&app, "all", "")?;
@@ -293,10 +241,7 @@ async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
         listed(&app, "all", |hook| hook["state"] == "ok" && hook["pending"] == 0).await?;
     }
     let (accepted, refused) = (receiver.events("all"), receiver.inner.lock().refused.clone());
-    ensure!(
-        refused.iter().all(|event| accepted.contains(event)),
-        "{refused:#?}\n{accepted:#?}"
-    );
+    ensure!(refused.iter().all(|event| accepted.contains(event)), "{refused:#?}\n{accepted:#?}");
 
     let primary = fleet.wait_replicated("vn-1").await?;
     fleet.lose_host(primary.name())?;
@@ -305,14 +250,9 @@ async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     // Once the progress is committed, a new leader repeats nothing.
     until("a report of the progress", TIMEOUT, async || {
         let hook = app.admin.json("webhook ls", 0)?["webhooks"][0].clone();
-        let (_, records) = app
-            .admin
-            .code_and_output("audit tail --shard fleet --limit 100 -o wide")?;
+        let (_, records) = app.admin.code_and_output("audit tail --shard fleet --limit 100 -o wide")?;
         let report = format!(" {} delivered", hook["delivered"]);
-        ensure!(
-            hook["pending"] == 0 && records.contains(&report),
-            "{hook}\n{records}"
-        );
+        ensure!(hook["pending"] == 0 && records.contains(&report), "{hook}\n{records}");
         Ok(Some(()))
     })
     .await?;
@@ -321,10 +261,6 @@ async fn events_survive_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     fleet.leader().await?;
     app.expect("tenant suspend vinh", 0, &[])?;
     receiver.expect("all", "vinh", "created suspended").await?;
-    ensure!(
-        receiver.events("all").len() == delivered + 1,
-        "{:#?}",
-        receiver.events("all")
-    );
+    ensure!(receiver.events("all").len() == delivered + 1, "{:#?}", receiver.events("all"));
     Ok(())
 }

@@ -19,38 +19,19 @@ async fn an_alert_leads_to_its_fix() -> Result<()> {
     let app = exceed_a_quota(&fleet).await?;
     let sent = notification(&received).await?;
     let runbook = fleet.node(1)?.web_url() + "/runbooks/QuotaReached.md";
-    ensure!(
-        sent["summary"] == MESSAGE && sent["runbook_url"] == runbook,
-        "{sent}"
-    );
-    ensure!(
-        sent["tenant_slug"] == "cho-ray" && sent["group"] == "vn-1",
-        "{sent}"
-    );
+    ensure!(sent["summary"] == MESSAGE && sent["runbook_url"] == runbook, "{sent}");
+    ensure!(sent["tenant_slug"] == "cho-ray" && sent["group"] == "vn-1", "{sent}");
 
     let id = in_the_cli(&app)?;
-    let admin = Person {
-        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
-        app: &app,
-    };
+    let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
     follows_the_links(&admin).await?;
     acknowledges(&admin, &id).await?;
     finds_lock_waits(&admin).await?;
 
     let auditor = fleet.enroll(Role::Auditor, "auditing", &[]).await?;
-    let auditor = Person {
-        console: Console::sign_in(fleet.node(1)?, &auditor).await?,
-        app: &app,
-    };
-    ensure!(
-        !auditor
-            .sees("/alerts", 200, &[MESSAGE])
-            .await?
-            .contains("/acknowledge")
-    );
-    auditor
-        .sees(&format!("/alerts/{id}/acknowledge"), 403, &[])
-        .await?;
+    let auditor = Person { console: Console::sign_in(fleet.node(1)?, &auditor).await?, app: &app };
+    ensure!(!auditor.sees("/alerts", 200, &[MESSAGE]).await?.contains("/acknowledge"));
+    auditor.sees(&format!("/alerts/{id}/acknowledge"), 403, &[]).await?;
     drop((admin, auditor));
     drop(app);
     fleet.shutdown().await
@@ -91,10 +72,7 @@ async fn exceed_a_quota(fleet: &Fleet) -> Result<Channel<'_>> {
 /// Waits for the webhook to receive the alert, and returns its annotations.
 async fn notification(received: &WebhookState) -> Result<Value> {
     until("the notification", TIMEOUT, async || {
-        let found = received
-            .all()
-            .into_iter()
-            .find(|sent| sent.kind == "QuotaReached");
+        let found = received.all().into_iter().find(|sent| sent.kind == "QuotaReached");
         Ok(found.map(|sent| sent.annotations))
     })
     .await
@@ -105,22 +83,12 @@ fn in_the_cli(app: &Channel<'_>) -> Result<String> {
     for filter in ["--tenant cho-ray", "--group vn-1"] {
         app.expect(&format!("alert ls {filter}"), 0, &[MESSAGE])?;
     }
-    ensure!(
-        !app.expect("alert ls --tenant bach-mai", 0, &[])?
-            .contains("QuotaReached")
-    );
+    ensure!(!app.expect("alert ls --tenant bach-mai", 0, &[])?.contains("QuotaReached"));
     app.expect("alert ls --tenant unknown", 3, &["TENANT_NOT_FOUND"])?;
     app.expect("alert ls --group unknown", 3, &["GROUP_NOT_FOUND"])?;
     app.expect("alert get a_0000000000000000", 3, &["alert ls --all"])?;
-    let id = find(
-        &app.expect("alert ls", 0, &[])?,
-        r"(a_\w+) +critical +QuotaReached",
-    )?;
-    app.expect(
-        &format!("alert get {id}"),
-        0,
-        &[MESSAGE, "docs/runbooks/QuotaReached.md"],
-    )?;
+    let id = find(&app.expect("alert ls", 0, &[])?, r"(a_\w+) +critical +QuotaReached")?;
+    app.expect(&format!("alert get {id}"), 0, &[MESSAGE, "docs/runbooks/QuotaReached.md"])?;
     Ok(id)
 }
 
@@ -138,31 +106,18 @@ async fn follows_the_links(admin: &Person<'_>) -> Result<()> {
     admin.sees("/runbooks", 200, &["RegistryNoLeader"]).await?;
     admin.sees("/runbooks/..%2FREADME", 404, &[]).await?;
     admin.sees("/alerts?page=99999&show=all", 200, &[MESSAGE]).await?;
-    admin
-        .sees("/alerts?tenant=unknown", 200, &["not checked"])
-        .await
-        .map(drop)
+    admin.sees("/alerts?tenant=unknown", 200, &["not checked"]).await.map(drop)
 }
 
 async fn acknowledges(admin: &Person<'_>, id: &str) -> Result<()> {
     let path = format!("/alerts/{id}/acknowledge");
-    admin
-        .is_refused(&path, &[("step", "run"), ("subject", "1-7")], "out of date")
-        .await?;
-    let page = admin
-        .changes(&path, &[("note", "-on <b>it")], "", &[MESSAGE])
-        .await?;
-    ensure!(
-        page.contains("Acknowledged by") && page.contains("-on &#60;b&#62;it"),
-        "{page}"
-    );
+    admin.is_refused(&path, &[("step", "run"), ("subject", "1-7")], "out of date").await?;
+    let page = admin.changes(&path, &[("note", "-on <b>it")], "", &[MESSAGE]).await?;
+    ensure!(page.contains("Acknowledged by") && page.contains("-on &#60;b&#62;it"), "{page}");
     let undo = find(&page, "href=\"([^\"]*)\">Undo<")?;
     let page = admin.changes(&undo, &[], "", &["--undo"]).await?;
     ensure!(!page.contains("Acknowledged by"), "{page}");
-    admin
-        .sees("/alerts/a_0/acknowledge", 404, &["ALERT_NOT_FOUND"])
-        .await
-        .map(drop)
+    admin.sees("/alerts/a_0/acknowledge", 404, &["ALERT_NOT_FOUND"]).await.map(drop)
 }
 
 async fn finds_lock_waits(admin: &Person<'_>) -> Result<()> {

@@ -19,32 +19,23 @@ async fn a_change_waits_for_a_second_person() -> Result<()> {
     let file = fleet.dir().join("two.cedar");
     std::fs::write(&file, RULE)?;
     app.expect(&format!("policy apply {}", file.display()), 0, &[])?;
-    let admin = Person {
-        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
-        app: &app,
-    };
+    let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
     let bob = Person {
         console: Console::sign_in(fleet.node(1)?, &fleet.enroll(Role::Operator, "bob", &[]).await?).await?,
         app: &app,
     };
-    let (path, fields) = (
-        "/tenants/cho-ray/suspend",
-        [("step", "run"), ("confirm", "cho-ray"), ("request_id", "r1")],
-    );
+    let (path, fields) =
+        ("/tenants/cho-ray/suspend", [("step", "run"), ("confirm", "cho-ray"), ("request_id", "r1")]);
     for (verb, state) in [("reject", "rejected"), ("approve", "approved")] {
         bob.is_refused(path, &fields, "APPROVAL_REQUIRED").await?;
-        let own = bob
-            .sees("/approvals", 200, &["tenant.suspend cho-ray", "pending"])
-            .await?;
+        let own = bob.sees("/approvals", 200, &["tenant.suspend cho-ray", "pending"]).await?;
         ensure!(!own.contains("/approve\""), "{own}");
         let list = admin.sees("/approvals", 200, &["bob"]).await?;
         app.expect("status", 0, &["waits for a second person", "reeve approval ls"])?;
         let badge = "id=\"pending-approvals\"><span[^>]*>([0-9]+)<";
         ensure!(find(&list, badge)? == "1" && find(&own, badge).is_err());
         let link = find(&list, &format!("href=\"(/approvals/[^\"]*/{verb})\""))?;
-        admin
-            .changes(&link, &[], "", &["tenant.suspend cho-ray", r#"{"tenant":"t_"#])
-            .await?;
+        admin.changes(&link, &[], "", &["tenant.suspend cho-ray", r#"{"tenant":"t_"#]).await?;
         bob.sees("/approvals", 200, &[state]).await?;
     }
     bob.changes(path, &[], "cho-ray", &[]).await?;

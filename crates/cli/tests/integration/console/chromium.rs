@@ -12,11 +12,7 @@ use tokio::process::Command;
 pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let installed = Command::new(root.join("scripts/browser.sh")).output().await?;
-    ensure!(
-        installed.status.success(),
-        "{}",
-        String::from_utf8_lossy(&installed.stderr)
-    );
+    ensure!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     let libraries = String::from_utf8(installed.stdout)?;
 
     // Node looks for packages only above the file that imports them.
@@ -37,9 +33,7 @@ pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<Strin
     let mut answers = node.stdin.take().context("no standard input")?;
     let mut requests = BufReader::new(node.stdout.take().context("no standard output")?).lines();
     while let Some(request) = requests.next_line().await? {
-        let answer = answer(&request)
-            .await
-            .with_context(|| format!("{script} asked: {request}"))?;
+        let answer = answer(&request).await.with_context(|| format!("{script} asked: {request}"))?;
         answers.write_all(format!("{answer}\n").as_bytes()).await?;
     }
     drop(answers);

@@ -55,20 +55,15 @@ async fn a_blocked_tenant_is_found_and_freed_in_four_clicks() -> Result<()> {
 async fn only_the_statement_that_was_shown_is_cancelled_and_a_silent_agent_delays_nothing() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]).direct().start().await?;
     let app = clinic(&fleet).await?;
-    let admin = Person {
-        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
-        app: &app,
-    };
+    let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
     cancels_a_statement(&admin).await.context("cancel")?;
     ends_a_personal_login(&admin).await.context("personal login")?;
 
     let agent = fleet.primary("vn-1").await?;
     agent.pause();
     let silent = ["not checked vn-1: its agent does not report"];
-    until("the agent to count as silent", TIMEOUT, async || {
-        admin.sees(PAGE, 200, &silent).await.map(Some)
-    })
-    .await?;
+    until("the agent to count as silent", TIMEOUT, async || admin.sees(PAGE, 200, &silent).await.map(Some))
+        .await?;
     let asked = Instant::now();
     let page = admin.sees(PAGE, 200, &silent).await?;
     let took = asked.elapsed();
@@ -97,11 +92,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     ];
     let page = admin.sees(PAGE, 200, &shown).await?;
     ensure!(!page.contains("Secret"), "{}", text(&page));
-    app.expect(
-        "tenant activity cho-ray",
-        0,
-        &["Largest tables", "public.patient"],
-    )?;
+    app.expect("tenant activity cho-ray", 0, &["Largest tables", "public.patient"])?;
 
     // The forms of an earlier session with the same pid, and of an earlier statement.
     let cancel = find(&page, "href=\"([^\"]*cancel-statement[^\"]*)")?;
@@ -112,9 +103,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     }
     ensure!(!waiter.is_finished());
 
-    admin
-        .changes(&cancel, &[], "", &["UPDATE patient SET name = ?"])
-        .await?;
+    admin.changes(&cancel, &[], "", &["UPDATE patient SET name = ?"]).await?;
     let error = waiter.await?.err().context("the statement was not cancelled")?;
     let code = error.as_database_error().and_then(|error| error.code());
     ensure!(code.as_deref() == Some("57014"), "{error}");
@@ -133,17 +122,13 @@ async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
         .spawn()?;
     let locked =
         "SELECT count(*) FROM pg_locks WHERE relation = 'public.patient'::regclass AND mode = 'ShareLock'";
-    until("the person's lock", TIMEOUT, async || {
-        app.expect_sql("cho-ray", locked, "1").await.map(Some)
-    })
-    .await?;
+    until("the person's lock", TIMEOUT, async || app.expect_sql("cho-ray", locked, "1").await.map(Some))
+        .await?;
     let waiter = update(&app.pool("cho-ray").await?);
     wait_for_waiters(app, 1).await?;
     let page = admin.sees(PAGE, 200, &["blocks 1 other session"]).await?;
     let end = find(&page, "href=\"([^\"]*end-session[^\"]*)")?;
-    admin
-        .changes(&end, &[], "", &["idle in transaction", "_rw"])
-        .await?;
+    admin.changes(&end, &[], "", &["idle in transaction", "_rw"]).await?;
     ensure!(tokio::time::timeout(TIMEOUT, waiter).await??? == 1);
     // Closes its input.
     psql.wait()?;
@@ -163,9 +148,7 @@ async fn clinic(fleet: &Fleet) -> Result<Channel<'_>> {
 fn update(pool: &PgPool) -> JoinHandle<sqlx::Result<u64>> {
     let pool = pool.clone();
     tokio::spawn(async move {
-        let done = sqlx::query("UPDATE patient SET name = 'Secret'")
-            .execute(&pool)
-            .await?;
+        let done = sqlx::query("UPDATE patient SET name = 'Secret'").execute(&pool).await?;
         Ok(done.rows_affected())
     })
 }
@@ -173,9 +156,7 @@ fn update(pool: &PgPool) -> JoinHandle<sqlx::Result<u64>> {
 async fn wait_for_waiters(app: &Channel<'_>, count: usize) -> Result<()> {
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     until("sessions to wait for a lock", TIMEOUT, async || {
-        app.expect_sql("cho-ray", waiting, &count.to_string())
-            .await
-            .map(Some)
+        app.expect_sql("cho-ray", waiting, &count.to_string()).await.map(Some)
     })
     .await
 }

@@ -19,29 +19,19 @@ const ODD_NAME: &str = "Chợ Rẫy <img src=x onerror=alert(1)> 'a' \"b\" $(c)"
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_and_change_works() -> Result<()> {
-    let mut fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn", "eu"])
-        .direct()
-        .start()
-        .await?;
+    let mut fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     fleet.add_member("vn-1", "vn").await?;
     let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
     app.expect("backup policy --every off", 0, &[])?;
     fleet.add_backup_stores(0).await?;
-    let admin = Person {
-        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
-        app: &app,
-    };
+    let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
     strangers_get_nothing(&admin).await.context("strangers")?;
     creates_and_edits(&admin).await.context("create and edit")?;
     searches_and_pages(&admin).await.context("search")?;
     in_chromium(&app).await.context("Chromium")?;
     manages_a_rollout(&admin).await.context("rollout")?;
     roles_limit_what_is_shown(&admin).await.context("roles")?;
-    restores_moves_and_deletes(&admin)
-        .await
-        .context("restore, move and delete")?;
+    restores_moves_and_deletes(&admin).await.context("restore, move and delete")?;
     switches_over(&admin).await.context("switchover")?;
     reads_the_audit_log(&admin).await.context("audit log")?;
     drop(admin);
@@ -51,42 +41,27 @@ async fn every_page_and_change_works() -> Result<()> {
 
 async fn strangers_get_nothing(admin: &Person<'_>) -> Result<()> {
     let stranger = Console::anonymous(admin.app.fleet.node(1)?);
-    for (path, status) in [
-        ("/tenants", 303),
-        ("/sign-in?notice=bad-link", 200),
-        ("/nowhere", 404),
-        ("/assets/console.js", 200),
-    ] {
+    for (path, status) in
+        [("/tenants", 303), ("/sign-in?notice=bad-link", 200), ("/nowhere", 404), ("/assets/console.js", 200)]
+    {
         let response = stranger.get(path).await?;
         let policy = response.headers()["content-security-policy"].to_str()?;
-        ensure!(
-            response.status() == status && policy.starts_with("default-src 'none'"),
-            "{response:?}"
-        );
+        ensure!(response.status() == status && policy.starts_with("default-src 'none'"), "{response:?}");
         ensure!(!policy.contains("unsafe") && response.headers()["x-content-type-options"] == "nosniff");
     }
     ensure!(
         location(&stranger.post("/new-tenant", &[("step", "run")]).await?) == "/sign-in?next=%2Fnew-tenant"
     );
-    let foreign = admin
-        .console
-        .post_from("http://other.example", "/new-tenant", &[("step", "run")])
-        .await?;
+    let foreign = admin.console.post_from("http://other.example", "/new-tenant", &[("step", "run")]).await?;
     ensure!(foreign.status() == 403, "{foreign:?}");
     ensure!(admin.console.get("/").await?.headers()["cache-control"] == "no-store");
     Ok(())
 }
 
 async fn creates_and_edits(admin: &Person<'_>) -> Result<()> {
+    admin.sees("/tenants", 200, &["No tenant was found", "New tenant"]).await?;
     admin
-        .sees("/tenants", 200, &["No tenant was found", "New tenant"])
-        .await?;
-    admin
-        .is_refused(
-            "/new-tenant",
-            &[("step", "review"), ("slug", "No Slug"), ("region", "vn")],
-            "BAD_FIELD",
-        )
+        .is_refused("/new-tenant", &[("step", "review"), ("slug", "No Slug"), ("region", "vn")], "BAD_FIELD")
         .await?;
     let fields = [
         ("slug", "cho-ray"),
@@ -95,79 +70,33 @@ async fn creates_and_edits(admin: &Person<'_>) -> Result<()> {
         ("channel", "clinic"),
         ("domains", "cho-ray.example\r\nold.example"),
     ];
-    let operation = admin
-        .changes("/new-tenant", &fields, "", &["Group vn-1", "allow logins"])
-        .await?;
+    let operation = admin.changes("/new-tenant", &fields, "", &["Group vn-1", "allow logins"]).await?;
     expect_texts("the operation", &operation, &["Create tenant cho-ray done"])?;
-    let page = admin
-        .sees(
-            "/tenants/cho-ray",
-            200,
-            &[ODD_NAME, "old.example", "1_init", "tenant.create"],
-        )
-        .await?;
+    let page =
+        admin.sees("/tenants/cho-ray", 200, &[ODD_NAME, "old.example", "1_init", "tenant.create"]).await?;
     ensure!(!page.contains("<img src=x"), "{page}");
 
     let edit = "/tenants/cho-ray/edit";
-    let etag = find(
-        &admin.sees(edit, 200, &[]).await?,
-        "name=\"etag\" value=\"([^\"]*)",
-    )?;
+    let etag = find(&admin.sees(edit, 200, &[]).await?, "name=\"etag\" value=\"([^\"]*)")?;
     let fields = [
         ("etag", etag.as_str()),
         ("display_name", ODD_NAME),
         ("domains", "Cho-Ray.example"),
         ("labels", "plan=<b>gold"),
     ];
-    let page = admin
-        .changes(edit, &fields, "", &["--remove-domain old.example"])
-        .await?;
-    ensure!(
-        text(&page).contains("plan=<b>gold") && !page.contains("old.example"),
-        "{}",
-        text(&page)
-    );
-    let conflict = admin
-        .is_refused(
-            edit,
-            &[&fields[..], &[("step", "review")]].concat(),
-            "ETAG_MISMATCH",
-        )
-        .await?;
+    let page = admin.changes(edit, &fields, "", &["--remove-domain old.example"]).await?;
+    ensure!(text(&page).contains("plan=<b>gold") && !page.contains("old.example"), "{}", text(&page));
+    let conflict =
+        admin.is_refused(edit, &[&fields[..], &[("step", "review")]].concat(), "ETAG_MISMATCH").await?;
     ensure!(find(&conflict, "name=\"etag\" value=\"([^\"]*)")? != etag);
 
     let suspend = "/tenants/cho-ray/suspend";
-    let of_another = [
-        ("step", "run"),
-        ("confirm", "cho-ray"),
-        ("subject", "t_0123456789ab"),
-    ];
+    let of_another = [("step", "run"), ("confirm", "cho-ray"), ("subject", "t_0123456789ab")];
     admin.is_refused(suspend, &of_another, "out of date").await?;
-    admin
-        .is_refused(
-            suspend,
-            &[("step", "run"), ("confirm", "other")],
-            "Nothing was changed",
-        )
-        .await?;
-    admin
-        .changes(
-            suspend,
-            &[("reason", "-unpaid")],
-            "cho-ray",
-            &["New state suspended"],
-        )
-        .await?;
+    admin.is_refused(suspend, &[("step", "run"), ("confirm", "other")], "Nothing was changed").await?;
+    admin.changes(suspend, &[("reason", "-unpaid")], "cho-ray", &["New state suspended"]).await?;
     admin.sees("/tenants?state=suspended", 200, &["cho-ray"]).await?;
-    admin
-        .changes(
-            "/tenants/cho-ray/resume",
-            &[],
-            "",
-            &["reeve tenant resume cho-ray"],
-        )
-        .await
-        .map(drop)
+    admin.changes("/tenants/cho-ray/resume", &[], "", &["reeve tenant resume cho-ray"]).await.map(drop)
 }
 
 async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
@@ -185,19 +114,10 @@ async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
         ("state=suspended", ""),
     ] {
         let page = admin.sees(&format!("/tenants?{query}"), 200, &[]).await?;
-        let links = page
-            .split("href=\"/tenants/")
-            .skip(1)
-            .filter_map(|rest| rest.split('"').next());
-        ensure!(
-            links.collect::<Vec<_>>().join(" ") == expected,
-            "{query}: {}",
-            text(&page)
-        );
+        let links = page.split("href=\"/tenants/").skip(1).filter_map(|rest| rest.split('"').next());
+        ensure!(links.collect::<Vec<_>>().join(" ") == expected, "{query}: {}", text(&page));
     }
-    admin
-        .sees("/tenants?page=odd", 200, &["belongs to another query"])
-        .await?;
+    admin.sees("/tenants?page=odd", 200, &["belongs to another query"]).await?;
     for (order, search, expected) in [
         (Order::Newest, "", ["bach-mai", "cho-ray"]),
         (Order::Oldest, "", ["cho-ray", "bach-mai"]),
@@ -213,14 +133,7 @@ async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
                 search: search.to_owned(),
                 ..Default::default()
             };
-            let page = admin
-                .app
-                .fleet
-                .api()
-                .tenants()
-                .list_tenants(request)
-                .await?
-                .into_inner();
+            let page = admin.app.fleet.api().tenants().list_tenants(request).await?.into_inner();
             ensure!(page.tenants[0].slug == slug, "{order:?}: {page:?}");
             page_token = page.next_page_token;
         }
@@ -231,11 +144,9 @@ async fn searches_and_pages(admin: &Person<'_>) -> Result<()> {
 
 async fn in_chromium(app: &Channel<'_>) -> Result<()> {
     let node = app.fleet.node(1)?;
-    chromium::run("quick.js", async |request: &str| {
-        match request.strip_prefix("reeve ") {
-            Some(command) => app.expect(command, 0, &[]),
-            None => Ok(node.web_url() + &console::sign_in_path(node, app.fleet.admin()).await?),
-        }
+    chromium::run("quick.js", async |request: &str| match request.strip_prefix("reeve ") {
+        Some(command) => app.expect(command, 0, &[]),
+        None => Ok(node.web_url() + &console::sign_in_path(node, app.fleet.admin()).await?),
     })
     .await
 }
@@ -243,51 +154,21 @@ async fn in_chromium(app: &Channel<'_>) -> Result<()> {
 async fn manages_a_rollout(admin: &Person<'_>) -> Result<()> {
     let app = admin.app;
     let down = ("2_phone.down.sql", "ALTER TABLE patient DROP phone;");
-    app.push(&[
-        ("2_phone.sql", "SELECT 1;\nALTER TABLE patinet ADD phone text;"),
-        down,
-    ])?;
+    app.push(&[("2_phone.sql", "SELECT 1;\nALTER TABLE patinet ADD phone text;"), down])?;
     app.expect("rollout start clinic --canary cho-ray --soak 1h --wait", 9, &[])?;
-    admin
-        .sees("/rollouts", 200, &["clinic 1_init → 2_phone paused", "1 failed"])
-        .await?;
-    admin
-        .sees(
-            "/rollouts/clinic",
-            200,
-            &["Failed tenants", "2_phone.sql:2", "canary current"],
-        )
-        .await?;
-    admin
-        .sees(
-            "/operations?state=undone&tenant=cho-ray",
-            200,
-            &["Migrate schema cho-ray"],
-        )
-        .await?;
+    admin.sees("/rollouts", 200, &["clinic 1_init → 2_phone paused", "1 failed"]).await?;
+    admin.sees("/rollouts/clinic", 200, &["Failed tenants", "2_phone.sql:2", "canary current"]).await?;
+    admin.sees("/operations?state=undone&tenant=cho-ray", 200, &["Migrate schema cho-ray"]).await?;
 
     app.push(&[("2_phone.sql", "ALTER TABLE patient ADD phone text;")])?;
     admin.changes("/rollouts/clinic/resume", &[], "", &[]).await?;
-    until("the canary", TIMEOUT, async || {
-        admin.sees("/rollouts", 200, &["1 of 2 done"]).await.map(Some)
-    })
-    .await?;
-    admin
-        .changes("/rollouts/clinic/pause", &[], "", &["New state paused"])
+    until("the canary", TIMEOUT, async || admin.sees("/rollouts", 200, &["1 of 2 done"]).await.map(Some))
         .await?;
-    admin
-        .changes(
-            "/rollouts/clinic/rollback",
-            &[],
-            "clinic",
-            &["Versions to undo 2"],
-        )
-        .await?;
-    until("the rollback", TIMEOUT, async || {
-        admin.sees("/rollouts", 200, &["rolled back"]).await.map(Some)
-    })
-    .await
-    .map(drop)
+    admin.changes("/rollouts/clinic/pause", &[], "", &["New state paused"]).await?;
+    admin.changes("/rollouts/clinic/rollback", &[], "clinic", &["Versions to undo 2"]).await?;
+    until("the rollback", TIMEOUT, async || admin.sees("/rollouts", 200, &["rolled back"]).await.map(Some))
+        .await
+        .map(drop)
 }
 
 async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
@@ -296,18 +177,11 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
         let console = Console::sign_in(fleet.node(1)?, &fleet.enroll(role, name, &[]).await?).await?;
         anyhow::Ok(Person { console, app })
     };
-    let (auditor, operator) = (
-        sign_in(Role::Auditor, "auditing").await?,
-        sign_in(Role::Operator, "operating").await?,
-    );
+    let (auditor, operator) =
+        (sign_in(Role::Auditor, "auditing").await?, sign_in(Role::Operator, "operating").await?);
     for (person, path, shown, hidden) in [
         (&auditor, "/tenants", "href=\"/audit\"", "/new-tenant"),
-        (
-            &auditor,
-            "/tenants/cho-ray",
-            "/audit?tenant=cho-ray",
-            "/tenants/cho-ray/edit",
-        ),
+        (&auditor, "/tenants/cho-ray", "/audit?tenant=cho-ray", "/tenants/cho-ray/edit"),
         (&auditor, "/groups/vn-1", "standby", "/switchover"),
         (&auditor, "/access", "person/operating", "/revoke"),
         (&operator, "/tenants/cho-ray", "/tenants/cho-ray/delete", "/audit"),
@@ -319,47 +193,19 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
     }
     operator.sees("/audit", 403, &["audit.read"]).await?;
     auditor
-        .is_refused(
-            "/tenants/cho-ray/delete",
-            &[("step", "run"), ("confirm", "cho-ray")],
-            "tenant.delete",
-        )
+        .is_refused("/tenants/cho-ray/delete", &[("step", "run"), ("confirm", "cho-ray")], "tenant.delete")
         .await?;
 
-    app.expect(
-        "token create --role operator --name portal --tenant cho-ray",
-        0,
-        &[],
-    )?;
-    admin
-        .sees("/access?show=tokens", 200, &["portal operator"])
-        .await?;
-    admin
-        .changes("/access/tokens/portal/revoke", &[], "portal", &[])
-        .await?;
+    app.expect("token create --role operator --name portal --tenant cho-ray", 0, &[])?;
+    admin.sees("/access?show=tokens", 200, &["portal operator"]).await?;
+    admin.changes("/access/tokens/portal/revoke", &[], "portal", &[]).await?;
     admin.sees("/access?show=tokens", 200, &["revoked"]).await?;
     let sessions = admin.sees("/access?show=sessions", 200, &[]).await?;
-    admin
-        .changes(&find(&sessions, ">auditing<.*?href=\"([^\"]*)")?, &[], "", &[])
-        .await?;
-    let edit = find(
-        &admin.sees("/access", 200, &[]).await?,
-        "href=\"([^\"]*auditing/edit)",
-    )?;
-    admin
-        .changes(&edit, &[("display_name", "Kiểm toán")], "", &[])
-        .await?;
-    let principals = admin
-        .sees("/access", 200, &["Kiểm toán (person/auditing)"])
-        .await?;
-    admin
-        .changes(
-            &find(&principals, "href=\"([^\"]*operating/revoke)")?,
-            &[],
-            "operating",
-            &[],
-        )
-        .await?;
+    admin.changes(&find(&sessions, ">auditing<.*?href=\"([^\"]*)")?, &[], "", &[]).await?;
+    let edit = find(&admin.sees("/access", 200, &[]).await?, "href=\"([^\"]*auditing/edit)")?;
+    admin.changes(&edit, &[("display_name", "Kiểm toán")], "", &[]).await?;
+    let principals = admin.sees("/access", 200, &["Kiểm toán (person/auditing)"]).await?;
+    admin.changes(&find(&principals, "href=\"([^\"]*operating/revoke)")?, &[], "operating", &[]).await?;
     for person in [auditor, operator] {
         ensure!(location(&person.console.get("/tenants").await?) == "/sign-in?notice=ended&next=%2Ftenants");
     }
@@ -369,113 +215,54 @@ async fn roles_limit_what_is_shown(admin: &Person<'_>) -> Result<()> {
 async fn restores_moves_and_deletes(admin: &Person<'_>) -> Result<()> {
     let app = admin.app;
     app.expect("alert test", 0, &[])?;
-    admin
-        .sees("/", 200, &["Tenants: 2", "Severity", "No backup is overdue"])
-        .await?;
-    admin
-        .changes(
-            "/tenants/cho-ray/back-up",
-            &[],
-            "",
-            &["reeve backup create cho-ray"],
-        )
-        .await?;
+    admin.sees("/", 200, &["Tenants: 2", "Severity", "No backup is overdue"]).await?;
+    admin.changes("/tenants/cho-ray/back-up", &[], "", &["reeve backup create cho-ray"]).await?;
     let page = admin.sees("/tenants/cho-ray", 200, &["manual read back"]).await?;
     let backup = find(&page, "restore\\?backup=(\\w+)")?;
-    app.sql("cho-ray", "INSERT INTO patient (name) VALUES ('later')")
-        .await?;
-    let restore = admin
-        .changes(
-            "/tenants/cho-ray/restore",
-            &[("backup", &backup)],
-            "cho-ray",
-            &[&backup],
-        )
-        .await?;
-    app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "0")
-        .await?;
+    app.sql("cho-ray", "INSERT INTO patient (name) VALUES ('later')").await?;
+    let restore =
+        admin.changes("/tenants/cho-ray/restore", &[("backup", &backup)], "cho-ray", &[&backup]).await?;
+    app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "0").await?;
     let undo = find(&restore, "href=\"([^\"]*)\">Undo this restore")?;
     let page = admin.sees("/tenants/cho-ray", 200, &[]).await?;
     ensure!(find(&page, "href=\"([^\"]*)\">Undo the last restore")? == undo);
-    admin
-        .changes(&undo, &[], "cho-ray", &["reeve restore undo cho-ray"])
-        .await?;
-    app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "1")
-        .await?;
+    admin.changes(&undo, &[], "cho-ray", &["reeve restore undo cho-ray"]).await?;
+    app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "1").await?;
     // Following the old link again would undo the undo.
     admin.sees(&undo, 409, &["out of date"]).await?;
     admin
-        .changes(
-            "/tenants/cho-ray/restore",
-            &[("backup", &backup), ("as", "copy")],
-            "",
-            &["--as copy"],
-        )
+        .changes("/tenants/cho-ray/restore", &[("backup", &backup), ("as", "copy")], "", &["--as copy"])
         .await?;
 
     admin.sees("/tenants/copy/move", 200, &["no other group"]).await?;
     app.expect("tenant set copy --allow-region eu", 0, &[])?;
-    admin
-        .changes("/tenants/copy/move", &[("to", "eu-1")], "copy", &["vn-1 → eu-1"])
-        .await?;
-    admin
-        .changes(
-            "/tenants/copy/delete",
-            &[],
-            "copy",
-            &["reeve tenant delete copy --confirm copy"],
-        )
-        .await?;
+    admin.changes("/tenants/copy/move", &[("to", "eu-1")], "copy", &["vn-1 → eu-1"]).await?;
+    admin.changes("/tenants/copy/delete", &[], "copy", &["reeve tenant delete copy --confirm copy"]).await?;
     admin.sees("/tenants/copy", 404, &["TENANT_NOT_FOUND"]).await?;
-    admin
-        .sees("/tenants?q=copy", 200, &["No tenant was found"])
-        .await
-        .map(drop)
+    admin.sees("/tenants?q=copy", 200, &["No tenant was found"]).await.map(drop)
 }
 
 async fn switches_over(admin: &Person<'_>) -> Result<()> {
     admin.app.fleet.wait_replicated("vn-1").await?;
+    admin.sees("/groups", 200, &["Region eu", "no standby", "Region vn", "Lag"]).await?;
     admin
-        .sees("/groups", 200, &["Region eu", "no standby", "Region vn", "Lag"])
-        .await?;
-    admin
-        .changes(
-            "/groups/vn-1/switchover",
-            &[("reason", "a test")],
-            "vn-1",
-            &["New primary vn-2 (vn)"],
-        )
+        .changes("/groups/vn-1/switchover", &[("reason", "a test")], "vn-1", &["New primary vn-2 (vn)"])
         .await?;
     let switched = ["vn-2 primary", "vn-1 → vn-2 switchover", "Data disk"];
-    until("the switchover", TIMEOUT, async || {
-        admin.sees("/groups/vn-1", 200, &switched).await.map(Some)
-    })
-    .await
-    .map(drop)
+    until("the switchover", TIMEOUT, async || admin.sees("/groups/vn-1", 200, &switched).await.map(Some))
+        .await
+        .map(drop)
 }
 
 async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
-    let found = admin
-        .sees("/audit?q=UNPAID&tenant=cho-ray", 200, &["tenant.suspend"])
-        .await?;
+    let found = admin.sees("/audit?q=UNPAID&tenant=cho-ray", 200, &["tenant.suspend"]).await?;
     ensure!(!found.contains("tenant.create"), "{}", text(&found));
-    admin
-        .sees("/audit?tenant=unknown", 200, &["TENANT_NOT_FOUND"])
-        .await?;
-    admin
-        .sees(
-            "/compliance?tenant=cho-ray",
-            200,
-            &["key_age", "Where its data is", "vn-1"],
-        )
-        .await?;
+    admin.sees("/audit?tenant=unknown", 200, &["TENANT_NOT_FOUND"]).await?;
+    admin.sees("/compliance?tenant=cho-ray", 200, &["key_age", "Where its data is", "vn-1"]).await?;
     // The pages show each record once. Each revision has one, and more may arrive meanwhile.
     let revision = async || {
         let mut client = admin.app.fleet.api().cluster();
-        let cluster = client
-            .get_cluster(v1::GetClusterRequest::default())
-            .await?
-            .into_inner();
+        let cluster = client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner();
         anyhow::Ok(cluster.freshness.context("no freshness")?.revision as usize)
     };
     let least = revision().await?;
@@ -486,9 +273,6 @@ async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
         next = find(&page, "href=\"([^\"]*)\">Older records").ok();
     }
     let most = revision().await?;
-    ensure!(
-        least > 50 && (least..=most).contains(&rows),
-        "{rows} rows for {least} to {most} records"
-    );
+    ensure!(least > 50 && (least..=most).contains(&rows), "{rows} rows for {least} to {most} records");
     Ok(())
 }

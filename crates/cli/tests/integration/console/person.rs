@@ -21,33 +21,20 @@ pub fn text(html: &str) -> String {
 }
 
 fn unescape(html: &str) -> String {
-    let entities = [
-        ("&#60;", "<"),
-        ("&#62;", ">"),
-        ("&#34;", "\""),
-        ("&#39;", "'"),
-        ("&#38;", "&"),
-    ];
-    entities.iter().fold(html.to_owned(), |text, (entity, plain)| {
-        text.replace(entity, plain)
-    })
+    let entities = [("&#60;", "<"), ("&#62;", ">"), ("&#34;", "\""), ("&#39;", "'"), ("&#38;", "&")];
+    entities.iter().fold(html.to_owned(), |text, (entity, plain)| text.replace(entity, plain))
 }
 
 /// What the pattern's one group matches.
 pub fn find(html: &str, pattern: &str) -> Result<String> {
     let found = Regex::new(pattern)?.captures(html);
-    Ok(unescape(
-        &found.with_context(|| format!("no {pattern} in: {}", text(html)))?[1],
-    ))
+    Ok(unescape(&found.with_context(|| format!("no {pattern} in: {}", text(html)))?[1]))
 }
 
 /// The names and values of a page's hidden fields.
 fn hidden_fields(html: &str) -> Vec<(String, String)> {
     let input = Regex::new("type=\"hidden\" name=\"([^\"]*)\" value=\"([^\"]*)").unwrap();
-    input
-        .captures_iter(html)
-        .map(|found| (found[1].to_owned(), unescape(&found[2])))
-        .collect()
+    input.captures_iter(html).map(|found| (found[1].to_owned(), unescape(&found[2]))).collect()
 }
 
 /// `fields`, and then the hidden ones that they do not replace.
@@ -69,12 +56,7 @@ impl Person<'_> {
     /// Reads a page, checks its status and texts, and returns its HTML.
     pub async fn sees(&self, path: &str, status: u16, expected: &[&str]) -> Result<String> {
         let response = self.console.get(path).await?;
-        ensure!(
-            response.status() == status,
-            "{path}: {}: {}",
-            response.status(),
-            text(response.body())
-        );
+        ensure!(response.status() == status, "{path}: {}: {}", response.status(), text(response.body()));
         expect_texts(path, response.body(), expected)?;
         Ok(response.into_body())
     }
@@ -100,26 +82,13 @@ impl Person<'_> {
         let hidden = hidden_fields(&self.sees(path, 200, &[]).await?);
         let review = self
             .console
-            .post(
-                path,
-                &with_hidden(&[fields, &[("step", "review")]].concat(), &hidden),
-            )
+            .post(path, &with_hidden(&[fields, &[("step", "review")]].concat(), &hidden))
             .await?
             .into_body();
         expect_texts(path, &review, &[&["Dry run passed"][..], reviewed].concat())?;
-        ensure!(
-            review.contains("name=\"confirm\"") != confirm.is_empty(),
-            "{path}: {}",
-            text(&review)
-        );
+        ensure!(review.contains("name=\"confirm\"") != confirm.is_empty(), "{path}: {}", text(&review));
         let words = shlex::split(&find(&review, "<pre[^>]*>([^<]*)")?).context("no command")?;
-        let tried = self
-            .app
-            .admin
-            .command(&words[1])
-            .args(&words[2..])
-            .arg("--dry-run")
-            .output()?;
+        let tried = self.app.admin.command(&words[1]).args(&words[2..]).arg("--dry-run").output()?;
         ensure!(tried.status.success(), "{words:?}: {tried:?}");
 
         let last = [("step", "run"), ("confirm", confirm)];

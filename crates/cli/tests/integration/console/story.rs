@@ -10,13 +10,7 @@ use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(3)
-        .regions(["vn"])
-        .members(2)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(3).regions(["vn"]).members(2).direct().start().await?;
     fleet.wait_replicated("vn-1").await?;
     let app = Channel::new(&fleet, "clinic", &[("1_init.sql", PATIENT)]).await?;
     app.expect("backup policy --every off", 0, &[])?;
@@ -38,17 +32,10 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
                     "2_unique.sql",
                     "-- Two rows have the same name.\nALTER TABLE patient ADD UNIQUE (name);",
                 )])?;
-                app.expect(
-                    "rollout start clinic --canary bach-mai --waves 50% --wait",
-                    9,
-                    &[],
-                )?;
+                app.expect("rollout start clinic --canary bach-mai --waves 50% --wait", 9, &[])?;
             }
             "kill the other node" => {
-                let other = fleet
-                    .nodes()
-                    .iter()
-                    .find(|node| node.id() != serving.id() && node.is_running());
+                let other = fleet.nodes().iter().find(|node| node.id() != serving.id() && node.is_running());
                 other.context("no other node is running")?.kill9()?;
             }
             "kill this node" => serving.kill9()?,
@@ -61,11 +48,7 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
                 let id = format!("spiffe://{}/person/on-call", fleet.cluster());
                 app.expect(&format!("principal revoke {id} --confirm {id}"), 0, &[])?;
                 // A linearizable read, after which the serving node has applied the revocation.
-                serving
-                    .api()
-                    .access()
-                    .list_principals(v1::ListPrincipalsRequest::default())
-                    .await?;
+                serving.api().access().list_principals(v1::ListPrincipalsRequest::default()).await?;
             }
             other => bail!("unknown request {other}"),
         }
@@ -77,31 +60,12 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
 }
 
 async fn password(fleet: &Fleet) -> Result<String> {
-    let request = v1::GetTenantRequest {
-        tenant: "cho-ray".to_owned(),
-        ..Default::default()
-    };
-    let tenant = fleet
-        .api()
-        .tenants()
-        .get_tenant(request)
-        .await?
-        .into_inner()
-        .tenant;
-    let request = v1::GetCredentialRequest {
-        tenant_id: tenant.context("no tenant")?.id,
-        ..Default::default()
-    };
-    let service = Api::connect(
-        &fleet.addresses(),
-        &fleet.enroll(Role::Service, "reader", &[]).await?,
-    )?;
-    Ok(service
-        .resolver()
-        .get_credential(request)
-        .await?
-        .into_inner()
-        .password)
+    let request = v1::GetTenantRequest { tenant: "cho-ray".to_owned(), ..Default::default() };
+    let tenant = fleet.api().tenants().get_tenant(request).await?.into_inner().tenant;
+    let request =
+        v1::GetCredentialRequest { tenant_id: tenant.context("no tenant")?.id, ..Default::default() };
+    let service = Api::connect(&fleet.addresses(), &fleet.enroll(Role::Service, "reader", &[]).await?)?;
+    Ok(service.resolver().get_credential(request).await?.into_inner().password)
 }
 
 /// Returns its id. The node that serves the browser hands the leadership over first, if it has it.
@@ -109,11 +73,7 @@ async fn kill_leader(app: &Channel<'_>, serving: &Node) -> Result<String> {
     let leader = until("another node to lead", TIMEOUT, async || {
         let leader = app.fleet.leader().await?.id();
         if leader == serving.id() {
-            serving
-                .api()
-                .cluster()
-                .transfer_leader(v1::TransferLeaderRequest::default())
-                .await?;
+            serving.api().cluster().transfer_leader(v1::TransferLeaderRequest::default()).await?;
         }
         Ok((leader != serving.id()).then_some(leader))
     })

@@ -64,16 +64,10 @@ impl ExportFixture<'_> {
     fn enrolled<'a>(fleet: &'a Fleet, admin: &Admin<'_>) -> Result<ExportFixture<'a>> {
         let folder = tempfile::tempdir()?;
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
-        let house = ExportFixture {
-            fleet,
-            python: python()?,
-            folder,
-            bouncer_port: free_ports(1)?[0],
-        };
+        let house = ExportFixture { fleet, python: python()?, folder, bouncer_port: free_ports(1)?[0] };
         let token = house.path("token").display().to_string();
-        let (code, output) = admin.code_and_output(&format!(
-            "cluster join-token --role service --name house --out {token}"
-        ))?;
+        let (code, output) = admin
+            .code_and_output(&format!("cluster join-token --role service --name house --out {token}"))?;
         ensure!(code == Some(0), "{output}");
         let dir = house.path("identity").display().to_string();
         let mut enroll = house.reeve("cluster enroll");
@@ -137,9 +131,7 @@ impl ExportFixture<'_> {
     /// Runs a command in PgBouncer's admin console.
     fn console(&self, command: &str) -> Result<String> {
         let console = self.through_pgbouncer("pgbouncer");
-        let ran = Command::new("psql")
-            .args(["--no-psqlrc", &console, "-Atc", command])
-            .output()?;
+        let ran = Command::new("psql").args(["--no-psqlrc", &console, "-Atc", command]).output()?;
         ensure!(ran.status.success(), "{command}: {}", text(&ran));
         Ok(text(&ran))
     }
@@ -170,9 +162,8 @@ impl ExportFixture<'_> {
         for user in ["lab", "all", "cho-ray", "other"] {
             for database in ["cho-ray", "bach-mai", "pgbouncer"] {
                 let opened = self.psql(&self.through_pgbouncer_as(user, database));
-                let is_refused = opened
-                    .as_ref()
-                    .is_err_and(|error| error.to_string().contains("connection to server"));
+                let is_refused =
+                    opened.as_ref().is_err_and(|error| error.to_string().contains("connection to server"));
                 match allowed.contains(&(user, database)) {
                     true => drop(opened?),
                     false => ensure!(is_refused, "{user} in {database}: {opened:?}"),
@@ -185,24 +176,9 @@ impl ExportFixture<'_> {
     /// Lines added to a written file, a certificate of something else and bad `--user` values are refused.
     fn keeps_what_was_added(&self) -> Result<()> {
         for (verb, named, edited, added) in [
-            (
-                "service-file",
-                "once.conf",
-                "once.conf",
-                "[mine]\nhost=db.example\n",
-            ),
-            (
-                "service-file",
-                "new.conf",
-                "new.conf.crt",
-                "another certificate\n",
-            ),
-            (
-                "pgbouncer-ini",
-                "reeve.ini",
-                "reeve.ini.hba",
-                "local all all peer\n",
-            ),
+            ("service-file", "once.conf", "once.conf", "[mine]\nhost=db.example\n"),
+            ("service-file", "new.conf", "new.conf.crt", "another certificate\n"),
+            ("pgbouncer-ini", "reeve.ini", "reeve.ini.hba", "local all all peer\n"),
         ] {
             let content = fs::read_to_string(self.path(edited)).unwrap_or_default() + added;
             fs::write(self.path(edited), &content)?;
@@ -210,18 +186,9 @@ impl ExportFixture<'_> {
             ensure!(text(&ran).contains("would be lost"), "{edited}: {}", text(&ran));
             ensure!(fs::read_to_string(self.path(edited))? == content, "{edited}");
         }
-        for (user, code) in [
-            ("app", 2),
-            ("=cho-ray", 2),
-            ("app=", 2),
-            ("a\"b=cho-ray", 2),
-            ("app=typo", 3),
-        ] {
+        for (user, code) in [("app", 2), ("=cho-ray", 2), ("app=", 2), ("a\"b=cho-ray", 2), ("app=typo", 3)] {
             let mut command = self.reeve("pgbouncer-ini");
-            let ran = command
-                .args(["--user", user])
-                .arg(self.path("new.ini"))
-                .output()?;
+            let ran = command.args(["--user", user]).arg(self.path("new.ini")).output()?;
             ensure!(ran.status.code() == Some(code), "{user}: {}", text(&ran));
         }
         Ok(())
@@ -231,12 +198,7 @@ impl ExportFixture<'_> {
     fn pgbouncer(&self) -> Result<ChildGuard> {
         let (ini, users) = (self.path("pgbouncer.ini"), self.path("users.txt"));
         let names = ["app", "lab", "all", "cho-ray", "other"];
-        fs::write(
-            &users,
-            names
-                .map(|name| format!("\"{name}\" \"{name}-secret\"\n"))
-                .concat(),
-        )?;
+        fs::write(&users, names.map(|name| format!("\"{name}\" \"{name}-secret\"\n")).concat())?;
         let help = text(&self.reeve("pgbouncer-ini --help").output()?);
         let retry = help.lines().find(|line| line.contains("server_login_retry ="));
         let retry = retry.context("the help sets no server_login_retry")?.trim();
@@ -271,12 +233,7 @@ impl ExportFixture<'_> {
             false => Command::new("pgbouncer"),
         };
         let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
-        let child = command
-            .arg("--quiet")
-            .arg(&ini)
-            .env("PATH", path)
-            .stdin(Stdio::null())
-            .spawn();
+        let child = command.arg("--quiet").arg(&ini).env("PATH", path).stdin(Stdio::null()).spawn();
         Ok(ChildGuard(child.context("starting pgbouncer")?))
     }
 }
@@ -304,26 +261,14 @@ fn give_away(path: &Path) -> Result<()> {
 /// The processes that hold a tenant's credential, and whether they are behind.
 fn holders(admin: &Admin<'_>, slug: &str) -> Result<Vec<(String, u64)>> {
     let seen = admin.json(&format!("secret age {slug} --clients"), 0)?;
-    let clients = seen["credentials"][0]["clients"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let holder = |one: &Value| {
-        Some((
-            one["instance"].as_str()?.to_owned(),
-            one["oldest_version"].as_u64()?,
-        ))
-    };
+    let clients = seen["credentials"][0]["clients"].as_array().cloned().unwrap_or_default();
+    let holder = |one: &Value| Some((one["instance"].as_str()?.to_owned(), one["oldest_version"].as_u64()?));
     Ok(clients.iter().filter_map(holder).collect())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing() -> Result<()> {
-    let fleet = Fleet::builder()
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
@@ -334,38 +279,22 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     let none = tempfile::tempdir()?;
     let file = none.path().join("pg_service.conf");
     let (code, output) = admin.code_and_output(&format!("service-file {}", file.display()))?;
-    ensure!(
-        code == Some(5) && output.contains("--role service"),
-        "{code:?} {output}"
-    );
+    ensure!(code == Some(5) && output.contains("--role service"), "{code:?} {output}");
     ensure!(!file.exists());
 
     let house = ExportFixture::enrolled(&fleet, &admin)?;
     let once = house.path("once.conf");
-    let once_only = house
-        .reeve("service-file")
-        .arg(&once)
-        .args(["--tenant", "bach-mai"])
-        .output()?;
+    let once_only = house.reeve("service-file").arg(&once).args(["--tenant", "bach-mai"]).output()?;
     ensure!(once_only.status.success(), "{}", text(&once_only));
     let written = fs::read_to_string(&once)?;
-    ensure!(
-        written.contains("\n[bach-mai]\n") && !written.contains("cho-ray"),
-        "{written}"
-    );
+    ensure!(written.contains("\n[bach-mai]\n") && !written.contains("cho-ray"), "{written}");
     ensure!(fs::metadata(&once)?.permissions().mode() & 0o777 == 0o600);
-    let nobody = house
-        .reeve("service-file")
-        .arg(house.path("n"))
-        .args(["--tenant", "nobody"])
-        .output()?;
+    let nobody = house.reeve("service-file").arg(house.path("n")).args(["--tenant", "nobody"]).output()?;
     ensure!(nobody.status.code() == Some(3), "{}", text(&nobody));
 
     let keep = |words: &str, file: &str, then: Option<String>| -> Result<ChildGuard> {
         let mut command = house.reeve(words);
-        command
-            .arg(house.path(file))
-            .args(["--watch", "--drain", "1s", "--quiet"]);
+        command.arg(house.path(file)).args(["--watch", "--drain", "1s", "--quiet"]);
         if let Some(then) = then {
             command.args(["--then", &then]);
         }
@@ -386,34 +315,18 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         house.bouncer_port,
         house.path("handed").display()
     );
-    let ini = keep(
-        "pgbouncer-ini --user app=* --user lab=Cho-Ray --user all=bach-mai",
-        "reeve.ini",
-        Some(reload),
-    )?;
+    let ini =
+        keep("pgbouncer-ini --user app=* --user lab=Cho-Ray --user all=bach-mai", "reeve.ini", Some(reload))?;
     until("the files", TIMEOUT, async || {
         Ok((house.path("pg_service.conf").exists() && house.path("handed").exists()).then_some(()))
     })
     .await?;
-    let again = house
-        .reeve("service-file --watch")
-        .arg(house.path("pg_service.conf"))
-        .output()?;
-    ensure!(
-        again.status.code() == Some(4),
-        "two keep one file: {}",
-        text(&again)
-    );
+    let again = house.reeve("service-file --watch").arg(house.path("pg_service.conf")).output()?;
+    ensure!(again.status.code() == Some(4), "two keep one file: {}", text(&again));
     let _bouncer = house.pgbouncer()?;
-    until("pgbouncer", TIMEOUT, async || {
-        Ok(house.psql(&house.through_pgbouncer("cho-ray")).ok())
-    })
-    .await?;
+    until("pgbouncer", TIMEOUT, async || Ok(house.psql(&house.through_pgbouncer("cho-ray")).ok())).await?;
     let ways = ["service=cho-ray".to_owned(), house.through_pgbouncer("cho-ray")];
-    let all = || {
-        ways.iter()
-            .flat_map(|way| [(Program::Psql, way), (Program::Psycopg, way)])
-    };
+    let all = || ways.iter().flat_map(|way| [(Program::Psql, way), (Program::Psycopg, way)]);
     for (by, way) in all() {
         ensure!(house.query_with(by, way)? == first, "{by:?}, {way}");
     }
@@ -442,9 +355,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
         is_over.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
         for comer in comers {
-            let Ok(came) = comer.join() else {
-                bail!("a thread broke")
-            };
+            let Ok(came) = comer.join() else { bail!("a thread broke") };
             let came = came?;
             ensure!(!came.is_empty(), "somebody never came");
             all.extend(came);
@@ -470,20 +381,14 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
     let held = holders(&admin, "cho-ray")?;
     let is_file = |instance: &str| instance.starts_with("file-");
     ensure!(
-        held.len() == 2
-            && held
-                .iter()
-                .all(|(instance, oldest)| is_file(instance) && *oldest == 2),
+        held.len() == 2 && held.iter().all(|(instance, oldest)| is_file(instance) && *oldest == 2),
         "{held:?}"
     );
 
     let (code, output) = admin.code_and_output("tenant delete bach-mai --confirm bach-mai")?;
     ensure!(code == Some(0), "{output}");
     until("the service to go", TIMEOUT, async || {
-        Ok(house
-            .psql("service=bach-mai")
-            .err()
-            .filter(|error| error.to_string().contains("not found")))
+        Ok(house.psql("service=bach-mai").err().filter(|error| error.to_string().contains("not found")))
     })
     .await?;
     until("pgbouncer's database to go", TIMEOUT, async || {
@@ -497,10 +402,7 @@ async fn programs_without_a_client_follow_a_change_of_password_and_miss_nothing(
 
     // Without --user, a tenant is open to the user of its name.
     drop(ini);
-    let rewritten = house
-        .reeve("pgbouncer-ini")
-        .arg(house.path("reeve.ini"))
-        .output()?;
+    let rewritten = house.reeve("pgbouncer-ini").arg(house.path("reeve.ini")).output()?;
     ensure!(rewritten.status.success(), "{}", text(&rewritten));
     house.console("RELOAD")?;
     house.opens_only(&[("cho-ray", "cho-ray")])?;

@@ -57,11 +57,7 @@ fn succeeds(command: &mut Command) -> Result<String> {
 fn fails(command: &mut Command, code: i32) -> Result<String> {
     let output = command.output()?;
     let errors = String::from_utf8(output.stderr)?;
-    ensure!(
-        output.status.code() == Some(code),
-        "{command:?}: {}: {errors}",
-        output.status
-    );
+    ensure!(output.status.code() == Some(code), "{command:?}: {}: {errors}", output.status);
     Ok(errors)
 }
 
@@ -100,10 +96,7 @@ fn a_developer_reaches_the_tables_of_their_own_schema() -> Result<()> {
                  --layout sqlx --seed seed.sql";
     let (dev, banner) = Dev::start(home.command(start)?)?;
     ensure!(banner.contains("--channel shop"), "{banner}");
-    ensure!(
-        banner.contains("reeve psql cho-ray\n\n  Press Ctrl-C"),
-        "{banner}"
-    );
+    ensure!(banner.contains("reeve psql cho-ray\n\n  Press Ctrl-C"), "{banner}");
     home.ok("psql cho-ray -- -c \"INSERT INTO item VALUES ('tea')\"")?;
     ensure!(home.ok("psql cho-ray -- -Atc 'SELECT answer FROM seeded, _sqlx_migrations'")? == "yes");
 
@@ -203,10 +196,7 @@ fn psql_keeps_its_input_signals_and_exit_code(home: &Home) -> Result<()> {
     ensure!(password.len() > 16 && arguments.contains("ON_ERROR_STOP"));
     ensure!(!arguments.contains(&password), "the password is an argument");
     input.write_all(b"SELECT 1 / 0;\n")?;
-    ensure!(
-        psql.wait()?.code() == Some(3),
-        "psql ends with 3 when a script fails"
-    );
+    ensure!(psql.wait()?.code() == Some(3), "psql ends with 3 when a script fails");
 
     let mut terminal = Terminal::run(120, &mut home.command("psql cho-ray -- -n -P pager=off")?)?;
     terminal.wait_for("=> ")?;
@@ -236,28 +226,20 @@ fn urls_verify_the_server(home: &Home) -> Result<()> {
     let parsed = url::Url::parse(&libpq)?;
     let ca = parsed.query_pairs().find(|(name, _)| name == "sslrootcert");
     let ca = PathBuf::from(ca.context("no CA")?.1.as_ref());
-    ensure!(
-        ca.starts_with(home.0.path().canonicalize()?.join("my config&more")),
-        "{ca:?}"
-    );
+    ensure!(ca.starts_with(home.0.path().canonicalize()?.join("my config&more")), "{ca:?}");
 
     let (now, id) = (std::time::SystemTime::now(), "another-cluster");
     fs::write(&ca, reeve_pki::ca::root(id, now)?.cert_pem)?;
     let refusal = fails(&mut psql_with(&libpq), 2)?;
     ensure!(refusal.contains("certificate verify failed"), "{refusal}");
     ensure!(home.ok("url cho-ray")? == libpq, "the URL is stable");
-    ensure!(
-        succeeds(&mut psql_with(&libpq))? == "t",
-        "the CA file is repaired"
-    );
+    ensure!(succeeds(&mut psql_with(&libpq))? == "t", "the CA file is repaired");
 
     let password = parsed.password().context("no password")?;
     for (format, parameter) in [("prisma", "sslcert"), ("jdbc", "sslrootcert")] {
         let printed = home.ok(&format!("url cho-ray --format {format}"))?;
         let url = url::Url::parse(printed.trim_start_matches("jdbc:"))?;
-        let names_ca = url
-            .query_pairs()
-            .any(|(name, value)| name == parameter && Path::new(&*value) == ca);
+        let names_ca = url.query_pairs().any(|(name, value)| name == parameter && Path::new(&*value) == ca);
         ensure!(names_ca && printed.contains(password), "{printed}");
     }
     ensure!(home.ok("url cho-ray -o env")?.starts_with("DATABASE_URL="));
@@ -278,9 +260,7 @@ fn an_admin_is_told_how_to_get_an_identity(home: &Home) -> Result<()> {
     // Like the context of a real cluster, this one has no `-sql` context beside it.
     let path = home.0.path().join("my config&more/config.toml");
     let mut contexts = reeve_cli::context_file::Contexts::load(&path)?;
-    contexts
-        .contexts
-        .insert("real".to_owned(), contexts.contexts["dev"].clone());
+    contexts.contexts.insert("real".to_owned(), contexts.contexts["dev"].clone());
     contexts.current = Some("real".to_owned());
     contexts.save(&path)?;
 
@@ -289,10 +269,7 @@ fn an_admin_is_told_how_to_get_an_identity(home: &Home) -> Result<()> {
     for command in commands {
         home.ok(command)?;
     }
-    ensure!(
-        home.ok("psql cho-ray -- -Atc 'TABLE item'")? == "tea",
-        "{refusal}"
-    );
+    ensure!(home.ok("psql cho-ray -- -Atc 'TABLE item'")? == "tea", "{refusal}");
     let out_of_scope = fails(&mut home.command("url clinic")?, 3)?;
     ensure!(out_of_scope.contains("context real-sql"), "{out_of_scope}");
     let audit = home.ok("audit tail --shard cho-ray --limit 50 -o jsonl")?;
@@ -310,10 +287,7 @@ fn a_bad_schema_fails_before_anything_starts() -> Result<()> {
         ("dev --persist fleet --schema bad", "0001_a.sql:2"),
         ("demo --schema bad", "0001_a.sql:2"),
         ("dev --persist fleet --schema shop=missing", "missing"),
-        (
-            "dev --persist fleet --schema good --schema app=good",
-            "two schemas are named app",
-        ),
+        ("dev --persist fleet --schema good --schema app=good", "two schemas are named app"),
         ("dev --persist fleet --schema My_Shop=good", "My_Shop"),
         ("dev --persist fleet --schema shop=", "names no folder"),
     ] {

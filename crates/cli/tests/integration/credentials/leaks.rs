@@ -36,10 +36,7 @@ fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     let script = kept.with_extension("sh");
     fs::write(&script, text)?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o700))?;
-    Ok(Binaries {
-        registry: script,
-        ..found
-    })
+    Ok(Binaries { registry: script, ..found })
 }
 
 /// What every process of the fleet was started with; and none may leave its memory behind.
@@ -77,10 +74,7 @@ fn processes(dir: &Path) -> Result<Vec<CapturedOutput>> {
 async fn page(address: &str) -> Result<CapturedOutput> {
     let bytes = reeve_local::http::get(address, "/metrics").await?.into_bytes();
     ensure!(bytes.windows(6).any(|w| w == b"reeve_"), "no page at {address}");
-    Ok(CapturedOutput {
-        whence: format!("metrics of {address}"),
-        bytes,
-    })
+    Ok(CapturedOutput { whence: format!("metrics of {address}"), bytes })
 }
 
 /// The password in force, as a service is given it.
@@ -88,16 +82,8 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
     let tenant = tenants::wait_resolved(service, domain).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
     sqlx::query("SELECT 1").execute(&pool).await?;
-    let request = GetCredentialRequest {
-        tenant_id: tenant.tenant.to_string(),
-        ..Default::default()
-    };
-    let given = service
-        .api()
-        .resolver()
-        .get_credential(request)
-        .await?
-        .into_inner();
+    let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
+    let given = service.api().resolver().get_credential(request).await?.into_inner();
     let name = format!("password {domain} v{}", given.version);
     secrets.add(name, given.password.as_bytes(), &[])?;
 
@@ -113,11 +99,7 @@ async fn password(service: &Service, domain: &str, secrets: &mut Secrets) -> Res
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert_from_pem(tenant.server_ca_pem().as_bytes().to_vec());
     ensure!(options.connect().await.is_err(), "a wrong password lets in");
-    secrets.add(
-        format!("wrong password {domain} v{}", given.version),
-        wrong.as_bytes(),
-        &[],
-    )
+    secrets.add(format!("wrong password {domain} v{}", given.version), wrong.as_bytes(), &[])
 }
 
 /// Every private key that the fleet has on disk: at home where it was found, and readable by its owner alone.
@@ -172,9 +154,7 @@ fn log_as_a_service(file: &Path) -> Result<()> {
 /// Of what was said, that from places whose names have this in them: all of it as text.
 fn text_of(captured: &[CapturedOutput], whence: &str) -> String {
     let from_there = captured.iter().filter(|one| one.whence.contains(whence));
-    from_there
-        .map(|one| String::from_utf8_lossy(&one.bytes))
-        .collect()
+    from_there.map(|one| String::from_utf8_lossy(&one.bytes)).collect()
 }
 
 /// Where an agent shows its metrics.
@@ -216,10 +196,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
         });
         let code = ran.status.code();
         // What is asked for and is not there is said as well.
-        ensure!(
-            words.contains("nowhere") || code == Some(0),
-            "{words} ended with {code:?}"
-        );
+        ensure!(words.contains("nowhere") || code == Some(0), "{words} ended with {code:?}");
         Ok(())
     };
     let mut secrets = Secrets::default();
@@ -252,11 +229,8 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     fleet.agent("vn-1")?.start()?;
     fleet.wait_whole().await?;
     run("tenant delete hue --confirm hue")?;
-    let (snapshot, export, bundle) = (
-        home.path().join("a.snapshot"),
-        home.path().join("audit.jsonl"),
-        home.path().join("bundle.tar.gz"),
-    );
+    let (snapshot, export, bundle) =
+        (home.path().join("a.snapshot"), home.path().join("audit.jsonl"), home.path().join("bundle.tar.gz"));
     for words in [
         "secret age --clients -o json".to_owned(),
         "secret rotate nowhere".to_owned(),
@@ -271,10 +245,7 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     ] {
         run(&words)?;
     }
-    ensure!(
-        snapshot.exists() && export.exists() && bundle.exists(),
-        "a file was not written"
-    );
+    ensure!(snapshot.exists() && export.exists() && bundle.exists(), "a file was not written");
 
     keys(&dir, &mut secrets)?;
     tokens(&dir, &mut secrets)?;
@@ -289,20 +260,12 @@ async fn no_secret_is_written_or_shown_anywhere_but_at_home() -> Result<()> {
     captured.extend(unpacked(&bundle)?);
     captured.extend(written(home.path())?);
     let bytes: usize = captured.iter().map(|one| one.bytes.len()).sum();
-    println!(
-        "{} secrets, {} things said, {} MB",
-        secrets.all.len(),
-        captured.len(),
-        bytes >> 20
-    );
+    println!("{} secrets, {} things said, {} MB", secrets.all.len(), captured.len(), bytes >> 20);
     secrets.verify(&captured)?;
     let log = text_of(&captured, "/service.log");
     ensure!(log.contains("pool{tenant="), "the service logged no pool");
     let log = text_of(&captured, "/pg/log/");
-    ensure!(
-        log.contains("password authentication failed"),
-        "PostgreSQL logged no wrong password"
-    );
+    ensure!(log.contains("password authentication failed"), "PostgreSQL logged no wrong password");
     ensure!(!log.contains("SCRAM-SHA-256$"), "PostgreSQL logged a verifier");
 
     // The search finds what is there, in every way of writing it.

@@ -48,10 +48,8 @@ async fn a_login_is_one_principals_and_can_do_only_what_it_is_for() -> Result<()
 async fn a_login_follows_a_failover_and_ends_on_a_standby() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(3).start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    let (reader, other) = (
-        Login::reader(fleet.api(), "hue").await?,
-        Login::reader(fleet.api(), "hue").await?,
-    );
+    let (reader, other) =
+        (Login::reader(fleet.api(), "hue").await?, Login::reader(fleet.api(), "hue").await?);
     let primary = fleet.wait_replicated(GROUP).await?;
     let standby = fleet.agents().iter().find(|agent| agent.name() != primary.name());
     let standby = standby.context("no standby")?.postgres();
@@ -61,14 +59,10 @@ async fn a_login_follows_a_failover_and_ends_on_a_standby() -> Result<()> {
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     app.expect(&format!("db-login revoke {}", other.record.id), 0, &[])?;
     is_ended(&mut session).await?;
-    until(
-        "the standby to restart without its listener",
-        TIMEOUT,
-        async || {
-            let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
-            Ok((standby.ask("postgres", is_held).await? == "t").then_some(()))
-        },
-    )
+    until("the standby to restart without its listener", TIMEOUT, async || {
+        let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
+        Ok((standby.ask("postgres", is_held).await? == "t").then_some(()))
+    })
     .await?;
     standby.ask("postgres", "SELECT pg_wal_replay_resume()").await?;
     fleet.wait_replicated(GROUP).await?;
@@ -106,10 +100,7 @@ impl Login {
         });
         request.set_timeout(TIMEOUT);
         let created = api.logins().create_read_only_login(request).await?.into_inner();
-        Ok(Login {
-            record: created.login.context("no login")?,
-            password: created.password,
-        })
+        Ok(Login { record: created.login.context("no login")?, password: created.password })
     }
 
     pub(crate) async fn writer(api: &Api, slug: &str) -> Result<Login> {
@@ -120,10 +111,7 @@ impl Login {
         });
         request.set_timeout(TIMEOUT);
         let created = api.logins().create_read_write_login(request).await?.into_inner();
-        Ok(Login {
-            record: created.login.context("no login")?,
-            password: created.password,
-        })
+        Ok(Login { record: created.login.context("no login")?, password: created.password })
     }
 
     async fn connect(&self, postgres: &Postgres, database: &str) -> sqlx::Result<PgConnection> {
@@ -139,19 +127,14 @@ impl Login {
 
     /// Waits until this server admits it.
     pub(crate) async fn session(&self, postgres: &Postgres) -> Result<PgConnection> {
-        until(
-            &format!("a session of {}", self.record.role),
-            TIMEOUT,
-            async || Ok(Some(self.connect(postgres, &self.record.tenant_id).await?)),
-        )
+        until(&format!("a session of {}", self.record.role), TIMEOUT, async || {
+            Ok(Some(self.connect(postgres, &self.record.tenant_id).await?))
+        })
         .await
     }
 
     async fn is_dropped(&self, postgres: &Postgres) -> Result<()> {
-        let count = format!(
-            "SELECT count(*) FROM pg_roles WHERE rolname = '{}'",
-            self.record.role
-        );
+        let count = format!("SELECT count(*) FROM pg_roles WHERE rolname = '{}'", self.record.role);
         until("the role's removal", TIMEOUT, async || {
             Ok((postgres.ask("postgres", &count).await? == "0").then_some(()))
         })
@@ -161,10 +144,7 @@ impl Login {
 
 /// The first value, "ok" if there is none, or the SQLSTATE.
 pub(crate) async fn ask(session: &mut PgConnection, sql: &str) -> String {
-    match sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
-        .fetch_all(session)
-        .await
-    {
+    match sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(session).await {
         Ok(rows) => rows.first().map_or("ok".to_owned(), |row| row.get_unchecked(0)),
         Err(sqlx::Error::Database(error)) => error.code().unwrap_or_default().into_owned(),
         Err(_) => "closed".to_owned(),
@@ -172,10 +152,7 @@ pub(crate) async fn ask(session: &mut PgConnection, sql: &str) -> String {
 }
 
 async fn is_ended(session: &mut PgConnection) -> Result<()> {
-    match ask(session, "SELECT 'still open' FROM pg_sleep(100)")
-        .await
-        .as_str()
-    {
+    match ask(session, "SELECT 'still open' FROM pg_sleep(100)").await.as_str() {
         "57P01" | "closed" => Ok(()),
         other => bail!("the session was not ended: {other}"),
     }
@@ -183,12 +160,7 @@ async fn is_ended(session: &mut PgConnection) -> Result<()> {
 
 /// Runs a command whose last arguments hold spaces. Returns its exit code, its output and its messages.
 fn reeve(app: &Hospitals<'_>, words: &str, last: &[&str]) -> Result<(Option<i32>, String, String)> {
-    let ran = app
-        .admin
-        .command(words)
-        .args(last)
-        .stdin(Stdio::null())
-        .output()?;
+    let ran = app.admin.command(words).args(last).stdin(Stdio::null()).output()?;
     let (out, err) = (String::from_utf8(ran.stdout)?, String::from_utf8(ran.stderr)?);
     println!("$ reeve {words} {last:?}\n{out}{err}");
     Ok((ran.status.code(), out, err))
@@ -199,11 +171,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     let invoker =
         "CREATE FUNCTION admitted() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM public.patient';";
     app.write(&[("2_count.sql", invoker)])?;
-    app.expect(
-        &format!("schema push app {} --large-objects", app.folder()),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("schema push app {} --large-objects", app.folder()), 0, &[])?;
     app.expect("tenant migrate hue", 0, &[])?;
     let (reader, writer) = (Login::reader(api, "hue").await?, Login::writer(api, "hue").await?);
     let (mut reading, mut writing) = (reader.session(postgres).await?, writer.session(postgres).await?);
@@ -256,12 +224,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     // The agent puts the password back.
     reader.session(postgres).await?;
     ensure!(
-        ask(
-            &mut writing,
-            "UPDATE lab.result SET id = id RETURNING session_user"
-        )
-        .await
-            == writer.record.role
+        ask(&mut writing, "UPDATE lab.result SET id = id RETURNING session_user").await == writer.record.role
     );
     ensure!(ask(&mut writing, "CREATE TABLE mine ()").await == DENIED);
     let neighbour = app.sql("vinh", "SELECT current_database()").await?;
@@ -274,23 +237,14 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     let role = &reader.record.role;
     app.sql("hue", &format!("GRANT {id} TO {role}")).await?;
     let scan = reeve(app, "isolation scan hue -o json", &[])?;
-    ensure!(
-        scan.0 != Some(0) && scan.1.contains(&format!("role {role}: member of {id}")),
-        "{scan:?}"
-    );
+    ensure!(scan.0 != Some(0) && scan.1.contains(&format!("role {role}: member of {id}")), "{scan:?}");
     app.sql("hue", &format!("REVOKE {id} FROM {role}")).await?;
     app.expect("isolation scan hue", 0, &[])?;
 
-    app.sql("hue", "GRANT EXECUTE ON FUNCTION purge() TO PUBLIC")
-        .await?;
-    app.expect(
-        "url hue --read-only --reason test",
-        4,
-        &["PUBLIC has EXECUTE on function public.purge()"],
-    )?;
+    app.sql("hue", "GRANT EXECUTE ON FUNCTION purge() TO PUBLIC").await?;
+    app.expect("url hue --read-only --reason test", 4, &["PUBLIC has EXECUTE on function public.purge()"])?;
     is_ended(&mut reading).await?;
-    app.sql("hue", "REVOKE EXECUTE ON FUNCTION purge() FROM PUBLIC")
-        .await?;
+    app.sql("hue", "REVOKE EXECUTE ON FUNCTION purge() FROM PUBLIC").await?;
 
     let mut reading = reader.session(postgres).await?;
     app.push(&[("4_public.sql", "GRANT INSERT ON chart TO PUBLIC;")])?;
@@ -308,11 +262,7 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
     })
     .await?;
     for login in [reader, writer] {
-        app.expect(
-            &format!("db-login revoke {}", login.record.id),
-            0,
-            &["is revoked"],
-        )?;
+        app.expect(&format!("db-login revoke {}", login.record.id), 0, &["is revoked"])?;
         login.is_dropped(postgres).await?;
     }
     let owner = "SELECT lomowner::regrole::text = current_database() FROM pg_largeobject_metadata";
@@ -321,10 +271,8 @@ async fn only_reads(app: &Hospitals<'_>) -> Result<()> {
 
 async fn runs_psql(app: &Hospitals<'_>) -> Result<()> {
     let psql = |flags: &str, sql: &str| reeve(app, &format!("psql {flags}"), &["--", "-XAtc", sql]);
-    let (code, out, _) = psql(
-        "vinh.example --read-write --reason ticket-7 --for 10m",
-        "SELECT session_user",
-    )?;
+    let (code, out, _) =
+        psql("vinh.example --read-write --reason ticket-7 --for 10m", "SELECT session_user")?;
     ensure!(code == Some(0) && out.contains("_rw"), "{out}");
     let (code, _, err) = psql("vinh --read-only --reason ticket-8", "DELETE FROM patient")?;
     ensure!(code == Some(1) && err.contains("permission denied"), "{err}");
@@ -333,11 +281,7 @@ async fn runs_psql(app: &Hospitals<'_>) -> Result<()> {
     app.expect(
         "audit tail --tenant vinh -o json",
         0,
-        &[
-            "login.create",
-            &format!("as {role} for 600 s: ticket-7"),
-            "login.release",
-        ],
+        &["login.create", &format!("as {role} for 600 s: ticket-7"), "login.release"],
     )?;
     app.expect("psql vinh --read-only", 2, &["--reason"])?;
     app.expect("psql vinh --reason why", 2, &["--read-only"])?;
@@ -353,20 +297,11 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     let (code, out, _) = reeve(app, "query --channel app -o json", &[count])?;
     let row = |slug| json!({"tenant": slug, "count": 100, "max": "female", "found": false, "note": "=A1"});
     let found: Value = serde_json::from_str(&out)?;
-    ensure!(
-        code == Some(0) && found["rows"] == json!([row("hue"), row("vinh")]),
-        "{found}"
-    );
+    ensure!(code == Some(0) && found["rows"] == json!([row("hue"), row("vinh")]), "{found}");
     let (_, out, _) = reeve(app, "query --region vn --tenant vinh --csv", &[count])?;
-    ensure!(
-        out == "tenant,count,max,found,note\nvinh,100,female,f,'=A1\n",
-        "{out}"
-    );
-    let audited = app.expect(
-        "audit tail --tenant vinh -o json",
-        0,
-        &["query: SELECT count(*), max(?), ?(name = ?)"],
-    )?;
+    ensure!(out == "tenant,count,max,found,note\nvinh,100,female,f,'=A1\n", "{out}");
+    let audited =
+        app.expect("audit tail --tenant vinh -o json", 0, &["query: SELECT count(*), max(?), ?(name = ?)"])?;
     ensure!(!audited.contains("Secret Name"));
 
     // Only hue has this table.
@@ -376,18 +311,8 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
         ("--tenant vinh", "DELETE FROM patient RETURNING id", 1, "25006"),
         ("--tenant vinh", "DELETE FROM patient", 1, "only queries"),
         ("--tenant vinh", "SELECT 1; SELECT 2", 1, "multiple commands"),
-        (
-            "--tenant vinh --statement-timeout 500ms",
-            "SELECT pg_sleep(100)",
-            1,
-            "57014",
-        ),
-        (
-            "--tenant vinh --max-rows 99",
-            "SELECT id FROM patient",
-            1,
-            "more than 99 rows",
-        ),
+        ("--tenant vinh --statement-timeout 500ms", "SELECT pg_sleep(100)", 1, "57014"),
+        ("--tenant vinh --max-rows 99", "SELECT id FROM patient", 1, "more than 99 rows"),
         ("--tenant vinh --tenant nobody", "SELECT 1", 3, "no tenant nobody"),
         ("--label plan=gold", "SELECT 1", 3, "no tenant matches"),
         ("--all --statement-timeout 2h", "SELECT 1", 2, "1h"),
@@ -410,11 +335,7 @@ async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
         "{listed}"
     );
     ensure!(listed["approvals"][1].is_null(), "{listed}");
-    app.expect(
-        &format!("approval approve {}", request["id"].as_str().context("no id")?),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("approval approve {}", request["id"].as_str().context("no id")?), 0, &[])?;
     ensure!(Login::reader(operator, "hue").await.is_err());
     ensure!(Login::reader_for(operator, "vinh", 7_200).await.is_err());
     ensure!(Login::writer(operator, "vinh").await.is_err());
@@ -422,12 +343,8 @@ async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
     let login = Login::reader(operator, "vinh").await?;
     let mut session = login.session(app.fleet.postgres(GROUP)?).await?;
     ensure!(ask(&mut session, "SELECT count(*) FROM (TABLE patient LIMIT 1) p").await == "1");
-    ensure!(
-        Login::reader(operator, "vinh").await.is_err(),
-        "it was used twice"
-    );
-    app.expect(&format!("db-login revoke {}", login.record.id), 0, &[])
-        .map(drop)
+    ensure!(Login::reader(operator, "vinh").await.is_err(), "it was used twice");
+    app.expect(&format!("db-login revoke {}", login.record.id), 0, &[]).map(drop)
 }
 
 async fn ends(app: &Hospitals<'_>) -> Result<()> {
@@ -443,26 +360,15 @@ async fn ends(app: &Hospitals<'_>) -> Result<()> {
         Login::reader(&operator, "vinh").await,
         Login::reader(&reports, "hue").await,
     ];
-    let codes = refusals.map(|refused| {
-        refused
-            .err()?
-            .downcast::<tonic::Status>()
-            .ok()
-            .map(|status| status.code())
-    });
+    let codes =
+        refusals.map(|refused| refused.err()?.downcast::<tonic::Status>().ok().map(|status| status.code()));
     let (denied, not_found) = (Some(tonic::Code::PermissionDenied), Some(tonic::Code::NotFound));
     ensure!(codes == [denied, denied, not_found], "{codes:?}");
-    asks_for_access(app, &operator)
-        .await
-        .context("an access request")?;
+    asks_for_access(app, &operator).await.context("an access request")?;
 
     let service = Login::reader(&reports, "vinh").await?;
     let mut session = service.session(postgres).await?;
-    app.expect(
-        &format!("db-login revoke {} --dry-run", service.record.id),
-        0,
-        &["would be revoked"],
-    )?;
+    app.expect(&format!("db-login revoke {} --dry-run", service.record.id), 0, &["would be revoked"])?;
     app.expect("db-login ls vinh -o wide", 0, &["svc/reports read-only ready"])?;
     app.expect(&format!("db-login revoke {}", service.record.id), 0, &[])?;
     is_ended(&mut session).await?;
@@ -471,12 +377,7 @@ async fn ends(app: &Hospitals<'_>) -> Result<()> {
     let mut session = service.session(postgres).await?;
     app.expect("tenant suspend vinh", 0, &[])?;
     is_ended(&mut session).await.context("suspension")?;
-    ensure!(
-        service
-            .connect(postgres, &service.record.tenant_id)
-            .await
-            .is_err()
-    );
+    ensure!(service.connect(postgres, &service.record.tenant_id).await.is_err());
     let (code, _, err) = reeve(app, "query --all", &["SELECT 1"])?;
     ensure!(code == Some(1) && err.contains("vinh is suspended"), "{err}");
     app.expect("tenant resume vinh", 0, &[])?;

@@ -30,11 +30,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     };
     // The pool starts before there is a tenant.
     let mut pool = pod.start_pool(&[]).await?;
-    app.expect(
-        "tenant create cho-ray --region vn --allow-region eu --channel app",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create cho-ray --region vn --allow-region eu --channel app", 0, &[])?;
     fleet.wait_replicated("vn-1").await?;
     let _writer = pod.start_writer()?;
     ensure!(pod.next_write().await?.contains(" serializable "));
@@ -46,9 +42,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     pod.next_write().await.context("after a switchover")?;
     let frozen = fleet.wait_replicated("vn-1").await?.name();
     fleet.freeze_host(frozen)?;
-    pod.next_write()
-        .await
-        .context("while the former primary is frozen")?;
+    pod.next_write().await.context("while the former primary is frozen")?;
     fleet.restore_host(frozen)?;
     fleet.wait_replicated("vn-1").await?;
 
@@ -59,24 +53,12 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     kill_process(pgbouncer_of(&pool)?, Signal::KILL)?;
     pod.next_write().await.context("after PgBouncer was killed")?;
     pool.kill().await?;
-    pod.wait_listening(false)
-        .await
-        .context("PgBouncer outlived the pool")?;
+    pod.wait_listening(false).await.context("PgBouncer outlived the pool")?;
     // A replica that has enrolled needs its token no longer.
     app.expect("enrollment-token ls", 0, &["svc/java", "active"])?;
-    app.expect(
-        &format!("enrollment-token revoke {}", pod.token),
-        0,
-        &["keep their access"],
-    )?;
-    let mut pool = pod
-        .start_pool(&[
-            "--mode",
-            "transaction",
-            "--set",
-            "ignore_startup_parameters=search_path",
-        ])
-        .await?;
+    app.expect(&format!("enrollment-token revoke {}", pod.token), 0, &["keep their access"])?;
+    let mut pool =
+        pod.start_pool(&["--mode", "transaction", "--set", "ignore_startup_parameters=search_path"]).await?;
     pod.next_write().await?;
     pod.rotate(&app, "_a").await?;
 
@@ -85,15 +67,9 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     let held = &admin.json("secret age cho-ray", 0)?["credentials"][0];
     ensure!(held["client_count"] == 0, "{held}");
     let database = held["tenant_id"].as_str().context("no id")?;
-    let rows = fleet
-        .postgres("eu-1")?
-        .ask(database, "SELECT name FROM patient")
-        .await?;
+    let rows = fleet.postgres("eu-1")?.ask(database, "SELECT name FROM patient").await?;
     for write in pod.lines("ok ")? {
-        ensure!(
-            rows.lines().any(|row| write.split(' ').next() == Some(row)),
-            "lost: {write}"
-        );
+        ensure!(rows.lines().any(|row| write.split(' ').next() == Some(row)), "lost: {write}");
     }
     println!("errors: {:#?}", pod.lines("error ")?);
     fleet.shutdown().await
@@ -142,20 +118,11 @@ impl Pod<'_> {
     }
 
     fn start_writer(&self) -> Result<Child> {
-        let source = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/integration/credentials/PoolWriter.java"
-        );
-        let url = format!(
-            "jdbc:postgresql://127.0.0.1:{}/cho-ray?prepareThreshold=0",
-            self.port
-        );
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/credentials/PoolWriter.java");
+        let url = format!("jdbc:postgresql://127.0.0.1:{}/cho-ray?prepareThreshold=0", self.port);
         let mut java = Command::new("java");
         java.args(["-cp", "/usr/share/java/postgresql.jar", source, &url, PASSWORD]);
-        Ok(java
-            .stdout(File::create(self.log())?)
-            .kill_on_drop(true)
-            .spawn()?)
+        Ok(java.stdout(File::create(self.log())?).kill_on_drop(true).spawn()?)
     }
 
     fn log(&self) -> PathBuf {
@@ -164,27 +131,19 @@ impl Pod<'_> {
 
     fn lines(&self, prefix: &str) -> Result<Vec<String>> {
         let log = fs::read_to_string(self.log())?;
-        Ok(log
-            .lines()
-            .filter_map(|line| line.strip_prefix(prefix))
-            .map(str::to_owned)
-            .collect())
+        Ok(log.lines().filter_map(|line| line.strip_prefix(prefix)).map(str::to_owned).collect())
     }
 
     /// Waits for a write that began after this call.
     async fn next_write(&self) -> Result<String> {
         let next = self.lines("ok ")?.len() + 1;
-        let write = until("a write", TIMEOUT, async || {
-            Ok(self.lines("ok ")?.into_iter().nth(next))
-        })
-        .await;
+        let write = until("a write", TIMEOUT, async || Ok(self.lines("ok ")?.into_iter().nth(next))).await;
         write.with_context(|| format!("{:?}", self.lines("error ").map(|mut errors| errors.pop())))
     }
 }
 
 fn pid(id: Option<u32>) -> Result<Pid> {
-    id.and_then(|id| Pid::from_raw(id.cast_signed()))
-        .context("no such process")
+    id.and_then(|id| Pid::from_raw(id.cast_signed())).context("no such process")
 }
 
 fn pgbouncer_of(pool: &Child) -> Result<Pid> {
@@ -192,8 +151,6 @@ fn pgbouncer_of(pool: &Child) -> Result<Pid> {
     pid(fs::read_dir("/proc")?.flatten().find_map(|process| {
         let stat = fs::read_to_string(process.path().join("stat")).ok()?;
         let (id, rest) = stat.split_once(" (pgbouncer) ")?;
-        id.parse()
-            .ok()
-            .filter(|_| rest.split(' ').nth(1) == Some(&parent))
+        id.parse().ok().filter(|_| rest.split(' ').nth(1) == Some(&parent))
     }))
 }

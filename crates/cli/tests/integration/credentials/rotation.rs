@@ -32,12 +32,7 @@ async fn write(service: &Service, domain: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     onboard(&fleet, "cho-ray").await?;
     let fresh = age(&admin, "cho-ray")?;
@@ -54,9 +49,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
     let held = age(&admin, "cho-ray --clients")?;
     let client = held["clients"][0].clone();
     ensure!(
-        client["principal"]
-            .as_str()
-            .is_some_and(|p| p.ends_with("/svc/ehr"))
+        client["principal"].as_str().is_some_and(|p| p.ends_with("/svc/ehr"))
             && client["newest_version"] == 2,
         "{held}"
     );
@@ -67,25 +60,13 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
     let mut inside = pool.begin().await?;
     sqlx::query("SELECT 1").execute(&mut *inside).await?;
     let ended = admin.json("secret rotate cho-ray --leaked", 0)?;
-    let steps: Vec<&str> = ended["steps"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|s| s["name"].as_str())
-        .collect();
-    ensure!(
-        steps == ["prepare_login", "publish_credential", "retire_login"],
-        "{steps:?}"
-    );
-    ensure!(
-        sqlx::query("SELECT 1").execute(&mut *inside).await.is_err(),
-        "the session goes on"
-    );
+    let steps: Vec<&str> =
+        ended["steps"].as_array().into_iter().flatten().filter_map(|s| s["name"].as_str()).collect();
+    ensure!(steps == ["prepare_login", "publish_credential", "retire_login"], "{steps:?}");
+    ensure!(sqlx::query("SELECT 1").execute(&mut *inside).await.is_err(), "the session goes on");
     drop(inside);
-    until("the service to follow", TIMEOUT, async || {
-        Ok(write(&service, "cho-ray.example").await.ok())
-    })
-    .await?;
+    until("the service to follow", TIMEOUT, async || Ok(write(&service, "cho-ray.example").await.ok()))
+        .await?;
     let held = age(&admin, "cho-ray")?;
     ensure!(held["version"] == 3 && held["behind_count"] == 0, "{held}");
 
@@ -94,10 +75,7 @@ async fn a_credential_is_changed_by_hand_and_its_holders_are_told() -> Result<()
     let (code, output) = admin.code_and_output("secret rotate cho-ray --grace 8760h")?;
     ensure!(code == Some(2) && output.contains("grace"), "{code:?} {output}");
     let (code, table) = admin.code_and_output("secret age --clients")?;
-    ensure!(
-        code == Some(0) && table.contains("v3") && table.contains("/svc/ehr"),
-        "{table}"
-    );
+    ensure!(code == Some(0) && table.contains("v3") && table.contains("/svc/ehr"), "{table}");
     let (code, out) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
     ensure!(code == Some(0), "{out}");
     let (code, output) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
@@ -135,17 +113,10 @@ async fn the_schedule_changes_what_is_old_and_services_follow() -> Result<()> {
         .await?;
     }
     let operations = admin.json("op ls", 0)?;
-    let rotations: Vec<&Value> = operations["operations"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|o| o["kind"] == "rotate")
-        .collect();
+    let rotations: Vec<&Value> =
+        operations["operations"].as_array().into_iter().flatten().filter(|o| o["kind"] == "rotate").collect();
     ensure!(
-        rotations.len() >= 4
-            && rotations
-                .iter()
-                .all(|o| o["actor"] == "pilot" && o["state"] != "stuck"),
+        rotations.len() >= 4 && rotations.iter().all(|o| o["actor"] == "pilot" && o["state"] != "stuck"),
         "{rotations:?}"
     );
     service.close().await;

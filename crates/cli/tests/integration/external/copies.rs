@@ -26,10 +26,7 @@ async fn a_tenant_moves_in_both_directions_and_back() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
-    let options = Options {
-        superuser: true,
-        ..Options::default()
-    };
+    let options = Options { superuser: true, ..Options::default() };
     let external = External::start(options).await?;
     copies(&external).await?;
     external.expect_foreign_unchanged().await?;
@@ -39,11 +36,7 @@ async fn a_superuser_account_copies_and_moves_alike() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
-    let options = Options {
-        own_group: true,
-        replication: true,
-        ..Options::default()
-    };
+    let options = Options { own_group: true, replication: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = Channel::new(&external.fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     for slug in ["hue", "vinh"] {
@@ -54,15 +47,9 @@ async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
             0,
             &[],
         )?;
-        sqlx::query("SELECT lo_create(0)")
-            .execute(&app.pool(slug).await?)
-            .await?;
+        sqlx::query("SELECT lo_create(0)").execute(&app.pool(slug).await?).await?;
     }
-    let found = [
-        "the database has large objects",
-        "lo_unlink",
-        "--accept-differences",
-    ];
+    let found = ["the database has large objects", "lo_unlink", "--accept-differences"];
     for flags in ["", " --offline"] {
         let command = format!("tenant move hue --to {OWN_GROUP}{flags}");
         app.expect(&format!("{command} --dry-run"), 4, &found)?;
@@ -71,15 +58,9 @@ async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
     }
     let backups = app.admin.json("backup ls hue", 0)?;
     let backups = backups["backups"].as_array().context("no backups")?;
-    ensure!(
-        backups.iter().all(|backup| backup["kind"] != "manual"),
-        "{backups:?}"
-    );
+    ensure!(backups.iter().all(|backup| backup["kind"] != "manual"), "{backups:?}");
     app.eventually("rebalance --min-size-gap 4MB --dry-run", |plan| {
-        plan["staying"]
-            .as_array()
-            .is_some_and(|staying| staying.len() == 2)
-            && plan["moves"][0].is_null()
+        plan["staying"].as_array().is_some_and(|staying| staying.len() == 2) && plan["moves"][0].is_null()
     })
     .await?;
 
@@ -93,11 +74,7 @@ async fn what_the_target_would_refuse_is_found_before_the_dump() -> Result<()> {
     let remove = "SELECT lo_unlink(oid) FROM pg_largeobject_metadata";
     sqlx::query(remove).execute(&app.pool("vinh").await?).await?;
     let offline = format!("tenant move vinh --to {OWN_GROUP} --offline");
-    app.expect(
-        &format!("{offline} --dry-run"),
-        4,
-        &["does not allow extension tcn"],
-    )?;
+    app.expect(&format!("{offline} --dry-run"), 4, &["does not allow extension tcn"])?;
     external.sql("vinh", "DROP EXTENSION tcn").await?;
     app.expect(&offline, 0, &[])?;
     drop(app);
@@ -112,11 +89,7 @@ async fn copies(external: &External) -> Result<()> {
     app.expect("tenant migrate hue --to 2", 0, &[])?;
     write(&app, "hue", "An").await?;
     external.sql("hue", "CREATE TABLE of_the_dba ()").await?;
-    app.expect(
-        "backup create hue",
-        8,
-        &["cannot read table public.of_the_dba, which provider owns"],
-    )?;
+    app.expect("backup create hue", 8, &["cannot read table public.of_the_dba, which provider owns"])?;
     external.sql("hue", "DROP TABLE of_the_dba").await?;
     app.expect("backup create hue", 0, &[])?;
     app.expect("backup verify hue --drill", 0, &[])?;
@@ -144,11 +117,7 @@ async fn copies(external: &External) -> Result<()> {
 
     let rules = "[tables.\"public.patient\"]\nid = \"keep\"\nname = { constant = \"masked\" }\n";
     app.write(&[(".mask.toml", rules)])?;
-    app.expect(
-        &format!("restore hue --as test --mask {}/.mask.toml", app.folder()),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("restore hue --as test --mask {}/.mask.toml", app.folder()), 0, &[])?;
     ensure!(external.sql("test", "SELECT name FROM patient").await? == "masked");
     app.expect(&format!("tenant import vinh {}", app.export("hue")?), 0, &[])?;
     ensure!(external.sql("vinh", "SELECT name FROM patient").await? == "An");
@@ -156,54 +125,37 @@ async fn copies(external: &External) -> Result<()> {
 }
 
 async fn moves(superuser: bool) -> Result<()> {
-    let options = Options {
-        own_group: true,
-        superuser,
-        ..Options::default()
-    };
+    let options = Options { own_group: true, superuser, ..Options::default() };
     let failpoints = Failpoints::new()?;
     let builder = failpoints.enable(reeve_local::Fleet::builder().direct());
     let external = External::start_with(options, builder).await?;
     let files = [("1_init.sql", PATIENT), ("2_lab.sql", MORE_OBJECTS)];
     let app = Channel::new(&external.fleet, "app", &files).await?;
-    app.expect(
-        "tenant create hue --region vn --allow-region eu --channel app --domain hue.example",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create hue --region vn --allow-region eu --channel app --domain hue.example", 0, &[])?;
     write(&app, "hue", "An").await?;
     let (login, id) = (kept_login(&app, "hue").await?, external.id("hue")?);
 
     // A frozen tenant has no session, and a move fails if the tenant was opened meanwhile.
     let mut session = login.connect().await?;
     failpoints.set("load_database forward before")?;
-    let moving = app.admin.command(&format!(
-        "tenant move hue --to {OWN_GROUP} --offline --timeout 120s"
-    ));
+    let moving = app.admin.command(&format!("tenant move hue --to {OWN_GROUP} --offline --timeout 120s"));
     let interfering = async {
         failpoints.reached().await?;
         is_ended(&mut session).await?;
         is_refused(&login, NO_CONNECT).await?;
-        external
-            .provider
-            .sql("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}"))
-            .await?;
+        external.provider.sql("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}")).await?;
         failpoints.release()
     };
     let mut moving = tokio::process::Command::from(moving);
     let (ran, interfered) = tokio::join!(moving.output(), interfering);
     let ran = interfered.and(ran.context("tenant move"))?;
     let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
-    ensure!(
-        !ran.status.success() && output.contains("could connect"),
-        "{output}"
-    );
+    ensure!(!ran.status.success() && output.contains("could connect"), "{output}");
     write(&app, "hue", "Binh").await?;
 
     app.expect(&format!("tenant move hue --to {OWN_GROUP}"), 0, &[])?;
     write(&app, "hue", "Chi").await?;
-    app.expect_sql("hue", "SELECT count(*) FROM lab.names", "3")
-        .await?;
+    app.expect_sql("hue", "SELECT count(*) FROM lab.names", "3").await?;
     let roles = format!("SELECT rolname FROM pg_roles WHERE rolname ~ '^{id}'");
     ensure!(external.provider.sql("postgres", &roles).await?.is_empty());
 

@@ -28,10 +28,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
     let server = laptop(Options::default()).await?;
     let before = server.objects().await?;
     let user = User::new()?;
-    let (port, escaped) = (
-        server.postgres().port(),
-        PASSWORD.replace('\\', r"\\").replace(':', r"\:"),
-    );
+    let (port, escaped) = (server.postgres().port(), PASSWORD.replace('\\', r"\\").replace(':', r"\:"));
     user.write(".pgpass", &format!("localhost:{port}:*:admin:{escaped}\n"))?;
 
     let lines = include_str!("../../../../../docs/quickstart.md").lines();
@@ -49,25 +46,16 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
         anyhow::bail!("the quickstart has other commands: {commands:?}");
     };
     ensure!(path.starts_with("export PATH="), "{path}");
-    let dev = user.start(&format!(
-        "--postgres postgres://admin@localhost:{port}/shop?schema=public"
-    ))?;
+    let dev = user.start(&format!("--postgres postgres://admin@localhost:{port}/shop?schema=public"))?;
     expect(
         &dev.output(),
-        &[
-            "billing, postgres, template1 (isolation warning F14)",
-            "forwarder",
-            "not used: schema",
-        ],
+        &["billing, postgres, template1 (isolation warning F14)", "forwarder", "not used: schema"],
     )?;
     user.run(create)?;
     expect(&user.run(tables)?, &["patient"])?;
     expect(&user.run(url)?, &["sslmode=verify-full"])?;
     user.run(INSERT)?;
-    expect(
-        &user.run(r#"psql "$(reeve url acme)" -At -c 'SELECT name FROM patient'"#)?,
-        &["Lan"],
-    )?;
+    expect(&user.run(r#"psql "$(reeve url acme)" -At -c 'SELECT name FROM patient'"#)?, &["Lan"])?;
 
     // psql sends a cancel request on SIGINT.
     let cancelled =
@@ -76,14 +64,8 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
 
     // A restore leaves a second database and further roles, and a person's login one more.
     user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
-    expect(
-        &user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?,
-        &["Lan"],
-    )?;
-    ensure!(
-        before.is_subset(&server.objects().await?),
-        "an object of the user's has changed"
-    );
+    expect(&user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?, &["Lan"])?;
+    ensure!(before.is_subset(&server.objects().await?), "an object of the user's has changed");
 
     let output = dev.interrupt()?;
     expect(&output, &["verified that none is left"])?;
@@ -94,26 +76,15 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
 
 #[tokio::test]
 async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not_touched() -> Result<()> {
-    let options = Options {
-        trust: true,
-        ..Default::default()
-    };
+    let options = Options { trust: true, ..Default::default() };
     let server = laptop(options).await?;
     let before = server.objects().await?;
     let user = User::new()?;
-    let flag = format!(
-        "--postgres postgres://admin@127.0.0.1:{}",
-        server.postgres().port()
-    );
+    let flag = format!("--postgres postgres://admin@127.0.0.1:{}", server.postgres().port());
     let killed = user.start(&flag)?;
     expect(&killed.output(), &["WARNING: it asks for no password"])?;
     user.run(CREATE)?;
-    let tenant = server
-        .sql(
-            "postgres",
-            "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1",
-        )
-        .await?;
+    let tenant = server.sql("postgres", "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1").await?;
     killed.kill()?;
 
     let next = user.start(&flag)?;
@@ -121,10 +92,7 @@ async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not
     expect(&next.output(), &["an earlier run left", &tenant, "--clean"])?;
     user.run(&format!("{CREATE} && {INSERT}"))?;
     expect(&user.run(&clean)?, &["verified that none is left"])?;
-    ensure!(
-        !server.objects().await?.iter().any(|line| line.contains(&tenant)),
-        "{tenant} is left"
-    );
+    ensure!(!server.objects().await?.iter().any(|line| line.contains(&tenant)), "{tenant} is left");
     expect(&user.run(&clean)?, &["nothing to remove"])?;
     expect(&user.run(SELECT)?, &["Lan"])?;
     next.interrupt()?;
@@ -134,10 +102,8 @@ async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not
 
 #[tokio::test]
 async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -> Result<()> {
-    let (server, other) = tokio::try_join!(
-        Provider::start(Options::default()),
-        Provider::start(Options::default())
-    )?;
+    let (server, other) =
+        tokio::try_join!(Provider::start(Options::default()), Provider::start(Options::default()))?;
     let before = server.objects().await?;
     let user = User::new()?;
     let flag = format!("--postgres {}", verified_url(&server)?);
@@ -149,10 +115,7 @@ async fn a_persisted_fleet_continues_on_a_verified_server_as_a_plain_account() -
     ensure!(!output.contains(&server.password()?), "{output}");
     user.run(&format!("! grep -r {} fleet dev-runs", server.password()?))?;
 
-    expect(
-        &user.run(&format!("reeve dev {flag} --clean"))?,
-        &["nothing to remove"],
-    )?;
+    expect(&user.run(&format!("reeve dev {flag} --clean"))?, &["nothing to remove"])?;
     user.refused("--persist fleet", 2, "was started with --postgres")?;
     let elsewhere = format!("--postgres {} --persist fleet", verified_url(&other)?);
     user.refused(&elsewhere, 1, "has none of this fleet's databases")?;
@@ -199,10 +162,7 @@ async fn the_server_of_external_is_used_without_a_superuser_and_is_kept() -> Res
 
 #[tokio::test]
 async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
-    let options = Options {
-        replica: true,
-        ..Default::default()
-    };
+    let options = Options { replica: true, ..Default::default() };
     let server = Provider::start(options).await?;
     let before = server.objects().await?;
     let user = User::new()?;
@@ -219,38 +179,14 @@ async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
     .await?;
     let admin = format!("admin:{password}@127.0.0.1");
     for (url, code, text) in [
-        (
-            format!("{admin}:{closed}"),
-            6,
-            "a container must publish the port",
-        ),
-        (
-            format!("{admin}:{port}"),
-            5,
-            "if the server requires TLS, add ?sslrootcert=FILE",
-        ),
-        (
-            format!("{admin}:{port}?sslrootcert=other.crt"),
-            1,
-            "cannot be verified",
-        ),
-        (
-            format!("{admin}:{port}?sslrootcert=missing.crt"),
-            2,
-            "missing.crt, and it cannot be read",
-        ),
+        (format!("{admin}:{closed}"), 6, "a container must publish the port"),
+        (format!("{admin}:{port}"), 5, "if the server requires TLS, add ?sslrootcert=FILE"),
+        (format!("{admin}:{port}?sslrootcert=other.crt"), 1, "cannot be verified"),
+        (format!("{admin}:{port}?sslrootcert=missing.crt"), 2, "missing.crt, and it cannot be read"),
         (format!("{admin}:{standby}?{ca}"), 1, "it is a standby"),
         (format!("admin@127.0.0.1:{port}?{ca}"), 5, "needs a password"),
-        (
-            format!("admin:wrong@127.0.0.1:{port}?{ca}"),
-            5,
-            "password authentication failed",
-        ),
-        (
-            format!("{FOREIGN}:{FOREIGN_PASSWORD}@127.0.0.1:{port}?{ca}"),
-            1,
-            "ALTER ROLE billing CREATEROLE;",
-        ),
+        (format!("admin:wrong@127.0.0.1:{port}?{ca}"), 5, "password authentication failed"),
+        (format!("{FOREIGN}:{FOREIGN_PASSWORD}@127.0.0.1:{port}?{ca}"), 1, "ALTER ROLE billing CREATEROLE;"),
     ] {
         let output = user.refused(&format!("--postgres postgres://{url}"), code, text)?;
         ensure!(!output.contains(&password) && !output.contains('✓'), "{output}");
@@ -259,32 +195,20 @@ async fn an_unfit_server_is_refused_before_anything_starts() -> Result<()> {
     // This account is refused only after its password was accepted.
     let url = format!("postgres://{FOREIGN}@127.0.0.1:{port}?{ca}");
     let mut from_variable = user.command("reeve");
-    from_variable
-        .args(["dev", "--postgres", &url])
-        .env("PGPASSWORD", FOREIGN_PASSWORD);
-    expect(
-        &String::from_utf8(from_variable.output()?.stderr)?,
-        &["lacks rights"],
-    )?;
+    from_variable.args(["dev", "--postgres", &url]).env("PGPASSWORD", FOREIGN_PASSWORD);
+    expect(&String::from_utf8(from_variable.output()?.stderr)?, &["lacks rights"])?;
     let mut terminal = Terminal::run(200, user.command("reeve").args(["dev", "--postgres", &url]))?;
     terminal.wait_for("Password for postgres://billing@")?;
     terminal.types(FOREIGN_PASSWORD)?;
     let (_, screen) = terminal.ended()?;
-    ensure!(
-        screen.contains("lacks rights") && !screen.contains(FOREIGN_PASSWORD),
-        "{screen}"
-    );
+    ensure!(screen.contains("lacks rights") && !screen.contains(FOREIGN_PASSWORD), "{screen}");
     assert_eq!(server.objects().await?, before);
     Ok(())
 }
 
 /// A server as on a developer's machine: no TLS, and the account is a superuser.
 async fn laptop(options: Options) -> Result<Provider> {
-    let options = Options {
-        superuser: true,
-        without_tls: true,
-        ..options
-    };
+    let options = Options { superuser: true, without_tls: true, ..options };
     let server = Provider::start(options).await?;
     let change = format!("ALTER ROLE admin PASSWORD $text${PASSWORD}$text$");
     server.sql("postgres", &change).await?;
@@ -294,16 +218,11 @@ async fn laptop(options: Options) -> Result<Provider> {
 fn verified_url(server: &Provider) -> Result<String> {
     let (address, password) = (server.address(), server.password()?);
     let (port, ca) = (address.port, address.ca_file.display());
-    Ok(format!(
-        "postgres://admin:{password}@127.0.0.1:{port}?sslrootcert={ca}"
-    ))
+    Ok(format!("postgres://admin:{password}@127.0.0.1:{port}?sslrootcert={ca}"))
 }
 
 fn expect(output: &str, texts: &[&str]) -> Result<()> {
-    ensure!(
-        texts.iter().all(|text| output.contains(text)),
-        "expected {texts:?}:\n{output}"
-    );
+    ensure!(texts.iter().all(|text| output.contains(text)), "expected {texts:?}:\n{output}");
     Ok(())
 }
 
@@ -337,9 +256,7 @@ impl User {
         let (mut command, home) = (Command::new(program), self.home.path());
         command.current_dir(home).stdin(Stdio::null());
         command.envs([("HOME", home), ("TMPDIR", home), ("PATH", Path::new(&self.path))]);
-        command
-            .env("REEVE_CONFIG", home.join("config.toml"))
-            .env("NO_COLOR", "1");
+        command.env("REEVE_CONFIG", home.join("config.toml")).env("NO_COLOR", "1");
         command.env_remove("PGPASSWORD").env_remove("PGPASSFILE");
         command
     }
@@ -348,11 +265,7 @@ impl User {
     fn run(&self, script: &str) -> Result<String> {
         let ran = self.command("bash").args(["-ec", script]).output()?;
         let output = String::from_utf8([ran.stdout, ran.stderr].concat())?;
-        ensure!(
-            ran.status.success(),
-            "{script} ended with {}:\n{output}",
-            ran.status
-        );
+        ensure!(ran.status.success(), "{script} ended with {}:\n{output}", ran.status);
         Ok(output)
     }
 
@@ -360,14 +273,8 @@ impl User {
         let (file, log) = tempfile::NamedTempFile::new_in(self.home.path())?.keep()?;
         let mut command = self.command("reeve");
         command.args(["dev", "--nodes", "1", "--schema", "~/shop/migrations"]);
-        command
-            .args(flags.split(' '))
-            .stdout(File::try_clone(&file)?)
-            .stderr(file);
-        Ok(Dev {
-            child: command.spawn()?,
-            log,
-        })
+        command.args(flags.split(' ')).stdout(File::try_clone(&file)?).stderr(file);
+        Ok(Dev { child: command.spawn()?, log })
     }
 
     fn start(&self, flags: &str) -> Result<Dev> {
@@ -375,11 +282,7 @@ impl User {
         let deadline = Instant::now() + TIMEOUT * 2;
         while !dev.output().contains(READY) {
             let is_running = dev.child.try_wait()?.is_none();
-            ensure!(
-                is_running && Instant::now() < deadline,
-                "reeve dev did not start:\n{}",
-                dev.output()
-            );
+            ensure!(is_running && Instant::now() < deadline, "reeve dev did not start:\n{}", dev.output());
             std::thread::sleep(Duration::from_millis(50));
         }
         Ok(dev)
@@ -426,11 +329,7 @@ impl Dev {
             if let Some(status) = self.child.try_wait()? {
                 return Ok(status.code());
             }
-            ensure!(
-                Instant::now() < deadline,
-                "reeve dev does not end:\n{}",
-                self.output()
-            );
+            ensure!(Instant::now() < deadline, "reeve dev does not end:\n{}", self.output());
             std::thread::sleep(Duration::from_millis(20));
         }
     }

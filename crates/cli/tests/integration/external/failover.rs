@@ -41,11 +41,7 @@ impl Name {
                 });
             }
         });
-        Ok(Name {
-            port,
-            target,
-            _serving: serving,
-        })
+        Ok(Name { port, target, _serving: serving })
     }
 
     fn point_to(&self, port: u16) {
@@ -55,11 +51,7 @@ impl Name {
     async fn fleet(&self, builder: Builder, address: ExternalAddress) -> Result<Fleet> {
         let builder = builder.direct().nodes(1).regions([REGION]).own_groups(None);
         let mut fleet = builder.start().await?;
-        let address = ExternalAddress {
-            port: self.port,
-            reader: None,
-            ..address
-        };
+        let address = ExternalAddress { port: self.port, reader: None, ..address };
         fleet.add_external_agent(AGENT, REGION, GROUP, &address).await?;
         fleet.add_backup_stores(0).await?;
         Ok(fleet)
@@ -68,18 +60,12 @@ impl Name {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired() -> Result<()> {
-    let options = provider::Options {
-        replica: true,
-        ..Default::default()
-    };
+    let options = provider::Options { replica: true, ..Default::default() };
     let builder = Fleet::builder().direct().nodes(1).regions([REGION, OWN_REGION]);
     let (provider, mut fleet) =
         tokio::try_join!(Provider::start(options), builder.own_groups([OWN_REGION]).start())?;
     let name = Name::of(&provider).await?;
-    let address = ExternalAddress {
-        port: name.port,
-        ..provider.address()
-    };
+    let address = ExternalAddress { port: name.port, ..provider.address() };
     fleet.add_external_agent(AGENT, REGION, GROUP, &address).await?;
     fleet.add_backup_stores(0).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
@@ -87,11 +73,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     for slug in ["leaves", "deleted", "restored", "leaked", "twice", "undone"] {
         app.create(slug)?;
     }
-    app.expect(
-        "tenant create arrives --region eu --allow-region vn --channel app",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create arrives --region eu --allow-region vn --channel app", 0, &[])?;
     let mut former_logins = Vec::new();
     for slug in ["leaves", "deleted", "restored", "arrives", "leaked", "twice"] {
         app.expect(&format!("tenant set {slug} --add-domain {slug}.example"), 0, &[])?;
@@ -107,9 +89,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     let unlisted = format!("replaced database {replaced}: is unlisted");
     let replica = provider.replica().context("no replica")?;
     wait_replayed(&provider).await?;
-    replica
-        .ask("postgres", "ALTER SYSTEM SET primary_conninfo = ''")
-        .await?;
+    replica.ask("postgres", "ALTER SYSTEM SET primary_conninfo = ''").await?;
     provider.restart_replica().await?;
 
     let (erase, receipt) = ("tenant erase deleted --confirm deleted", "tenant erasure deleted");
@@ -130,10 +110,8 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     ] {
         app.expect(command, 0, &[])?;
     }
-    app.eventually("isolation report --closed", |report| {
-        !report.to_string().contains("replaced database")
-    })
-    .await?;
+    app.eventually("isolation report --closed", |report| !report.to_string().contains("replaced database"))
+        .await?;
     until("a stalled reader to be withdrawn", TIMEOUT, async || {
         let server = fleet.group(GROUP).await?.external.context("not external")?;
         Ok(server.readers.is_empty().then_some(()))
@@ -150,17 +128,13 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
     }
     let is_reported = async |slug: &str, text: &str, wanted: bool| {
         let command = format!("tenant status {slug}");
-        app.eventually(&command, |tenant| tenant.to_string().contains(text) == wanted)
-            .await
+        app.eventually(&command, |tenant| tenant.to_string().contains(text) == wanted).await
     };
     for slug in ["backed-up", "empty", "arrives"] {
         is_reported(slug, "TENANT_LOST", true).await?;
     }
     is_reported("restored", "RESTORE_LOST", true).await?;
-    app.eventually("isolation report", |report| {
-        report.to_string().contains(&unlisted)
-    })
-    .await?;
+    app.eventually("isolation report", |report| report.to_string().contains(&unlisted)).await?;
     is_refused(&former_logins[4], "28P01").await?;
     let is_back = |receipt: &serde_json::Value| receipt.to_string().contains("roles again");
     app.eventually(receipt, is_back).await?;
@@ -177,39 +151,18 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
         expect_names(&app, slug, "An").await?;
         is_reported(slug, "_LOST", false).await?;
     }
-    app.expect(
-        "restore undo backed-up --confirm backed-up",
-        8,
-        &["gone or incomplete"],
-    )?;
+    app.expect("restore undo backed-up --confirm backed-up", 8, &["gone or incomplete"])?;
     expect_names(&app, "backed-up", "An").await?;
-    app.expect(
-        "restore discard restored --confirm restored",
-        0,
-        &["was not on the server"],
-    )?;
-    app.expect(
-        "tenant delete undone --confirm undone",
-        8,
-        &["UNLISTED_DATABASE", &replaced],
-    )?;
-    app.expect(
-        "tenant move undone --to eu-1 --dry-run",
-        4,
-        &["lost the last restore"],
-    )?;
+    app.expect("restore discard restored --confirm restored", 0, &["was not on the server"])?;
+    app.expect("tenant delete undone --confirm undone", 8, &["UNLISTED_DATABASE", &replaced])?;
+    app.expect("tenant move undone --to eu-1 --dry-run", 4, &["lost the last restore"])?;
     app.expect("tenant move undone --to eu-1", 8, &["RESTORE_LOST"])?;
     app.expect("tenant move undone --to eu-1 --offline", 8, &["RESTORE_LOST"])?;
     is_reported("undone", "RESTORE_LOST", true).await?;
     app.expect("restore undone --backup latest --confirm undone", 0, &[])?;
     is_reported("undone", "RESTORE_LOST", false).await?;
-    replica
-        .ask("postgres", &format!("DROP DATABASE {replaced}"))
-        .await?;
-    app.eventually("isolation report", |report| {
-        !report.to_string().contains("replaced database")
-    })
-    .await?;
+    replica.ask("postgres", &format!("DROP DATABASE {replaced}")).await?;
+    app.eventually("isolation report", |report| !report.to_string().contains("replaced database")).await?;
     app.expect("tenant move leaves --to ext", 0, &[])?;
     expect_names(&app, "leaves", "An").await?;
     drop(app);
@@ -218,9 +171,7 @@ async fn what_a_lagging_replica_lacks_is_closed_or_reported_and_can_be_repaired(
 
 async fn wait_replayed(provider: &Provider) -> Result<()> {
     let replica = provider.replica().context("no replica")?;
-    let written = provider
-        .sql("postgres", "SELECT pg_current_wal_flush_lsn()")
-        .await?;
+    let written = provider.sql("postgres", "SELECT pg_current_wal_flush_lsn()").await?;
     until("the replica", TIMEOUT, async || {
         let has_all = format!("SELECT pg_last_wal_replay_lsn() >= '{written}'");
         Ok((replica.ask("postgres", &has_all).await? == "t").then_some(()))
@@ -230,15 +181,10 @@ async fn wait_replayed(provider: &Provider) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent() -> Result<()> {
-    let options = provider::Options {
-        replica: true,
-        ..Default::default()
-    };
+    let options = provider::Options { replica: true, ..Default::default() };
     let (provider, failpoints) = (Provider::start(options).await?, Failpoints::new()?);
     let name = Name::of(&provider).await?;
-    let fleet = name
-        .fleet(failpoints.enable(Fleet::builder()), provider.address())
-        .await?;
+    let fleet = name.fleet(failpoints.enable(Fleet::builder()), provider.address()).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.onboard(REGION, &["hue", "vinh"]).await?;
     write(&app, "hue", "An").await?;
@@ -272,9 +218,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_silent
     let id = suspended.get_database().context("no database")?;
     fleet.node(1)?.stop().await?;
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-    replica
-        .ask("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}"))
-        .await?;
+    replica.ask("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}")).await?;
     is_refused(&suspended, NO_CONNECT).await?;
     fleet.node(1)?.start()?;
     drop(app);
@@ -292,25 +236,17 @@ async fn the_agent_follows_its_server_from_15_to_18() -> Result<()> {
     ensure!(found.status.success(), "{found:?}");
     let newest = String::from_utf8(found.stdout)?.trim().to_owned();
     let start = |bin_dir: &str| {
-        Provider::start(provider::Options {
-            bin_dir: Some(bin_dir.into()),
-            ..Default::default()
-        })
+        Provider::start(provider::Options { bin_dir: Some(bin_dir.into()), ..Default::default() })
     };
     let (old, new) = tokio::try_join!(start(oldest), start(&newest))?;
     let same_password = format!("ALTER ROLE {ACCOUNT} PASSWORD '{}'", old.password()?);
     new.sql("postgres", &same_password).await?;
     let both = [&old, &new].map(|provider| std::fs::read_to_string(provider.address().ca_file));
-    std::fs::write(
-        old.address().ca_file,
-        both.into_iter().collect::<Result<String, _>>()?,
-    )?;
+    std::fs::write(old.address().ca_file, both.into_iter().collect::<Result<String, _>>()?)?;
 
     let name = Name::of(&old).await?;
     let path = format!("{newest}:{}", std::env::var("PATH")?);
-    let fleet = name
-        .fleet(Fleet::builder().agent_env("PATH", &path), old.address())
-        .await?;
+    let fleet = name.fleet(Fleet::builder().agent_env("PATH", &path), old.address()).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     let (agent, pid) = (fleet.agent(AGENT)?, fleet.agent(AGENT)?.pid());
     name.point_to(new.address().port);

@@ -26,10 +26,7 @@ const FOREIGN: [(&str, &str); 8] = [
     ("postgres", "CREATE DATABASE t_0123456789ab OWNER t_0123456789ab"),
     ("postgres", "CREATE DATABASE \"Closed shop\""),
     ("postgres", "REVOKE ALL ON DATABASE \"Closed shop\" FROM PUBLIC"),
-    (
-        "postgres",
-        "SELECT pg_create_physical_replication_slot('of_the_provider')",
-    ),
+    ("postgres", "SELECT pg_create_physical_replication_slot('of_the_provider')"),
     ("postgres", "ALTER DATABASE template0 ALLOW_CONNECTIONS true"),
     (
         "template0",
@@ -43,48 +40,23 @@ const FOREIGN: [(&str, &str); 8] = [
 
 /// A database, a statement, the finding, and the statement that undoes it. Empty: the agent repairs it.
 const VIOLATIONS: [[&str; 4]; 13] = [
-    [
-        "postgres",
-        "GRANT CONNECT ON DATABASE {b} TO billing",
-        "F1 database {b}: CONNECT to billing",
-        "",
-    ],
+    ["postgres", "GRANT CONNECT ON DATABASE {b} TO billing", "F1 database {b}: CONNECT to billing", ""],
     [
         "postgres",
         "GRANT CONNECT ON DATABASE {a} TO t_0123456789ab_a",
         "F1 database {a}: CONNECT to t_0123456789ab_a",
         "",
     ],
-    [
-        "postgres",
-        "GRANT CONNECT ON DATABASE {a} TO PUBLIC",
-        "F1 database {a}: CONNECT to PUBLIC",
-        "",
-    ],
-    [
-        "postgres",
-        "ALTER ROLE {a}_a SET work_mem = '1GB'",
-        "F9 role {a}_a: has settings of its own",
-        "",
-    ],
-    [
-        "postgres",
-        "ALTER ROLE {b}_ddl LOGIN",
-        "F10 role {b}_ddl: can log in, but should not",
-        "",
-    ],
+    ["postgres", "GRANT CONNECT ON DATABASE {a} TO PUBLIC", "F1 database {a}: CONNECT to PUBLIC", ""],
+    ["postgres", "ALTER ROLE {a}_a SET work_mem = '1GB'", "F9 role {a}_a: has settings of its own", ""],
+    ["postgres", "ALTER ROLE {b}_ddl LOGIN", "F10 role {b}_ddl: can log in, but should not", ""],
     [
         "postgres",
         "GRANT CONNECT ON DATABASE \"Closed shop\" TO {a}",
         "F1 database Closed shop: CONNECT to {a}",
         "REVOKE CONNECT ON DATABASE \"Closed shop\" FROM {a}",
     ],
-    [
-        "postgres",
-        "GRANT {a} TO billing",
-        "F2 role billing: member of {a}",
-        "REVOKE {a} FROM billing",
-    ],
+    ["postgres", "GRANT {a} TO billing", "F2 role billing: member of {a}", "REVOKE {a} FROM billing"],
     [
         "postgres",
         "GRANT pg_monitor TO {b}_a",
@@ -97,24 +69,14 @@ const VIOLATIONS: [[&str; 4]; 13] = [
         "F2 role t_0123456789ab_mig: member of admin",
         "REVOKE admin FROM t_0123456789ab_mig",
     ],
-    [
-        "postgres",
-        "ALTER ROLE {b}_b CREATEDB",
-        "F3 role {b}_b: CREATEDB",
-        "ALTER ROLE {b}_b NOCREATEDB",
-    ],
+    ["postgres", "ALTER ROLE {b}_b CREATEDB", "F3 role {b}_b: CREATEDB", "ALTER ROLE {b}_b NOCREATEDB"],
     [
         "{a}",
         "GRANT SELECT ON patient TO t_0123456789ab",
         "F4 database {a}: an object in pg_class refers to role t_0123456789ab",
         "REVOKE SELECT ON patient FROM t_0123456789ab",
     ],
-    [
-        "{b}",
-        "CREATE EXTENSION dblink",
-        "F13 {b}: extension dblink",
-        "DROP EXTENSION dblink",
-    ],
+    ["{b}", "CREATE EXTENSION dblink", "F13 {b}: extension dblink", "DROP EXTENSION dblink"],
     [
         "{a}",
         "GRANT CREATE ON SCHEMA public TO PUBLIC",
@@ -126,9 +88,7 @@ const VIOLATIONS: [[&str; 4]; 13] = [
 /// `isolation` has the lines of the agent's table of that name.
 async fn start(options: Options, isolation: &str) -> Result<External> {
     let settings = format!("[isolation]\n{isolation}\n[health]\nevery_s = 1");
-    let builder = Fleet::builder()
-        .direct()
-        .agent_settings(toml::from_str(&settings)?);
+    let builder = Fleet::builder().direct().agent_settings(toml::from_str(&settings)?);
     External::start_with(options, builder).await
 }
 
@@ -142,8 +102,7 @@ fn findings(report: &Value, only_open: bool) -> BTreeSet<String> {
 }
 
 async fn until_open(app: &Channel<'_>, expected: &BTreeSet<String>) -> Result<()> {
-    app.eventually("isolation report", |report| findings(report, true) == *expected)
-        .await
+    app.eventually("isolation report", |report| findings(report, true) == *expected).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,11 +116,7 @@ async fn checks_and_repairs_of_a_superuser_keep_to_this_clusters_objects() -> Re
 }
 
 async fn checks_and_repairs(superuser: bool) -> Result<()> {
-    let options = Options {
-        superuser,
-        plain_text: true,
-        ..Options::default()
-    };
+    let options = Options { superuser, plain_text: true, ..Options::default() };
     let isolation = "every_s = 1\nprobe_every_s = 2\nreap_after_s = 1\ndatabases = ['template1']\n\
         repair = ['F1', 'F6', 'F7', 'F8', 'F9', 'F10', 'F11']";
     let external = start(options, isolation).await?;
@@ -181,38 +136,18 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
     warnings.insert(plain_text.clone());
     until_open(&app, &warnings).await?;
     let remedy = "REVOKE CONNECT ON DATABASE billing FROM PUBLIC";
-    let shown = app.expect(
-        "isolation report",
-        FOUND,
-        &[remedy, "Not checked in ext: F8", "F12"],
-    )?;
-    ensure!(
-        shown.contains("ext: F11") != superuser && !shown.contains("ext: F7"),
-        "{shown}"
-    );
-    let proof = app.expect(
-        "isolation scan hue -o json",
-        0,
-        &["not checked: F8", "not checked: F12"],
-    )?;
-    for line in [
-        "refused (42501): the canary database",
-        "refused (42501): another tenant's database",
-    ] {
+    let shown = app.expect("isolation report", FOUND, &[remedy, "Not checked in ext: F8", "F12"])?;
+    ensure!(shown.contains("ext: F11") != superuser && !shown.contains("ext: F7"), "{shown}");
+    let proof = app.expect("isolation scan hue -o json", 0, &["not checked: F8", "not checked: F12"])?;
+    for line in ["refused (42501): the canary database", "refused (42501): another tenant's database"] {
         ensure!(proof.contains(line), "{proof}");
     }
-    app.eventually("tenant status hue", |status| {
-        status.to_string().contains("not checked: F8, F1")
-    })
-    .await?;
+    app.eventually("tenant status hue", |status| status.to_string().contains("not checked: F8, F1")).await?;
 
     let login = kept_login(&app, "vinh").await?;
     app.expect("tenant suspend vinh", 0, &[])?;
     is_refused(&login, NO_CONNECT).await?;
-    let closed = [
-        "not checked: escapes",
-        "refused (42501): another tenant's database",
-    ];
+    let closed = ["not checked: escapes", "refused (42501): another tenant's database"];
     app.expect("isolation scan vinh -o json", 0, &closed)?;
     // In one transaction, because a repair also removes what was added after the round that reported.
     for database in ["postgres", "{a}", "{b}"] {
@@ -221,22 +156,15 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
         provider.sql(&named(database), &named(&script)).await?;
     }
     let planted: BTreeSet<String> = VIOLATIONS.iter().map(|one| named(one[2])).collect();
-    app.eventually("isolation report --closed", |report| {
-        findings(report, false).is_superset(&planted)
-    })
-    .await?;
-    let refused = app
-        .admin
-        .run(&format!("tenant create late --region {REGION} --channel app"))?;
+    app.eventually("isolation report --closed", |report| findings(report, false).is_superset(&planted))
+        .await?;
+    let refused = app.admin.run(&format!("tenant create late --region {REGION} --channel app"))?;
     ensure!(!refused.status.success(), "{refused:?}");
     for [database, _, _, undo] in VIOLATIONS.iter().filter(|one| !one[3].is_empty()) {
         provider.sql(&named(database), &named(undo)).await?;
     }
     let hba = provider.postgres().data_dir().join("pg_hba.conf");
-    std::fs::write(
-        &hba,
-        std::fs::read_to_string(&hba)?.replace("host all", "hostssl all"),
-    )?;
+    std::fs::write(&hba, std::fs::read_to_string(&hba)?.replace("host all", "hostssl all"))?;
     provider.sql("postgres", "SELECT pg_reload_conf()").await?;
     warnings.remove(&plain_text);
     until_open(&app, &warnings).await?;
@@ -276,10 +204,7 @@ async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_
     );
     until("the marked role to be removed", TIMEOUT, async || {
         let left = sql(left.clone()).await?;
-        ensure!(
-            left == format!("{id}_rw0123456789ab\n{id}_old_0123456789abcdef"),
-            "{left}"
-        );
+        ensure!(left == format!("{id}_rw0123456789ab\n{id}_old_0123456789abcdef"), "{left}");
         Ok(Some(()))
     })
     .await
@@ -290,9 +215,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     let external = start(Options::default(), "").await?;
     let provider = &external.provider;
     let app = external.app(&["hue", "vinh", "kon-tum"]).await?;
-    provider
-        .sql("postgres", &format!("CREATE DATABASE {STRANGER}"))
-        .await?;
+    provider.sql("postgres", &format!("CREATE DATABASE {STRANGER}")).await?;
     let (hue, vinh, kon_tum) = (external.id("hue")?, external.id("vinh")?, external.id("kon-tum")?);
     let until_ready = async |slug: &str, grade: &str| {
         app.eventually(&format!("tenant status {slug}"), |status| {
@@ -316,14 +239,10 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     let extension =
         "CREATE SCHEMA \"Stats\" AUTHORIZATION admin; CREATE EXTENSION pg_stat_statements SCHEMA \"Stats\"";
     provider.sql("postgres", extension).await?;
-    app.eventually("tenant activity hue", |seen| seen["statements"][0].is_object())
-        .await?;
+    app.eventually("tenant activity hue", |seen| seen["statements"][0].is_object()).await?;
     for (command, expected) in [
         ("integrity status hue", "provider"),
-        (
-            "tenant errors hue --reason test",
-            "the provider keeps the server's log",
-        ),
+        ("tenant errors hue --reason test", "the provider keeps the server's log"),
         ("tenant status hue", "not checked"),
     ] {
         let (_, output) = app.admin.code_and_output(command)?;
@@ -345,9 +264,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_set_again() -> Result<
     }
     let verifier = format!("SELECT rolpassword FROM pg_authid WHERE rolname = '{kon_tum}_a'");
     let registrys = provider.sql("postgres", &verifier).await?;
-    provider
-        .sql("postgres", &format!("ALTER ROLE {kon_tum}_a PASSWORD 'other'"))
-        .await?;
+    provider.sql("postgres", &format!("ALTER ROLE {kon_tum}_a PASSWORD 'other'")).await?;
     until_ready("kon-tum", "bad").await?;
     let disable = format!("ALTER ROLE {kon_tum}_a NOLOGIN PASSWORD '{registrys}'");
     provider.sql("postgres", &disable).await?;

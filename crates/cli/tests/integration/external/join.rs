@@ -57,20 +57,14 @@ impl Site {
     }
 
     fn password_flag(&self) -> String {
-        format!(
-            "--password-file {}",
-            self.provider.address().password_file.display()
-        )
+        format!("--password-file {}", self.provider.address().password_file.display())
     }
 
     /// Checks the exit code, and that the output has these parts and not the password.
     fn expect(&self, command: &mut Command, code: i32, parts: &[&str]) -> Result<String> {
         let ran = command.current_dir(self.dir.path()).output()?;
         let text = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
-        ensure!(
-            !text.contains(&self.provider.password()?),
-            "the password is shown: {text}"
-        );
+        ensure!(!text.contains(&self.provider.password()?), "the password is shown: {text}");
         let has_parts = parts.iter().all(|part| text.contains(part));
         ensure!(
             ran.status.code() == Some(code) && has_parts,
@@ -132,10 +126,7 @@ async fn start_pooler(provider: &Provider, dir: &Path, port: u16, ignored: &str)
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
     for (name, text) in [
         ("pgbouncer.ini", settings),
-        (
-            "users.txt",
-            format!("\"{ACCOUNT}\" \"{}\"\n", provider.password()?),
-        ),
+        ("users.txt", format!("\"{ACCOUNT}\" \"{}\"\n", provider.password()?)),
         ("server.crt", of_server("server.crt")?),
         ("server.key", of_server("server.key")?),
     ] {
@@ -146,13 +137,8 @@ async fn start_pooler(provider: &Provider, dir: &Path, port: u16, ignored: &str)
     if rustix::process::geteuid().is_root() {
         command.args(["--user", "postgres"]);
     }
-    let pooler = Running(
-        command
-            .arg("pgbouncer.ini")
-            .current_dir(dir)
-            .spawn()
-            .context("starting pgbouncer")?,
-    );
+    let pooler =
+        Running(command.arg("pgbouncer.ini").current_dir(dir).spawn().context("starting pgbouncer")?);
     let began = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         ensure!(began.elapsed() < TIMEOUT, "pgbouncer does not listen");
@@ -197,19 +183,9 @@ async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_
     let in_url = from_file.replacen('@', &format!(":{password}@"), 1);
     site.invite("one", &in_url, 2, &["contains a password", "--password-file"])?;
     site.invite("one", &server, 2, &["needs the account's password"])?;
-    site.invite(
-        "one",
-        &format!("{server} --password-file pw"),
-        2,
-        &["agent's machine"],
-    )?;
+    site.invite("one", &format!("{server} --password-file pw"), 2, &["agent's machine"])?;
     site.invite("one", &format!("{from_file} --allow 10.0.0.0/8"), 2, &["--allow"])?;
-    site.invite(
-        "one",
-        &format!("{from_file} --vault-role x"),
-        2,
-        &["--vault-role"],
-    )?;
+    site.invite("one", &format!("{from_file} --vault-role x"), 2, &["--vault-role"])?;
     site.invite("one", &from_file, 0, &["as its acting agent"])?;
     ensure!(files_with(site.dir.path(), "PRIVATE KEY")?.is_empty());
 
@@ -222,46 +198,25 @@ async fn an_invited_agent_joins_once_its_account_has_the_rights_and_a_second_is_
     site.provider.sql("postgres", &revoke).await?;
     let refusal = site.join("one", 1, &["CREATEDB;", "GRANT pg_monitor"])?;
     let statements = refusal.lines().find_map(|line| line.split_once("run: "));
-    site.provider
-        .sql("postgres", statements.context("no statements")?.1)
-        .await?;
+    site.provider.sql("postgres", statements.context("no statements")?.1).await?;
     let before = site.provider.objects().await?;
     let report = ["FEATURE", "works", "the provider's"];
     let joined = site.join("one", 0, &report)?;
     ensure!(joined.contains("joined as one in group ext"), "{joined}");
     site.expect(site.agent("one")?.arg("check"), 0, &report)?;
-    ensure!(
-        site.provider.objects().await? == before,
-        "the check changed the server"
-    );
+    ensure!(site.provider.objects().await? == before, "the check changed the server");
     site.join("one", 0, &["already joined"])?;
 
-    site.invite(
-        "two",
-        &format!("{server} --password-env {VARIABLE}"),
-        0,
-        &["as a spare for one"],
-    )?;
+    site.invite("two", &format!("{server} --password-env {VARIABLE}"), 0, &["as a spare for one"])?;
     site.join("two", 1, &["it is not set"])?;
-    site.expect(
-        site.join_command("two").env(VARIABLE, &password),
-        0,
-        &["joined as two"],
-    )?;
+    site.expect(site.join_command("two").env(VARIABLE, &password), 0, &["joined as two"])?;
     site.invite("own", "--allow 127.0.0.1", 4, &["is an external group"])?;
 
     let agent = site.run_agent("one")?;
     let (admin, began) = (Admin::of(&site.fleet)?, Instant::now());
     let account = format!("\"{ACCOUNT}\"");
-    while !admin.json(&format!("group get {GROUP}"), 0)?["external"]
-        .to_string()
-        .contains(&account)
-    {
-        ensure!(
-            began.elapsed() < TIMEOUT,
-            "{}",
-            fs::read_to_string(site.path("one.log"))?
-        );
+    while !admin.json(&format!("group get {GROUP}"), 0)?["external"].to_string().contains(&account) {
+        ensure!(began.elapsed() < TIMEOUT, "{}", fs::read_to_string(site.path("one.log"))?);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     drop(agent);
@@ -280,32 +235,18 @@ async fn the_password_comes_from_either_version_of_vaults_engine() -> Result<()>
     let policy = r#"path "secret/data/db/*" { capabilities = ["read"] }
                     path "team/old/db" { capabilities = ["read"] }"#;
     vault.write("sys/policies/acl/reeve", json!({ "policy": policy }))?;
-    vault.write(
-        "sys/mounts/team/old",
-        json!({"type": "kv", "options": {"version": "1"}}),
-    )?;
+    vault.write("sys/mounts/team/old", json!({"type": "kv", "options": {"version": "1"}}))?;
     vault.write("team/old/db", json!({ "admin": password }))?;
     vault.write("secret/data/db/main", json!({"data": {"password": password}}))?;
     let server = format!("{} --vault-address {}", site.server(), vault.address());
     let token = format!("{server} --vault-secret-file {}", vault.token_file()?.display());
     let login = |method: &str, file: PathBuf| {
-        format!(
-            "{server} --vault-auth {method} --vault-role reeve --vault-secret-file {}",
-            file.display()
-        )
+        format!("{server} --vault-auth {method} --vault-role reeve --vault-secret-file {}", file.display())
     };
     for (name, login, secret) in [
         ("token", token.clone(), "team/old/db#admin"),
-        (
-            "approle",
-            login("approle", vault.secret_id_file()?),
-            "secret/db/main",
-        ),
-        (
-            "kubernetes",
-            login("kubernetes", vault.jwt_file()?),
-            "secret/data/db/main",
-        ),
+        ("approle", login("approle", vault.secret_id_file()?), "secret/db/main"),
+        ("kubernetes", login("kubernetes", vault.jwt_file()?), "secret/data/db/main"),
     ] {
         site.invite(name, &format!("{login} --password-vault {secret}"), 0, &[])?;
         site.join(name, 0, &["joined as"])?;
@@ -333,11 +274,7 @@ async fn the_password_comes_from_either_version_of_vaults_engine() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_are_refused() -> Result<()> {
-    let options = Options {
-        replica: true,
-        trust: true,
-        ..Options::default()
-    };
+    let options = Options { replica: true, trust: true, ..Options::default() };
     let site = Site::start(options).await?;
     let (address, password) = (site.provider.address(), site.password_flag());
     let (reader_host, reader_port) = address.reader.clone().context("no reader")?;
@@ -347,15 +284,9 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
     let other_ca = site.fleet.admin_files().ca;
     for (server, why) in [
         (flags(&reader_host, reader_port, &address.ca_file), "is a standby"),
-        (
-            flags(&address.host, address.port, &other_ca),
-            "was not issued by a CA",
-        ),
+        (flags(&address.host, address.port, &other_ca), "was not issued by a CA"),
         // Another spelling of 127.0.0.1, which the certificate lacks.
-        (
-            flags("[::ffff:127.0.0.1]", address.port, &address.ca_file),
-            "does not fit the host name",
-        ),
+        (flags("[::ffff:127.0.0.1]", address.port, &address.ca_file), "does not fit the host name"),
     ] {
         site.expect_refusal(&format!("{server} {rest}"), why)?;
     }
@@ -367,19 +298,10 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
         site.expect_refusal(&format!("{server} {rest}"), "is a connection pooler")?;
     }
 
-    site.invite(
-        "one",
-        &format!("{} {rest} --reader {reader_host}:{reader_port}", site.server()),
-        0,
-        &[],
-    )?;
+    site.invite("one", &format!("{} {rest} --reader {reader_host}:{reader_port}", site.server()), 0, &[])?;
     site.join("one", 0, &["the reader endpoint 127.0.0.1"])?;
     site.provider.stop_replica().await?;
-    site.expect(
-        site.agent("one")?.arg("check"),
-        0,
-        &["warning: clients get no reader endpoint"],
-    )?;
+    site.expect(site.agent("one")?.arg("check"), 0, &["warning: clients get no reader endpoint"])?;
 
     // A CA file that drivers cannot read as it is.
     let ca_file = site.path("one/server-ca.crt");

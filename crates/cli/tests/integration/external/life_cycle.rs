@@ -29,11 +29,7 @@ pub(super) async fn is_refused(login: &PgConnectOptions, sqlstate: &str) -> Resu
 
 pub(super) async fn is_ended(session: &mut PgConnection) -> Result<()> {
     until("the end of a session", TIMEOUT, async || {
-        Ok(sqlx::raw_sql("SELECT 1")
-            .execute(&mut *session)
-            .await
-            .err()
-            .map(drop))
+        Ok(sqlx::raw_sql("SELECT 1").execute(&mut *session).await.err().map(drop))
     })
     .await
 }
@@ -65,9 +61,7 @@ async fn a_tenant_is_created_suspended_migrated_deleted_and_erased() -> Result<(
     let app = external.app(&["hue", "vinh"]).await?;
     is_maintained_without_a_superuser(&app).context("maintenance")?;
     write(&app, "hue", "An").await?;
-    is_blocked_and_admitted_again(&external, &app)
-        .await
-        .context("admission")?;
+    is_blocked_and_admitted_again(&external, &app).await.context("admission")?;
     migrates(&external, &app).await.context("migrations")?;
     has_personal_logins(&app).context("personal logins")?;
 
@@ -90,11 +84,7 @@ async fn a_tenant_is_created_suspended_migrated_deleted_and_erased() -> Result<(
 }
 
 fn is_maintained_without_a_superuser(app: &Channel<'_>) -> Result<()> {
-    app.expect(
-        "maintain vacuum vinh --freeze --analyze",
-        0,
-        &["vacuumed", "left to autovacuum"],
-    )?;
+    app.expect("maintain vacuum vinh --freeze --analyze", 0, &["vacuumed", "left to autovacuum"])?;
     app.expect("maintain reindex vinh --table patient", 0, &["rebuilt 1 of 1"])?;
     app.expect("maintain check vinh", 2, &["external group"])?;
     Ok(())
@@ -110,13 +100,8 @@ async fn is_blocked_and_admitted_again(external: &External, app: &Channel<'_>) -
     is_ended(&mut session).await?;
     sqlx::raw_sql("SELECT 1").execute(&mut others).await?;
     let id = external.id("hue")?;
-    external
-        .provider
-        .sql("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}"))
-        .await?;
-    is_refused(&login, NO_CONNECT)
-        .await
-        .context("after a grant by hand")?;
+    external.provider.sql("postgres", &format!("GRANT CONNECT ON DATABASE {id} TO {id}")).await?;
+    is_refused(&login, NO_CONNECT).await.context("after a grant by hand")?;
     app.expect("tenant resume hue", 0, &[])?;
     expect_names(app, "hue", "An").await?;
 
@@ -128,12 +113,7 @@ async fn is_blocked_and_admitted_again(external: &External, app: &Channel<'_>) -
 }
 
 async fn migrates(external: &External, app: &Channel<'_>) -> Result<()> {
-    app.roll_out(
-        &[("2_ward.sql", "CREATE TABLE ward (id int PRIMARY KEY);")],
-        "",
-        0,
-        &[],
-    )?;
+    app.roll_out(&[("2_ward.sql", "CREATE TABLE ward (id int PRIMARY KEY);")], "", 0, &[])?;
     app.expect_versions("hue=2 vinh=2")?;
     app.expect("schema drift app", 0, &[])?;
     external.sql("vinh", "ALTER TABLE ward ADD by_hand text").await?;
@@ -142,17 +122,10 @@ async fn migrates(external: &External, app: &Channel<'_>) -> Result<()> {
 
     // libpq refuses an offer of channel binding on the relay's connection, which has no TLS.
     let mut exec = app.admin.command("rollout exec code --timeout 120s --name 1.0");
-    let ran = exec
-        .args(["--", "psql", "-Xc", "CREATE TABLE made_by_a_tool (id int)"])
-        .output()?;
+    let ran = exec.args(["--", "psql", "-Xc", "CREATE TABLE made_by_a_tool (id int)"]).output()?;
     ensure!(ran.status.success(), "{ran:?}");
     app.expect("tenant create coded --region vn --channel code", 0, &[])?;
-    ensure!(
-        external
-            .sql("coded", "SELECT count(*) FROM made_by_a_tool")
-            .await?
-            == "0"
-    );
+    ensure!(external.sql("coded", "SELECT count(*) FROM made_by_a_tool").await? == "0");
     Ok(())
 }
 
@@ -170,30 +143,19 @@ fn has_personal_logins(app: &Channel<'_>) -> Result<()> {
         let mut psql = app.admin.command(&format!("psql hue {access} --reason test"));
         let ran = psql.args(["--", "-XAtc", sql]).output()?;
         let output = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
-        ensure!(
-            ran.status.success() == succeeds && output.contains(text),
-            "{sql}: {output}"
-        );
+        ensure!(ran.status.success() == succeeds && output.contains(text), "{sql}: {output}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> {
-    let options = Options {
-        reader: true,
-        ..Options::default()
-    };
+    let options = Options { reader: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = external.app(&["hue"]).await?;
     let has_reader = async |wanted: bool| {
         until("the reader endpoint", TIMEOUT, async || {
-            let server = external
-                .fleet
-                .group(GROUP)
-                .await?
-                .external
-                .context("not external")?;
+            let server = external.fleet.group(GROUP).await?.external.context("not external")?;
             Ok((server.readers.is_empty() != wanted).then_some(()))
         })
         .await
@@ -211,9 +173,7 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
         let mut count = 0;
         while !is_done.load(Ordering::Relaxed) {
             let mut transaction = pool(&app.service, "hue").await?.begin().await?;
-            sqlx::raw_sql("INSERT INTO patient (name) VALUES ('load')")
-                .execute(&mut *transaction)
-                .await?;
+            sqlx::raw_sql("INSERT INTO patient (name) VALUES ('load')").execute(&mut *transaction).await?;
             tokio::time::sleep(Duration::from_millis(10)).await;
             transaction.commit().await?;
             count += 1;
@@ -240,11 +200,7 @@ async fn a_rotation_fails_no_transaction_and_reaches_the_reader() -> Result<()> 
     is_ended(&mut reading).await?;
     is_refused(&current, NO_CONNECT).await?;
     app.expect("secret rotate hue --leaked", 0, &[])?;
-    app.expect(
-        "isolation test hue",
-        10,
-        &["hue UNPROVED", "the tenant is blocked"],
-    )?;
+    app.expect("isolation test hue", 10, &["hue UNPROVED", "the tenant is blocked"])?;
     app.expect("tenant resume hue", 0, &[])?;
     write(&app, "hue", "An").await?;
     let read = sqlx::query_scalar("SELECT count(lo_get(oid)) FROM pg_largeobject_metadata");

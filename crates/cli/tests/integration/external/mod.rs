@@ -84,11 +84,7 @@ impl External {
             fleet.add_external_agent(SPARE, REGION, GROUP, &address).await?;
         }
         fleet.add_backup_stores(0).await?;
-        Ok(External {
-            fleet,
-            provider,
-            before,
-        })
+        Ok(External { fleet, provider, before })
     }
 
     /// The CLI, as the fleet's admin.
@@ -107,10 +103,7 @@ impl External {
     /// A tenant's id, which is the name of its database.
     pub fn id(&self, slug: &str) -> Result<String> {
         let tenant = self.admin()?.json(&format!("tenant get {slug}"), 0)?;
-        Ok(tenant["id"]
-            .as_str()
-            .context("a tenant without an id")?
-            .to_owned())
+        Ok(tenant["id"].as_str().context("a tenant without an id")?.to_owned())
     }
 
     /// Runs SQL in a tenant's database on the external server, as the provider's superuser.

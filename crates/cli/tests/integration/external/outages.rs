@@ -23,23 +23,17 @@ impl External {
     }
 
     async fn has_problem(&self, text: &str) -> Result<()> {
-        self.reported(text, |server| server.problem.contains(text))
-            .await
-            .map(drop)
+        self.reported(text, |server| server.problem.contains(text)).await.map(drop)
     }
 
     async fn works(&self) -> Result<ExternalServer> {
-        self.reported("a usable server", |server| server.problem.is_empty())
-            .await
+        self.reported("a usable server", |server| server.problem.is_empty()).await
     }
 
     async fn set_read_only(&self, value: &str) -> Result<()> {
         let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
         self.provider.sql("postgres", &set).await?;
-        self.provider
-            .sql("postgres", "SELECT pg_reload_conf()")
-            .await
-            .map(drop)
+        self.provider.sql("postgres", "SELECT pg_reload_conf()").await.map(drop)
     }
 
     /// Onboards a tenant, and causes an outage just before one of its steps. `repair` runs once that step has begun.
@@ -73,29 +67,21 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
 
     let writable_again = async {
         external.has_problem("read-only").await?;
-        app.expect(
-            "tenant suspend hue",
-            0,
-            &["PostgreSQL accepts its logins", "read-only"],
-        )?;
+        app.expect("tenant suspend hue", 0, &["PostgreSQL accepts its logins", "read-only"])?;
         app.expect("tenant resume hue", 0, &[])?;
         // Longer than all attempts of a step would take.
         tokio::time::sleep(Duration::from_secs(40)).await;
         external.set_read_only("off").await
     };
     let read_only = external.set_read_only("on");
-    external
-        .onboards_through(&failpoints, "read-only", read_only, writable_again)
-        .await?;
+    external.onboards_through(&failpoints, "read-only", read_only, writable_again).await?;
 
     let before = external.works().await?.incarnation;
     let started_again = async {
         external.has_problem("cannot connect").await?;
         provider.restart().await
     };
-    external
-        .onboards_through(&failpoints, "restarted", provider.stop(), started_again)
-        .await?;
+    external.onboards_through(&failpoints, "restarted", provider.stop(), started_again).await?;
     ensure!(external.works().await?.incarnation != before);
 
     let change = async |password: &str| {
@@ -104,38 +90,24 @@ async fn operations_outlast_a_read_only_server_a_restart_and_a_changed_password(
     };
     let save = |password: &str| std::fs::write(provider.address().password_file, format!("{password}\r\n"));
     let refusals = || {
-        anyhow::Ok(
-            std::fs::read_to_string(provider.log())?
-                .matches("password authentication failed")
-                .count(),
-        )
+        anyhow::Ok(std::fs::read_to_string(provider.log())?.matches("password authentication failed").count())
     };
     let saved_later = async {
         external.has_problem("refuses the password").await?;
         let before = refusals()?;
         tokio::time::sleep(Duration::from_secs(10)).await;
-        ensure!(
-            refusals()? - before <= 2,
-            "{} failed logins in 10 s",
-            refusals()? - before
-        );
+        ensure!(refusals()? - before <= 2, "{} failed logins in 10 s", refusals()? - before);
         Ok(save("second")?)
     };
-    external
-        .onboards_through(&failpoints, "refused", change("second"), saved_later)
-        .await?;
+    external.onboards_through(&failpoints, "refused", change("second"), saved_later).await?;
     let rotated = async {
         save("third")?;
         change("third").await
     };
-    external
-        .onboards_through(&failpoints, "rotated", rotated, async { Ok(()) })
-        .await?;
+    external.onboards_through(&failpoints, "rotated", rotated, async { Ok(()) }).await?;
     app.expect("backup create hue", 0, &[])?;
 
-    provider
-        .sql("postgres", &format!("ALTER ROLE {ACCOUNT} REPLICATION"))
-        .await?;
+    provider.sql("postgres", &format!("ALTER ROLE {ACCOUNT} REPLICATION")).await?;
     let can_replicate =
         |server: &ExternalServer| server.capabilities.iter().any(|name| name == "replication");
     external.reported("a new capability", can_replicate).await?;
@@ -155,9 +127,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     provider.stop().await?;
     agent.start()?;
     until("the reason for waiting", TIMEOUT, async || {
-        Ok(std::fs::read_to_string(agent.log())?
-            .contains("waiting for the external server")
-            .then_some(()))
+        Ok(std::fs::read_to_string(agent.log())?.contains("waiting for the external server").then_some(()))
     })
     .await?;
     provider.restart().await?;
@@ -175,12 +145,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     expect_names(&app, "hue", "An").await?;
 
     // Without its marks, this server is what an empty one at the same address would be.
-    let mark = provider
-        .sql(
-            "postgres",
-            "SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'",
-        )
-        .await?;
+    let mark = provider.sql("postgres", "SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'").await?;
     let (owner, canary) = (mark.replace("mark", "owner"), mark.replace("mark", "canary"));
     let rename = async |from: &str, to: &str| {
         let renames = format!(
@@ -194,10 +159,7 @@ async fn the_agent_waits_for_its_server_follows_a_new_ca_and_refuses_another_ser
     external.has_problem("none of this group's objects").await?;
     let before = provider.objects().await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    ensure!(
-        provider.objects().await? == before,
-        "the agent changed a server that is not the group's"
-    );
+    ensure!(provider.objects().await? == before, "the agent changed a server that is not the group's");
     rename("_away", "").await?;
     external.works().await?;
     app.onboard(REGION, &["back"]).await?;

@@ -22,9 +22,7 @@ async fn operations_resume_and_clients_reconnect_after_a_switchover_and_a_crash(
     let builder = Fleet::builder().direct().nodes(1).regions([REGION]);
     let (patroni, mut fleet) = tokio::try_join!(Patroni::start(), builder.own_groups([]).start())?;
     for name in [AGENT, SPARE] {
-        fleet
-            .add_external_agent(name, REGION, GROUP, &patroni.address())
-            .await?;
+        fleet.add_external_agent(name, REGION, GROUP, &patroni.address()).await?;
     }
     fleet.add_backup_stores(0).await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
@@ -44,10 +42,7 @@ async fn operations_resume_and_clients_reconnect_after_a_switchover_and_a_crash(
 
     let count = sqlx::query_scalar("SELECT count(*) FROM patient WHERE id = -1 OR id = ANY ($1)");
     let count: i64 = (count.bind(&acknowledged).fetch_one(&app.pool("busy").await?)).await?;
-    ensure!(
-        count == acknowledged.len() as i64 + 1,
-        "{count} of {acknowledged:?}"
-    );
+    ensure!(count == acknowledged.len() as i64 + 1, "{count} of {acknowledged:?}");
     let refused = sqlx::ConnectOptions::connect(&*closed).await;
     let refused = refused.err().context("a suspended tenant logged in")?;
     ensure!(refused.to_string().contains("permission denied"), "{refused}");
@@ -58,9 +53,7 @@ async fn operations_resume_and_clients_reconnect_after_a_switchover_and_a_crash(
     until("a read from the replica", TIMEOUT, async || {
         let resolution = app.service.resolve(&Selector::domain("busy.example")?).await?;
         let reader = app.service.pool(&resolution, Access::Read).await?;
-        let is_replica: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()")
-            .fetch_one(&reader)
-            .await?;
+        let is_replica: bool = sqlx::query_scalar("SELECT pg_is_in_recovery()").fetch_one(&reader).await?;
         Ok(is_replica.then_some(()))
     })
     .await?;
@@ -82,10 +75,7 @@ async fn inject_faults(app: &Channel<'_>, patroni: &Patroni, last_written: &Atom
     app.expect("tenant migrate busy --to 2 --no-wait", 0, &[])?;
     patroni.wait_for_statement("pg_sleep(6)").await?;
     patroni.switch_over().await?;
-    app.eventually("schema status app --tenants", |status| {
-        status["tenants"][0]["version"] == 2
-    })
-    .await?;
+    app.eventually("schema status app --tenants", |status| status["tenants"][0]["version"] == 2).await?;
     writes_advance().await?;
 
     let onboarding = app.onboard(REGION, &["late"]);

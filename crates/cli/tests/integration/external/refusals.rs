@@ -12,10 +12,7 @@ use crate::migrations::fixture::all_of;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_work_is_refused_with_its_reason_and_shown_as_the_providers() -> Result<()> {
-    let options = Options {
-        spare: true,
-        ..Options::default()
-    };
+    let options = Options { spare: true, ..Options::default() };
     let external = External::start(options).await?;
     let app = external.app(&["acme"]).await?;
     all_of([
@@ -45,29 +42,14 @@ fn refuses(app: &Channel<'_>) -> Result<()> {
         ("group reinit ext ext-2", "the provider"),
         ("group dismiss-wal ext ext-2 --reason test", "the provider"),
         ("group set-member ext ext-2 --zone b", "standbys and failover"),
-        (
-            "group maintenance ext --automatic-restarts off",
-            "settings and restarts",
-        ),
+        ("group maintenance ext --automatic-restarts off", "settings and restarts"),
         ("group config set ext work_mem=8MB", "settings and restarts"),
         ("group restart ext", "settings and restarts"),
-        (
-            "restore acme --time latest --as acme-then",
-            "point-in-time restore",
-        ),
+        ("restore acme --time latest --as acme-then", "point-in-time restore"),
         ("tenant allowlist acme 10.1.0.0/16", "allowlists"),
-        (
-            "tenant create b --region vn --channel app --allow 10.1.0.0/16",
-            "allowlists",
-        ),
-        (
-            "tenant create c --region vn --channel app --require-encryption",
-            "the provider's",
-        ),
-        (
-            "tenant set acme --quota 1GB --on-quota block",
-            "quotas that block growth",
-        ),
+        ("tenant create b --region vn --channel app --allow 10.1.0.0/16", "allowlists"),
+        ("tenant create c --region vn --channel app --require-encryption", "the provider's"),
+        ("tenant set acme --quota 1GB --on-quota block", "quotas that block growth"),
         (audited.as_str(), "audited tables"),
         (large.as_str(), "large objects"),
         (stream.as_str(), "change streams"),
@@ -75,18 +57,13 @@ fn refuses(app: &Channel<'_>) -> Result<()> {
     let others = [
         ("group config get ext", "settings and restarts"),
         ("integrity check acme", "amcheck"),
-        (
-            "tenant errors acme --reason test",
-            "the provider keeps the server's log",
-        ),
+        ("tenant errors acme --reason test", "the provider keeps the server's log"),
         ("encryption require --tenant acme", "the provider's"),
     ];
     app.write(&[("1_init.sql", PATIENT)])?;
     let dry_runs = changes.map(|(command, why)| (format!("{command} --dry-run"), why));
     let real = changes.into_iter().chain(others);
-    let all = real
-        .map(|(command, why)| (command.to_owned(), why))
-        .chain(dry_runs);
+    let all = real.map(|(command, why)| (command.to_owned(), why)).chain(dry_runs);
     all_of(all.map(|(command, why)| app.expect(&command, 2, &[why]).map(drop)))?;
     app.expect("tenant set acme --quota 1GB", 0, &[]).map(drop)
 }
@@ -109,17 +86,11 @@ fn shows(app: &Channel<'_>) -> Result<()> {
     for command in ["tenant status acme", "audit search --tenant acme"] {
         let (_, output) = app.admin.code_and_output(command)?;
         let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        ensure!(
-            output.contains("the provider's") && !output.contains("too old"),
-            "{command}: {output}"
-        );
+        ensure!(output.contains("the provider's") && !output.contains("too old"), "{command}: {output}");
     }
     for command in ["cluster check", "top", "tenant activity acme"] {
         let (_, output) = app.admin.code_and_output(command)?;
-        ensure!(
-            !output.contains(SPARE) && !output.contains("group ext"),
-            "{command}: {output}"
-        );
+        ensure!(!output.contains(SPARE) && !output.contains("group ext"), "{command}: {output}");
     }
     Ok(())
 }
@@ -127,19 +98,10 @@ fn shows(app: &Channel<'_>) -> Result<()> {
 fn reports(app: &Channel<'_>) -> Result<()> {
     let report = app.admin.json("compliance report acme", 10)?;
     let checks = report["tenants"][0]["checks"].as_array().context("no checks")?;
-    for name in [
-        "tls",
-        "encryption_at_rest",
-        "isolation",
-        "residency",
-        "database_audit",
-    ] {
+    for name in ["tls", "encryption_at_rest", "isolation", "residency", "database_audit"] {
         let check = checks.iter().find(|check| check["name"] == name).context(name)?;
         let evidence = check["evidence"].as_str().unwrap_or_default();
-        ensure!(
-            check["result"] != "passed" && evidence.contains("provider"),
-            "{check}"
-        );
+        ensure!(check["result"] != "passed" && evidence.contains("provider"), "{check}");
         // The provider's own databases may be a finding.
         ensure!(check["result"] != "failed" || name == "isolation", "{check}");
     }
@@ -158,10 +120,7 @@ async fn in_the_console(external: &External) -> Result<()> {
         ("/tenants/acme/move", "reads and writes", "too old"),
     ] {
         let page = console.get(path).await?.into_body();
-        ensure!(
-            page.contains(expected) && !page.contains(absent),
-            "{path}: {page}"
-        );
+        ensure!(page.contains(expected) && !page.contains(absent), "{path}: {page}");
     }
     Ok(())
 }
@@ -192,11 +151,8 @@ async fn over_rest(external: &External) -> Result<()> {
 
 async fn names_the_problem(external: &External, app: &Channel<'_>) -> Result<()> {
     external.provider.stop().await?;
-    let has_problem = |group: &Value| {
-        group["external"]["problem"]
-            .as_str()
-            .is_some_and(|text| !text.is_empty())
-    };
+    let has_problem =
+        |group: &Value| group["external"]["problem"].as_str().is_some_and(|text| !text.is_empty());
     app.eventually("group get ext", has_problem).await?;
     let (_, output) = app.admin.code_and_output("cluster check -o json")?;
     let names = |agent: &str| output.contains(&format!("its agent {agent} cannot use"));

@@ -62,11 +62,7 @@ const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots WHERE starts_wit
 async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     let it = start(false).await?;
     let app = onboard(&it).await?;
-    let (all, masked, files) = (
-        Consumer::start().await?,
-        Consumer::start().await?,
-        tempfile::tempdir()?,
-    );
+    let (all, masked, files) = (Consumer::start().await?, Consumer::start().await?, tempfile::tempdir()?);
     let rules = files.path().join("rules.toml");
     std::fs::write(&rules, RULES)?;
     let (id, pool) = (it.id("hue")?, app.pool("hue").await?);
@@ -76,20 +72,14 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
         Ok(created[start..start + 16].to_owned())
     };
     let stream = create(all.url().to_owned())?;
-    let masked_stream = create(format!(
-        "{} --tables person --mask {}",
-        masked.url(),
-        rules.display()
-    ))?;
+    let masked_stream = create(format!("{} --tables person --mask {}", masked.url(), rules.display()))?;
     let mut tables = vec!["log_0", "note", "person", "scratch", "visit", "ward"];
     converge(&it, &all, &tables).await?;
 
     let is_done = AtomicBool::new(false);
     let write = async {
         while !is_done.load(Ordering::SeqCst) {
-            sqlx::raw_sql("UPDATE visit SET n = n + 1; UPDATE note SET id = id")
-                .execute(&pool)
-                .await?;
+            sqlx::raw_sql("UPDATE visit SET n = n + 1; UPDATE note SET id = id").execute(&pool).await?;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         anyhow::Ok(())
@@ -110,24 +100,14 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     converge(&it, &all, &tables).await?;
     let replica = all.replica(&id);
     let mut resent = replica.announced("table_snapshot_begin").into_iter();
-    ensure!(
-        !resent.any(|event| event["table"]["table"] == "visit"),
-        "a new column needs no resend"
-    );
+    ensure!(!resent.any(|event| event["table"]["table"] == "visit"), "a new column needs no resend");
     let has_room =
         |event: &Value| event["table"]["columns"][2]["name"] == "room" || event["after"]["room"].is_string();
     let first = replica.events.iter().find(|event| has_room(event));
-    ensure!(
-        first.is_some_and(|event| event["event"] == "schema_change"),
-        "{first:?}"
-    );
-    let names_both = |status: &Value| {
-        ["bill", "scratch"]
-            .iter()
-            .all(|name| status.to_string().contains(name))
-    };
-    app.eventually(&format!("cdc status {stream}"), names_both)
-        .await?;
+    ensure!(first.is_some_and(|event| event["event"] == "schema_change"), "{first:?}");
+    let names_both =
+        |status: &Value| ["bill", "scratch"].iter().all(|name| status.to_string().contains(name));
+    app.eventually(&format!("cdc status {stream}"), names_both).await?;
 
     app.expect("isolation scan hue", 0, &[])?;
     app.expect("schema drift app", 0, &[])?;
@@ -136,9 +116,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     let dump = String::from_utf8_lossy(&std::fs::read(dump)?).into_owned();
     ensure!(dump.contains("CREATE TABLE") && !dump.contains("reeve_cdc"));
 
-    sqlx::raw_sql("INSERT INTO person VALUES (2, 'Vinh', 'classified-2')")
-        .execute(&pool)
-        .await?;
+    sqlx::raw_sql("INSERT INTO person VALUES (2, 'Vinh', 'classified-2')").execute(&pool).await?;
     let has_two = async || Ok((masked.replica(&id).rows("public.person").len() == 2).then_some(()));
     until("the masked rows", TIMEOUT, has_two).await?;
     // Both streams are behind: their agent finds the tables as they are after all of this.
@@ -146,11 +124,7 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
         app.expect(&format!("cdc pause {stream}"), 0, &[])?;
     }
     until("the streams to pause", TIMEOUT, async || {
-        Ok(it
-            .sql("hue", &format!("{SLOTS} AND active"))
-            .await?
-            .is_empty()
-            .then_some(()))
+        Ok(it.sql("hue", &format!("{SLOTS} AND active")).await?.is_empty().then_some(()))
     })
     .await?;
     for statements in WHILE_PAUSED.into_iter().chain([SWAP]) {
@@ -161,19 +135,12 @@ async fn a_consumer_has_the_tenants_rows_through_migrations() -> Result<()> {
     }
     tables = vec!["log_1", "memo", "person", "visit", "ward"];
     until("the masked stream to stop", TIMEOUT, async || {
-        let status = app.expect(
-            &format!("cdc status {masked_stream}"),
-            10,
-            &["would show its values"],
-        );
+        let status = app.expect(&format!("cdc status {masked_stream}"), 10, &["would show its values"]);
         status.map(|_| Some(()))
     })
     .await?;
     let events = Value::from(masked.replica(&id).events).to_string();
-    ensure!(
-        events.contains("withheld") && !events.contains("classified"),
-        "{events}"
-    );
+    ensure!(events.contains("withheld") && !events.contains("classified"), "{events}");
     converge(&it, &all, &tables).await?;
     ensure!(all.replica(&id).announced("gap").is_empty());
 
@@ -215,8 +182,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
         anyhow::Ok(reasons.map(|gap| gap["reason"].to_string()).collect::<Vec<_>>())
     };
     ensure!(write_and_count_gaps().await?.is_empty());
-    app.eventually("cdc status hue", |status| status["position"] != "")
-        .await?;
+    app.eventually("cdc status hue", |status| status["position"] != "").await?;
 
     it.fleet.agent(AGENT)?.stop().await?;
     ensure!(write_and_count_gaps().await?.is_empty());
@@ -235,8 +201,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
     let gaps = write_and_count_gaps().await?;
     ensure!(gaps.len() == usize::from(is_15), "{gaps:?}");
     ensure!(gaps.iter().all(|why| why.contains("PostgreSQL 15")), "{gaps:?}");
-    app.eventually("cdc status hue", |status| status["position"] != "")
-        .await?;
+    app.eventually("cdc status hue", |status| status["position"] != "").await?;
 
     let slot = it.provider.sql("postgres", SLOTS).await?;
     it.provider.stop().await?;
@@ -244,10 +209,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
     it.provider.restart().await?;
     let gaps = write_and_count_gaps().await?;
     ensure!(gaps.len() == usize::from(is_15) + 1, "{gaps:?}");
-    ensure!(
-        gaps[gaps.len() - 1].contains("without its replication slot"),
-        "{gaps:?}"
-    );
+    ensure!(gaps[gaps.len() - 1].contains("without its replication slot"), "{gaps:?}");
 
     let foreign = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'reeve_cdc_000000000001_1'";
     ensure!(provider(foreign).await? == "1");
@@ -256,11 +218,7 @@ async fn a_stream_continues_with_its_slot_and_has_a_gap_without() -> Result<()> 
 }
 
 async fn start(spare: bool) -> Result<External> {
-    let options = Options {
-        replication: true,
-        spare,
-        ..Options::default()
-    };
+    let options = Options { replication: true, spare, ..Options::default() };
     External::start(options).await
 }
 
@@ -283,19 +241,14 @@ async fn converge(it: &External, consumer: &Consumer, tables: &[&str]) -> Result
         rows
     };
     for table in tables {
-        let rows = it
-            .provider
-            .sql(&id, &format!("SELECT to_jsonb(t) FROM {table} t"))
-            .await?;
+        let rows = it.provider.sql(&id, &format!("SELECT to_jsonb(t) FROM {table} t")).await?;
         let rows = rows.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
         expected.push((format!("public.{table}"), sorted(rows)));
     }
     until("the consumer to have the rows", TIMEOUT, async || {
         let replica = consumer.replica(&id);
         let names = replica.tables().into_iter();
-        let found: Vec<_> = names
-            .map(|name| (name.clone(), sorted(replica.rows(&name))))
-            .collect();
+        let found: Vec<_> = names.map(|name| (name.clone(), sorted(replica.rows(&name)))).collect();
         ensure!(found == expected, "it has {found:?}, and not {expected:?}");
         Ok((replica.is_complete && replica.outdated.is_empty()).then_some(()))
     })

@@ -17,30 +17,18 @@ async fn acts(fleet: &Fleet, agent: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
-    let options = Options {
-        own_group: true,
-        spare: true,
-        ..Options::default()
-    };
+    let options = Options { own_group: true, spare: true, ..Options::default() };
     let failpoints = Failpoints::new()?;
     let external = External::start_with(options, failpoints.enable(Fleet::builder().direct())).await?;
     let (fleet, app) = (&external.fleet, external.app(&["vinh"]).await?);
-    app.expect(
-        "tenant create hue --region vn --allow-region eu --channel app --domain hue.example",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create hue --region vn --allow-region eu --channel app --domain hue.example", 0, &[])?;
     write(&app, "hue", "An").await?;
     let (moving, suspended) = (kept_login(&app, "hue").await?, kept_login(&app, "vinh").await?);
     app.expect("tenant suspend vinh", 0, &[])?;
 
     // The spare has no journal, and must keep both tenants closed.
     failpoints.set("load_database forward before")?;
-    app.expect(
-        &format!("tenant move hue --to {OWN_GROUP} --offline --no-wait"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("tenant move hue --to {OWN_GROUP} --offline --no-wait"), 0, &[])?;
     failpoints.reached().await?;
     fleet.agent(AGENT)?.kill9_and_keep_down()?;
     acts(fleet, SPARE).await?;
@@ -48,8 +36,7 @@ async fn a_spare_finishes_what_a_killed_or_frozen_agent_began() -> Result<()> {
     is_refused(&moving, NO_CONNECT).await?;
     is_refused(&suspended, NO_CONNECT).await?;
     failpoints.release()?;
-    app.eventually("tenant get hue", |tenant| tenant["group"] == OWN_GROUP)
-        .await?;
+    app.eventually("tenant get hue", |tenant| tenant["group"] == OWN_GROUP).await?;
     expect_names(&app, "hue", "An").await?;
     app.expect("tenant resume vinh", 0, &[])?;
     app.expect("secret rotate vinh", 0, &[])?;

@@ -27,8 +27,7 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", SCHEMA)]).await?;
     app.onboard("vn", &["hue"]).await?;
-    app.sql("hue", "INSERT INTO visit VALUES (1, '1st-visit')")
-        .await?;
+    app.sql("hue", "INSERT INTO visit VALUES (1, '1st-visit')").await?;
     let (sink, files) = (Sink::listen().await?, tempfile::tempdir()?);
     let rules = |name: &str, note: &str| -> Result<String> {
         let path = files.path().join(name);
@@ -40,16 +39,9 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
     for (options, reason) in [
         ("--tables visits".to_owned(), "visits"),
         ("--tables visit,scratch".to_owned(), "unlogged"),
-        (
-            format!("--tables visit --mask {}", rules("partial.toml", "")?),
-            "note",
-        ),
+        (format!("--tables visit --mask {}", rules("partial.toml", "")?), "note"),
     ] {
-        app.expect(
-            &format!("{create} {options}"),
-            4,
-            &["no stream was created", reason],
-        )?;
+        app.expect(&format!("{create} {options}"), 4, &["no stream was created", reason])?;
     }
     app.expect("cdc ls", 0, &["no streams"])?;
     ensure!(app.sql("hue", "SELECT count(*) FROM pg_publication").await? == "0");
@@ -61,17 +53,12 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
     sink.is_signed_with(secret)?;
 
     app.expect("cdc pause hue", 0, &["paused"])?;
-    app.sql("hue", "INSERT INTO visit VALUES (2, 'meanwhile')")
-        .await?;
+    app.sql("hue", "INSERT INTO visit VALUES (2, 'meanwhile')").await?;
     app.expect("cdc resume hue", 0, &[])?;
     sink.receives("meanwhile", 1).await?;
     let is_streaming = |found: &serde_json::Value| found["state"] == "streaming" && found["position"] != "";
     app.eventually("cdc status hue", is_streaming).await?;
-    app.expect(
-        "cdc resnapshot hue",
-        0,
-        &["2, because a new snapshot was requested"],
-    )?;
+    app.expect("cdc resnapshot hue", 0, &["2, because a new snapshot was requested"])?;
     sink.receives("a new snapshot was requested", 1).await?;
     sink.receives("1st-visit", 2).await?;
 
@@ -89,14 +76,10 @@ async fn a_stream_sends_rows_for_as_long_as_it_may() -> Result<()> {
     has_slots(&app, "0").await?;
 
     let rules = rules("whole.toml", "note = { constant = \"withheld\" }")?;
-    let create = format!(
-        "cdc create --channel app --to {} --tables visit --mask {rules}",
-        sink.url
-    );
+    let create = format!("cdc create --channel app --to {} --tables visit --mask {rules}", sink.url);
     app.expect(&create, 0, &["(masked)"])?;
     app.onboard("vn", &["vinh"]).await?;
-    app.sql("vinh", "INSERT INTO visit VALUES (987654, 'diagnosis')")
-        .await?;
+    app.sql("vinh", "INSERT INTO visit VALUES (987654, 'diagnosis')").await?;
     sink.receives("987654", 1).await?;
     ensure!(sink.count("diagnosis") == 0 && sink.count("withheld") > 0);
     app.expect("tenant delete vinh --confirm vinh --no-backup", 0, &[])?;
@@ -144,30 +127,19 @@ impl Sink {
 
     /// Of the requests that have this text.
     pub(super) fn count(&self, text: &str) -> usize {
-        self.requests
-            .lock()
-            .iter()
-            .filter(|(_, body)| body.contains(text))
-            .count()
+        self.requests.lock().iter().filter(|(_, body)| body.contains(text)).count()
     }
 
     pub(super) async fn receives(&self, text: &str, count: usize) -> Result<()> {
-        until(text, TIMEOUT, async || {
-            Ok((self.count(text) >= count).then_some(()))
-        })
-        .await
+        until(text, TIMEOUT, async || Ok((self.count(text) >= count).then_some(()))).await
     }
 
     /// As Standard Webhooks specifies.
     fn is_signed_with(&self, secret: &str) -> Result<()> {
         let key = webhook::secret_key(secret).context("the secret is malformed")?;
         for (headers, body) in self.requests.lock().iter() {
-            let header = |name: &str| {
-                headers
-                    .get(name)
-                    .and_then(|value| value.to_str().ok())
-                    .unwrap_or_default()
-            };
+            let header =
+                |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
             let timestamp = header("webhook-timestamp").parse()?;
             let signature = webhook::sign(&key, header("webhook-id"), timestamp, body.as_bytes());
             ensure!(header("webhook-signature") == signature, "{headers:?}");

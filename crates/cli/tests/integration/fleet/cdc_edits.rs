@@ -38,72 +38,40 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     let created = json(&app, &format!("{create} --bearer-token-file {token}"))?;
     let (tenant, first_secret) = (text(&created["tenant_id"])?, text(&created["signing_secret"])?);
     let has = async |what: &str, holds: &dyn Fn(&Replica) -> bool| {
-        until(what, TIMEOUT, async || {
-            Ok(Some(sink.replica(tenant)).filter(|found| holds(found)))
-        })
-        .await
+        until(what, TIMEOUT, async || Ok(Some(sink.replica(tenant)).filter(|found| holds(found)))).await
     };
-    let visits = has("the snapshot", &|found| found.is_complete)
-        .await?
-        .rows("public.visit");
+    let visits = has("the snapshot", &|found| found.is_complete).await?.rows("public.visit");
     let pseudonym = visits[0]["patient"].clone();
     ensure!(pseudonym.is_string() && pseudonym != "An", "{visits:?}");
     ensure!(sink.received().last_request.0["authorization"] == format!("Bearer {TOKEN}"));
 
     // A refused edit leaves everything as it was, also what needs no check.
     app.expect("cdc set hue --add-tables invoice", 2, &["masked stream"])?;
-    app.expect(
-        "cdc set hue --remove-tables visit",
-        2,
-        &["no table would be left"],
-    )?;
+    app.expect("cdc set hue --remove-tables visit", 2, &["no table would be left"])?;
     let set = format!("cdc set hue --add-tables invoice --mask {}", rules("")?);
     let refused = app.expect(&format!("{set} --rotate-secret"), 4, &["was not edited", "note"])?;
     ensure!(!refused.contains("whsec_"));
     let status = json(&app, "cdc status hue")?;
-    ensure!(
-        status["table_count"] == 1 && status["overlap_end_time"] == "",
-        "{status}"
-    );
+    ensure!(status["table_count"] == 1 && status["overlap_end_time"] == "", "{status}");
 
     rules("note = \"null\"")?;
     app.expect(&set, 0, &["public.invoice, public.visit (masked)"])?;
-    let found = has("the added table", &|found| {
-        found.announced("table_snapshot_end").len() == 1
-    })
-    .await?;
+    let found = has("the added table", &|found| found.announced("table_snapshot_end").len() == 1).await?;
     ensure!(found.rows("public.invoice")[0]["patient"] == pseudonym);
-    ensure!(
-        snapshot_rows(&found, "visit") == 1,
-        "an unchanged table was sent again"
-    );
+    ensure!(snapshot_rows(&found, "visit") == 1, "an unchanged table was sent again");
 
     // A paused stream's agent checks an edit too.
     app.expect("cdc pause hue", 0, &[])?;
-    app.expect(
-        &format!("cdc edit hue --mask {}", rules("note = \"keep\"")?),
-        0,
-        &["paused"],
-    )?;
+    app.expect(&format!("cdc edit hue --mask {}", rules("note = \"keep\"")?), 0, &["paused"])?;
     app.expect("cdc resume hue", 0, &[])?;
-    let found = has("the changed table", &|found| {
-        found.announced("table_snapshot_end").len() == 2
-    })
-    .await?;
+    let found = has("the changed table", &|found| found.announced("table_snapshot_end").len() == 2).await?;
     let visit = &found.rows("public.visit")[0];
     ensure!(visit["note"] == "flu" && visit["patient"] == pseudonym, "{visit}");
-    ensure!(
-        snapshot_rows(&found, "invoice") == 1,
-        "an unchanged table was sent again"
-    );
+    ensure!(snapshot_rows(&found, "invoice") == 1, "an unchanged table was sent again");
 
     app.expect("cdc set hue --remove-tables invoice", 0, &[])?;
     let found = has("the removed table", &|found| found.tables() == ["public.visit"]).await?;
-    ensure!(
-        found.errors.is_empty() && found.announced("gap").is_empty(),
-        "{:?}",
-        found.errors
-    );
+    ensure!(found.errors.is_empty() && found.announced("gap").is_empty(), "{:?}", found.errors);
 
     let rotated = json(&app, "cdc set hue --rotate-secret")?;
     let second_secret = text(&rotated["signing_secret"])?;
@@ -145,11 +113,7 @@ async fn a_sink_gets_a_last_event_and_dry_runs_say_so() -> Result<()> {
     let set = format!("cdc set {} --tables", text(&channel["id"])?);
     app.expect(&format!("{set} visits"), 4, &["was not edited", "visits"])?;
     app.expect(&format!("{set} visit"), 0, &["public.visit"])?;
-    app.expect(
-        "cdc set hue --all-tables",
-        2,
-        &["belongs to the channel's stream"],
-    )?;
+    app.expect("cdc set hue --all-tables", 2, &["belongs to the channel's stream"])?;
 
     let id = text(&hue["id"])?;
     app.push(&[("2_paid.sql", "ALTER TABLE invoice ADD paid bool;")])?;
@@ -158,39 +122,23 @@ async fn a_sink_gets_a_last_event_and_dry_runs_say_so() -> Result<()> {
     app.expect("tenant set hue --allow-region eu", 0, &[])?;
     app.expect("group config set eu-1 wal_level=logical", 0, &[])?;
     for (command, effect) in [
-        (
-            "tenant move hue --to eu-1",
-            "would have a gap and send a new snapshot",
-        ),
-        (
-            "group drain vn-1 --to eu-1",
-            "would have a gap and send a new snapshot",
-        ),
-        (
-            "tenant migrate hue",
-            "would send a table again if a migration rewrites",
-        ),
-        (
-            "rollout start app",
-            "would send a table again if a migration rewrites",
-        ),
+        ("tenant move hue --to eu-1", "would have a gap and send a new snapshot"),
+        ("group drain vn-1 --to eu-1", "would have a gap and send a new snapshot"),
+        ("tenant migrate hue", "would send a table again if a migration rewrites"),
+        ("rollout start app", "would send a table again if a migration rewrites"),
         ("tenant set-channel hue beta", "would send a last event"),
         ("tenant delete hue --confirm hue", "would send a last event"),
     ] {
-        let (_, shown) = app
-            .admin
-            .code_and_output(&format!("{command} --dry-run -o json"))?;
+        let (_, shown) = app.admin.code_and_output(&format!("{command} --dry-run -o json"))?;
         ensure!(shown.contains(id) && shown.contains(effect), "{command}: {shown}");
         ensure!(!shown.contains("wal_level"), "{command}: {shown}");
     }
 
     app.expect("tenant set-channel hue beta", 0, &[])?;
     app.expect("tenant delete vinh --confirm vinh --no-backup", 0, &[])?;
-    for (sink, stream, reason) in [
-        (&shared, &hue, "left_channel"),
-        (&shared, &vinh, "tenant_deleted"),
-        (&own, &vinh, "tenant_deleted"),
-    ] {
+    for (sink, stream, reason) in
+        [(&shared, &hue, "left_channel"), (&shared, &vinh, "tenant_deleted"), (&own, &vinh, "tenant_deleted")]
+    {
         let tenant = text(&stream["tenant_id"])?;
         let replica = until(reason, TIMEOUT, async || {
             Ok(Some(sink.replica(tenant)).filter(|found| !found.announced("end").is_empty()))
@@ -216,24 +164,18 @@ fn json(app: &Channel<'_>, command: &str) -> Result<Value> {
 }
 
 fn text(value: &Value) -> Result<&str> {
-    value
-        .as_str()
-        .filter(|text| !text.is_empty())
-        .context("a field is missing")
+    value.as_str().filter(|text| !text.is_empty()).context("a field is missing")
 }
 
 fn snapshot_rows(replica: &Replica, table: &str) -> usize {
     let events = replica.events.iter();
-    events
-        .filter(|event| event["op"] == "r" && event["source"]["table"] == table)
-        .count()
+    events.filter(|event| event["op"] == "r" && event["source"]["table"] == table).count()
 }
 
 /// Writes rows until the sink gets a request with exactly these secrets' signatures.
 async fn is_signed_with(app: &Channel<'_>, sink: &Consumer, secrets: &[&str]) -> Result<()> {
     until("the signatures", TIMEOUT, async || {
-        app.sql("hue", "INSERT INTO visit SELECT max(id) + 1 FROM visit")
-            .await?;
+        app.sql("hue", "INSERT INTO visit SELECT max(id) + 1 FROM visit").await?;
         let (headers, body) = sink.received().last_request.clone();
         let Some(signatures) = headers.get("webhook-signature") else {
             return Ok(None);

@@ -21,11 +21,7 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     let [key, own, export, snapshot] = ["audit.pub", "own", "audit.jsonl", "snapshot"].map(file);
     let store = fleet.backup_dir("vn");
 
-    app.expect(
-        "audit status",
-        0,
-        &["nothing protects", "not checked", "2192 days"],
-    )?;
+    app.expect("audit status", 0, &["nothing protects", "not checked", "2192 days"])?;
     app.expect("audit checkpoint", 3, &["need a backup store"])?;
     app.expect("audit key", 1, &["no signing key yet"])?;
     app.expect(&format!("audit save-checkpoint {own}"), 4, &["no checkpoint yet"])?;
@@ -48,17 +44,12 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     // An outage, and a new leader after it.
     let (marker, away) = (store.join("audit/marker"), store.join("marker"));
     fs::rename(&marker, &away)?;
-    app.expect(
-        "audit checkpoint",
-        1,
-        &["was not written", "mount the same folder"],
-    )?;
+    app.expect("audit checkpoint", 1, &["was not written", "mount the same folder"])?;
     app.expect("audit status", 0, &["overdue yes"])?;
     fleet.nodes()[0].kill9()?;
     fs::rename(&away, &marker)?;
     fleet.nodes()[0].start()?;
-    app.eventually("audit status", |status| status["overdue"] == false)
-        .await?;
+    app.eventually("audit status", |status| status["overdue"] == false).await?;
 
     app.expect(&format!("audit export {export}"), 0, &[])?;
     app.expect("audit checkpoint", 0, &[])?;
@@ -68,38 +59,17 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     app.expect(&verify_export, 1, &["cut off"])?;
     app.expect(&format!("audit export {export}"), 0, &[])?;
     app.expect(&verify_export, 0, &["is intact"])?;
-    app.expect(
-        &format!("audit verify {export} --public-key {key}"),
-        2,
-        &["needs --checkpoint"],
-    )?;
+    app.expect(&format!("audit verify {export} --public-key {key}"), 2, &["needs --checkpoint"])?;
     app.expect(&format!("audit verify {export} --accept 1"), 2, &["not a store"])?;
-    let other_key = format!(
-        "audit verify {} --public-key {}",
-        store.display(),
-        "ab".repeat(32)
-    );
+    let other_key = format!("audit verify {} --public-key {}", store.display(), "ab".repeat(32));
     app.expect(&other_key, 1, &["another key signs"])?;
-    app.expect(
-        &format!("{other_key} --checkpoint {own}"),
-        1,
-        &["signed by another key"],
-    )?;
+    app.expect(&format!("{other_key} --checkpoint {own}"), 1, &["signed by another key"])?;
     app.expect(&format!("{verify} --public-key {own}"), 2, &["not a public key"])?;
-    app.expect(
-        &format!("audit verify file://{}", file("none")),
-        1,
-        &["not a folder"],
-    )?;
+    app.expect(&format!("audit verify file://{}", file("none")), 1, &["not a folder"])?;
 
     let verify = format!("{verify} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;
-    for folder in [
-        "audit/checkpoints",
-        "audit/registry",
-        "audit/members",
-        "audit/postgres",
-    ] {
+    for folder in ["audit/checkpoints", "audit/registry", "audit/members", "audit/postgres"] {
         let object = first_file(&store.join(folder))?;
         fs::rename(&object, &away)?;
         app.expect(&verify, 1, &["failed verification", "lacks"])?;
@@ -108,32 +78,16 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
 
     fleet.nodes()[0].kill9()?;
     recovery.lose_everything(&fleet)?;
-    let arguments = [
-        vec![PathBuf::from(&snapshot)],
-        recovery.target(&fleet, "new").owned(),
-    ]
-    .concat();
+    let arguments = [vec![PathBuf::from(&snapshot)], recovery.target(&fleet, "new").owned()].concat();
     let _restored = recovery.start_restored(&reeve(&recovery, "cluster snapshot restore", &arguments)?)?;
-    app.eventually("audit status", |status| status["last"]["number"] == 1)
-        .await?;
+    app.eventually("audit status", |status| status["last"]["number"] == 1).await?;
     let fork: Value = app.admin.json("audit checkpoint", 0)?["last"]["number"].clone();
-    app.expect(
-        &verify,
-        1,
-        &["shard fleet forks", "registry was restored", "--accept"],
-    )?;
+    app.expect(&verify, 1, &["shard fleet forks", "registry was restored", "--accept"])?;
     app.expect(&format!("audit export {export}"), 0, &[])?;
     app.expect(&verify_export, 1, &["shard fleet"])?;
     let accepted = format!("{verify} --accept {fork} --save-checkpoint {}", file("next"));
-    app.expect(
-        &accepted,
-        0,
-        &["accepted: shard fleet forks", "is intact", "wrote"],
-    )?;
-    let next = format!(
-        "audit verify {export} --public-key {key} --checkpoint {}",
-        file("next")
-    );
+    app.expect(&accepted, 0, &["accepted: shard fleet forks", "is intact", "wrote"])?;
+    let next = format!("audit verify {export} --public-key {key} --checkpoint {}", file("next"));
     app.expect(&next, 0, &["is intact"]).map(drop)
 }
 
@@ -149,12 +103,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let mut ids = Vec::new();
     for slug in ["hue", "vinh"] {
         let order = tenants::order(slug, &format!("{slug}.example"), "vn", "ehr");
-        tenants::ended(
-            fleet.api(),
-            &tenants::create(fleet.api(), order).await?.id,
-            TIMEOUT,
-        )
-        .await?;
+        tenants::ended(fleet.api(), &tenants::create(fleet.api(), order).await?.id, TIMEOUT).await?;
         let tenant = app.admin.json(&format!("tenant get {slug}"), 0)?;
         ids.push(tenant["id"].as_str().context("no id")?.to_owned());
     }
@@ -165,14 +114,9 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
         moto.access_key_file.display(),
         moto.secret_key_file.display()
     );
-    app.expect(
-        &format!("backup store add {bucket} --region vn --no-check"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("backup store add {bucket} --region vn --no-check"), 0, &[])?;
     app.expect("audit set --checkpoint-every 1s --retention-days 1", 0, &[])?;
-    app.eventually("audit status", |status| status["object_lock"] == "locked")
-        .await?;
+    app.eventually("audit status", |status| status["object_lock"] == "locked").await?;
     let own = format!("{}/own", app.folder());
     app.expect(&format!("audit save-checkpoint {own}"), 0, &[])?;
 
@@ -190,10 +134,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let records = tail["records"].as_array().context("no records")?;
     let is_checkpoint = |record: &Value| record["action"] == "audit.checkpoint";
     ensure!(records.iter().any(is_checkpoint), "{tail}");
-    ensure!(
-        !records.windows(3).any(|three| three.iter().all(is_checkpoint)),
-        "{tail}"
-    );
+    ensure!(!records.windows(3).any(|three| three.iter().all(is_checkpoint)), "{tail}");
 
     // A day later, the first change brings a checkpoint and the expiry.
     let later = [
@@ -207,11 +148,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     }
     fleet.nodes().iter().try_for_each(|node| node.start())?;
     until("a checkpoint", TIMEOUT, async || {
-        let output = app
-            .admin
-            .command("audit checkpoint")
-            .envs(later.clone())
-            .output()?;
+        let output = app.admin.command("audit checkpoint").envs(later.clone()).output()?;
         Ok(output.status.success().then_some(()))
     })
     .await?;
@@ -222,12 +159,7 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     .await?;
     ensure!(listing.contains(&format!("000000000001/{}", ids[0])), "{listing}");
     app.expect(&verify, 1, &["before they were 2192 days old"])?;
-    app.expect(
-        &format!("{verify} --retention-days 0"),
-        0,
-        &["have expired", "is intact"],
-    )
-    .map(drop)
+    app.expect(&format!("{verify} --retention-days 0"), 0, &["have expired", "is intact"]).map(drop)
 }
 
 /// The oldest object below a folder.

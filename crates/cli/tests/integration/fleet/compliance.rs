@@ -9,10 +9,7 @@ use serde_json::Value;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 fn result<'a>(tenant: &'a Value, name: &str) -> Option<&'a str> {
-    let check = tenant["checks"]
-        .as_array()?
-        .iter()
-        .find(|check| check["name"] == name)?;
+    let check = tenant["checks"].as_array()?.iter().find(|check| check["name"] == name)?;
     check["result"].as_str()
 }
 
@@ -22,25 +19,14 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
     let folder = tempfile::tempdir()?;
     {
         let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
-        app.expect(
-            "tenant create hue --region vn --channel app --display-name <b>Hue</b>",
-            0,
-            &[],
-        )?;
-        let lines = [
-            "backup age failed it has no verified backup",
-            "restore drill not checked",
-        ];
+        app.expect("tenant create hue --region vn --channel app --display-name <b>Hue</b>", 0, &[])?;
+        let lines = ["backup age failed it has no verified backup", "restore drill not checked"];
         app.expect("compliance report hue", 10, &lines)?;
         app.expect("compliance report unknown", 3, &[])?;
 
         let store = folder.path().join("store");
         fs::create_dir(&store)?;
-        app.expect(
-            &format!("backup store add {} --region vn --pitr-days 0", store.display()),
-            0,
-            &[],
-        )?;
+        app.expect(&format!("backup store add {} --region vn --pitr-days 0", store.display()), 0, &[])?;
         app.expect("backup create hue", 0, &[])?;
         app.expect("backup verify hue --drill", 0, &[])?;
         app.expect("restore hue --backup latest --as hue-copy", 0, &[])?;
@@ -54,13 +40,7 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
             Ok((result(&hue, "tls") == Some("passed")).then_some(hue))
         })
         .await?;
-        for name in [
-            "isolation",
-            "backup_age",
-            "restore_drill",
-            "password_age",
-            "access",
-        ] {
+        for name in ["isolation", "backup_age", "restore_drill", "password_age", "access"] {
             ensure!(result(&hue, name) == Some("passed"), "{name}: {hue}");
         }
         ensure!(result(&hue, "residency") == Some("not_checked"), "{hue}");
@@ -68,10 +48,7 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
         for expected in ["primary", "hue-copy", store.to_str().context("a path")?] {
             ensure!(locations.contains(expected), "{locations}");
         }
-        ensure!(
-            accesses.contains("tenant.clone") && accesses.contains("tenant.export"),
-            "{accesses}"
-        );
+        ensure!(accesses.contains("tenant.clone") && accesses.contains("tenant.export"), "{accesses}");
 
         // The report looks at the store itself.
         let passed = ["audit checkpoints passed", "database audit passed"];
@@ -87,18 +64,12 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
         fs::rename(&away, &marker)?;
         fs::rename(store.join("audit/checkpoints"), &away)?;
         fs::rename(store.join("audit/postgres"), folder.path().join("parts"))?;
-        let failed = [
-            "audit checkpoints failed audit/checkpoints/",
-            "database audit failed audit/postgres/",
-        ];
+        let failed = ["audit checkpoints failed audit/checkpoints/", "database audit failed audit/postgres/"];
         app.expect("compliance report hue", 10, &failed)?;
         app.expect("audit checkpoint", 0, &["is missing from the audit store"])?;
         app.expect("compliance report hue", 10, &failed[..1])?;
         app.expect("audit search --action audit.gap", 0, &["audit-checkpoints"])?;
-        app.eventually("alert ls", |alerts| {
-            alerts.to_string().contains("audit-checkpoints")
-        })
-        .await?;
+        app.eventually("alert ls", |alerts| alerts.to_string().contains("audit-checkpoints")).await?;
 
         let page = folder.path().join("report.html");
         let write = format!("compliance report hue --html {}", page.display());
@@ -106,10 +77,7 @@ async fn the_report_shows_what_holds_and_who_had_access() -> Result<()> {
             app.expect(&write, 10, &[])?;
         }
         let html = fs::read_to_string(&page)?;
-        ensure!(
-            html.contains("Hue") && !html.contains("<b>") && html.contains("tenant.export"),
-            "{html}"
-        );
+        ensure!(html.contains("Hue") && !html.contains("<b>") && html.contains("tenant.export"), "{html}");
         fs::write(&page, "<p>my notes</p>")?;
         app.expect(&write, 1, &["is not a compliance report"])?;
         ensure!(fs::read_to_string(&page)? == "<p>my notes</p>");

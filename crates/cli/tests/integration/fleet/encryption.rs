@@ -20,28 +20,12 @@ async fn tenants_and_standbys_wait_for_an_attestation() -> Result<()> {
             return app.expect(create, 0, &[]).map(drop);
         }
         app.expect(create, 2, &["encryption at rest is required", "vn-1 is not"])?;
-        app.expect(
-            "encryption attest vn-9 --evidence vol-1",
-            2,
-            &["no group has a member"],
-        )?;
-        app.expect(
-            "encryption attest vn-1 --evidence vol-1",
-            0,
-            &["vn-1 vn-1 attested no"],
-        )?;
+        app.expect("encryption attest vn-9 --evidence vol-1", 2, &["no group has a member"])?;
+        app.expect("encryption attest vn-1 --evidence vol-1", 0, &["vn-1 vn-1 attested no"])?;
         app.expect(create, 0, &[])?;
-        app.expect(
-            "encryption require --region vn",
-            0,
-            &["regions vn", "tenants hue"],
-        )?;
+        app.expect("encryption require --region vn", 0, &["regions vn", "tenants hue"])?;
         app.expect("encryption status -o wide", 0, &["attested yes", "vol-1"])?;
-        app.expect(
-            "audit tail --shard fleet --limit 100 -o json",
-            0,
-            &["encryption.attest", "vol-1"],
-        )?;
+        app.expect("audit tail --shard fleet --limit 100 -o json", 0, &["encryption.attest", "vol-1"])?;
     }
 
     let standby = fleet.add_member("vn-1", "vn").await?;
@@ -56,11 +40,7 @@ async fn tenants_and_standbys_wait_for_an_attestation() -> Result<()> {
     app.expect("encryption status", 0, &["gets no data yet"])?;
     let log = std::fs::read_to_string(standby.log())?;
     ensure!(!log.contains("cloning the primary"), "{log}");
-    app.expect(
-        "tenant create vinh --region vn --channel app",
-        2,
-        &["vn-2 is not"],
-    )?;
+    app.expect("tenant create vinh --region vn --channel app", 2, &["vn-2 is not"])?;
 
     app.expect("encryption attest vn-2 --evidence vol-2", 0, &[])?;
     fleet.wait_replicated("vn-1").await?;

@@ -12,21 +12,14 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Runs a command, and checks its exit code and a part of its output.
 fn expect(admin: &Admin<'_>, command: &str, code: i32, text: &str) -> Result<()> {
     let (got, output) = admin.code_and_output(command)?;
-    ensure!(
-        got == Some(code) && output.contains(text),
-        "{command} exited with {got:?}:\n{output}"
-    );
+    ensure!(got == Some(code) && output.contains(text), "{command} exited with {got:?}:\n{output}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_and_locales_reach_postgres() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).regions(["vn"]);
-    let fleet = fleet
-        .schema("ehr", examples_dir()?.join("ehr"))
-        .direct()
-        .start()
-        .await?;
+    let fleet = fleet.schema("ehr", examples_dir()?.join("ehr")).direct().start().await?;
     let admin = Admin::of(&fleet)?;
     set_and_restart(&fleet, &admin).await?;
     restart_while_the_agent_is_away(&fleet, &admin).await?;
@@ -36,10 +29,7 @@ async fn settings_and_locales_reach_postgres() -> Result<()> {
 }
 
 async fn show(fleet: &Fleet, name: &str) -> Result<String> {
-    let value = fleet
-        .postgres("vn-1")?
-        .ask("postgres", &format!("SHOW {name}"))
-        .await?;
+    let value = fleet.postgres("vn-1")?.ask("postgres", &format!("SHOW {name}")).await?;
     Ok(value.trim().to_owned())
 }
 
@@ -51,27 +41,12 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     expect(admin, &set("jit=off --dry-run"), 0, "nothing was changed")?;
     expect(admin, "group config get vn-1 jit", 0, "not set")?;
 
-    expect(
-        admin,
-        &set("Work_Mem='8MB' shared_buffers=32MB"),
-        0,
-        "reeve group restart vn-1",
-    )?;
+    expect(admin, &set("Work_Mem='8MB' shared_buffers=32MB"), 0, "reeve group restart vn-1")?;
     ensure!(show(fleet, "work_mem").await? == "8MB" && show(fleet, "shared_buffers").await? == "64MB");
-    expect(
-        admin,
-        &set("work_mem=lots"),
-        8,
-        "invalid value for parameter \"work_mem\": \"lots\"",
-    )?;
+    expect(admin, &set("work_mem=lots"), 8, "invalid value for parameter \"work_mem\": \"lots\"")?;
     ensure!(show(fleet, "work_mem").await? == "8MB");
     // The advice is left out once a restart is requested.
-    expect(
-        admin,
-        "group restart vn-1 --dry-run",
-        0,
-        "To apply what is pending",
-    )?;
+    expect(admin, "group restart vn-1 --dry-run", 0, "To apply what is pending")?;
     // An earlier rejection does not fail later commands.
     expect(admin, "group restart vn-1 --reason memory", 0, "restarted vn-1")?;
     ensure!(show(fleet, "shared_buffers").await? == "32MB");
@@ -80,36 +55,18 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     expect(admin, "group restart vn-1", 8, "shared memory")?;
     let config = admin.json("group config get vn-1 shared_buffers", 0)?;
     let setting = &config["members"][0]["settings"][0];
-    ensure!(
-        setting["state"] == "rejected" && setting["running"] == "32MB",
-        "{config}"
-    );
+    ensure!(setting["state"] == "rejected" && setting["running"] == "32MB", "{config}");
 
     expect(admin, "group config unset vn-1 work_mem jit", 0, "jit is not set")?;
     ensure!(show(fleet, "work_mem").await? == "4MB");
-    expect(
-        admin,
-        "audit tail --limit 100 -o json",
-        0,
-        "set shared_buffers=7TB",
-    )
+    expect(admin, "audit tail --limit 100 -o json", 0, "set shared_buffers=7TB")
 }
 
 async fn restart_while_the_agent_is_away(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let agent = fleet.agent("vn-1")?;
     agent.kill9()?;
-    expect(
-        admin,
-        "group config set vn-1 shared_buffers=48MB --no-wait",
-        0,
-        "waiting for agent",
-    )?;
-    expect(
-        admin,
-        "group restart vn-1 --timeout 2s",
-        7,
-        "the request is stored",
-    )?;
+    expect(admin, "group config set vn-1 shared_buffers=48MB --no-wait", 0, "waiting for agent")?;
+    expect(admin, "group restart vn-1 --timeout 2s", 7, "the request is stored")?;
     agent.start()?;
     until("the restart", TIMEOUT, async || {
         let config = admin.json("group config get vn-1", 0)?;

@@ -16,11 +16,7 @@ const HOSTILE: &str = "SELECT lower(name), CASE \
         WHEN unit IN ('ms', 's') THEN '1' WHEN name = 'temp_file_limit' THEN '0' ELSE min_val END \
     FROM pg_settings WHERE context IN ('user', 'superuser') AND vartype <> 'string' \
         AND name !~ '_cost$|^geqo|^jit_|^vacuum_|^track_|^wal_|^commit_|^min_parallel|\\.'";
-const TEXTS: [&str; 3] = [
-    "datestyle=German,DMY",
-    "timezone=Asia/Kathmandu",
-    "timezone_abbreviations=India",
-];
+const TEXTS: [&str; 3] = ["datestyle=German,DMY", "timezone=Asia/Kathmandu", "timezone_abbreviations=India"];
 const TABLE: &str =
     "CREATE TABLE visit (id int PRIMARY KEY, day date DEFAULT '2026-01-02', took interval DEFAULT '1 day');";
 
@@ -29,40 +25,22 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     let fleet = Fleet::builder().nodes(1).members(3).start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     let sink = Sink::listen().await?;
-    app.expect(
-        &format!("cdc create hue --to {} --tables patient", sink.url),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("cdc create hue --to {} --tables patient", sink.url), 0, &[])?;
     sink.receives("female", 1).await?;
 
     // The test's own sessions have no protection, so it opens none until the settings are gone.
-    let (digest, all) = (
-        app.digest("hue").await?,
-        app.as_superuser("postgres", HOSTILE).await?,
-    );
+    let (digest, all) = (app.digest("hue").await?, app.as_superuser("postgres", HOSTILE).await?);
     let all = all.lines().filter_map(|line| line.split_once('|'));
     let allowed = all.filter(|(name, value)| protection(name, value).is_none());
     let mut settings: Vec<String> = allowed.map(|(name, value)| format!("{name}={value}")).collect();
     settings.extend(TEXTS.map(str::to_owned));
-    ensure!(
-        settings.iter().any(|one| one == "idle_session_timeout=1"),
-        "{settings:?}"
-    );
-    app.expect(
-        &format!("group config set {GROUP} {}", settings.join(" ")),
-        0,
-        &[],
-    )?;
+    ensure!(settings.iter().any(|one| one == "idle_session_timeout=1"), "{settings:?}");
+    app.expect(&format!("group config set {GROUP} {}", settings.join(" ")), 0, &[])?;
 
     // pg_basebackup, the WAL receiver, and pgBackRest.
     let primary = fleet.wait_replicated(GROUP).await?.name();
     let standby = if primary == "vn-3" { "vn-2" } else { "vn-3" };
-    app.expect(
-        &format!("group reinit {GROUP} {standby} --confirm {standby}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("group reinit {GROUP} {standby} --confirm {standby}"), 0, &[])?;
     fleet.add_backup_stores(7).await?;
     app.open_window("hue").await?;
 
@@ -97,11 +75,8 @@ async fn no_group_setting_reaches_reeves_own_sessions_and_tools() -> Result<()> 
     ensure!(log.contains("the rewind is complete"), "{log}");
     app.eventually("tenant status hue", |status| {
         let all = status["health"]["conditions"].as_array().into_iter().flatten();
-        let mut measured = all.filter(|one| {
-            ["ready", "isolated", "load"]
-                .iter()
-                .any(|name| one["name"] == *name)
-        });
+        let mut measured =
+            all.filter(|one| ["ready", "isolated", "load"].iter().any(|name| one["name"] == *name));
         measured.all(|one| one["grade"] == "good")
     })
     .await?;

@@ -19,35 +19,23 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     app.expect("integrity status hue", 10, &["not checked"])?;
-    let (agent, id) = (
-        fleet.agent(GROUP)?,
-        app.sql("hue", "SELECT current_database()").await?,
-    );
+    let (agent, id) = (fleet.agent(GROUP)?, app.sql("hue", "SELECT current_database()").await?);
     ensure!(integrity(&app)?["grade"] == "unknown");
     follow(&app, CHECK, &[], 0, &["intact", "pages, amcheck"])?;
-    app.eventually("tenant status hue", |status| condition(status)["grade"] == "good")
-        .await?;
+    app.eventually("tenant status hue", |status| condition(status)["grade"] == "good").await?;
     let (digest, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
 
     // A query finds it. A new index is not in PostgreSQL's memory.
     app.sql("hue", "REINDEX INDEX patient_pkey").await?;
     damage(&app, agent, "patient_pkey", 1).await?;
     let query = "SET enable_seqscan = off; SELECT name FROM patient WHERE id = 7";
-    let failed = app
-        .sql("hue", query)
-        .await
-        .err()
-        .context("the page was not read")?;
+    let failed = app.sql("hue", query).await.err().context("the page was not read")?;
     ensure!(failed.to_string().contains("invalid page"), "{failed:#}");
     wait_for_alert(&app, &id).await?;
     wait_for(&app, GROUP, "index public.patient_pkey").await?;
     ensure!(integrity(&app)?["grade"] == "bad");
     app.back_up("hue").await?;
-    app.expect(
-        &format!("backup rm hue {} --confirm hue", backup.id),
-        4,
-        &["last healthy copy"],
-    )?;
+    app.expect(&format!("backup rm hue {} --confirm hue", backup.id), 4, &["last healthy copy"])?;
 
     // A crash resets PostgreSQL's counter, and the agent loses its results.
     fleet.lose_host(GROUP)?;
@@ -58,10 +46,7 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
         Ok((agent.postgres().ask("postgres", failures).await? == "0").then_some(()))
     })
     .await?;
-    app.eventually("integrity status hue", |results| {
-        results["databases"][0]["check_time"] == ""
-    })
-    .await?;
+    app.eventually("integrity status hue", |results| results["databases"][0]["check_time"] == "").await?;
     app.expect("integrity status hue", 10, &["damaged", "patient_pkey"])?;
 
     let table = [("TENANT", "hue"), ("TABLE", "patient")];
@@ -74,11 +59,7 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     follow(&app, CHECK, &[], 10, &["index public.patient_pkey"])?;
     let reindex = "REINDEX INDEX CONCURRENTLY SCHEMA.INDEX_NAME";
     ensure!(RUNBOOK.contains(reindex));
-    app.sql(
-        "hue",
-        &reindex.replace("SCHEMA.INDEX_NAME", "public.patient_pkey"),
-    )
-    .await?;
+    app.sql("hue", &reindex.replace("SCHEMA.INDEX_NAME", "public.patient_pkey")).await?;
     wait_until_intact(&app).await?;
     ensure!(app.sql("hue", query).await?.contains(NAME));
 
@@ -87,29 +68,13 @@ async fn a_group_of_one_is_repaired_by_a_reindex_and_by_a_restore() -> Result<()
     ensure!(!found.contains(NAME));
     let values = [("TENANT", "hue"), ("BACKUP", backup.id.as_str())];
     follow(&app, "reeve backup ls TENANT", &values, 0, &[&backup.id])?;
-    follow(
-        &app,
-        "reeve restore TENANT --backup BACKUP --confirm TENANT",
-        &values,
-        0,
-        &[],
-    )?;
+    follow(&app, "reeve restore TENANT --backup BACKUP --confirm TENANT", &values, 0, &[])?;
     app.expect_digest("hue", &digest).await?;
-    app.eventually("integrity status hue", |results| {
-        results["databases"][0]["state"] == "intact"
-    })
-    .await?;
+    app.eventually("integrity status hue", |results| results["databases"][0]["state"] == "intact").await?;
     follow(&app, CHECK, &[], 10, &[&format!("database {id}_old_")])?;
-    follow(
-        &app,
-        "reeve restore discard TENANT --confirm TENANT",
-        &values,
-        0,
-        &[],
-    )?;
+    follow(&app, "reeve restore discard TENANT --confirm TENANT", &values, 0, &[])?;
     follow(&app, CHECK, &[], 0, &[])?;
-    app.eventually("alert ls", |alerts| !alerts.to_string().contains("DataDamaged"))
-        .await?;
+    app.eventually("alert ls", |alerts| !alerts.to_string().contains("DataDamaged")).await?;
     app.expect("isolation scan hue", 0, &[])?;
     drop(app);
     fleet.shutdown().await
@@ -125,25 +90,15 @@ async fn maintenance_names_a_damaged_table_and_rebuilds_the_indexes_of_a_truncat
     let restart = async || {
         fleet.lose_host(GROUP)?;
         fleet.restore_host(GROUP)?;
-        until("PostgreSQL", TIMEOUT, async || {
-            app.sql("hue", "SELECT 1").await.map(Some)
-        })
-        .await
+        until("PostgreSQL", TIMEOUT, async || app.sql("hue", "SELECT 1").await.map(Some)).await
     };
     let path = app.sql("hue", "SELECT pg_relation_filepath('patient')").await?;
     damage(&app, agent, "patient", 0).await?;
     restart().await?;
     let table = [("TENANT", "hue"), ("TABLE", "patient")];
     let rebuild = "reeve maintain reindex TENANT --table TABLE";
-    follow(
-        &app,
-        rebuild,
-        &table,
-        9,
-        &["is damaged; follow the runbook DataDamaged"],
-    )?;
-    app.expect_sql("hue", "SELECT count(*) FROM pg_index WHERE NOT indisvalid", "0")
-        .await?;
+    follow(&app, rebuild, &table, 9, &["is damaged; follow the runbook DataDamaged"])?;
+    app.expect_sql("hue", "SELECT count(*) FROM pg_index WHERE NOT indisvalid", "0").await?;
 
     File::create(agent.postgres().data_dir().join(path))?;
     restart().await?;
@@ -165,10 +120,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
         .await?;
     fleet.add_backup_stores(0).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
-    let (digest, id) = (
-        app.digest("hue").await?,
-        app.sql("hue", "SELECT current_database()").await?,
-    );
+    let (digest, id) = (app.digest("hue").await?, app.sql("hue", "SELECT current_database()").await?);
     let primary = fleet.wait_replicated(GROUP).await?;
     let standby = fleet.agents().iter().find(|agent| agent.name() != primary.name());
     let standby = standby.context("no standby")?;
@@ -190,8 +142,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
 
     damage(&app, primary, "patient", 0).await?;
     follow(&app, CHECK, &[], 10, &["table public.patient"])?;
-    app.eventually("tenant status hue", |status| condition(status)["grade"] == "bad")
-        .await?;
+    app.eventually("tenant status hue", |status| condition(status)["grade"] == "bad").await?;
     follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
     app.expect(&remove, 2, &["only healthy copy"])?;
@@ -199,9 +150,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");
     app.expect(&forced, 0, &[])?;
     until("the clone to fail", TIMEOUT, async || {
-        Ok(fs::read_to_string(standby.log())?
-            .contains("checksum error")
-            .then_some(()))
+        Ok(fs::read_to_string(standby.log())?.contains("checksum error").then_some(()))
     })
     .await?;
     until("the standby to stream again", TIMEOUT, async || {
@@ -231,10 +180,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
         Ok((saved["topology"]["keep_data"] == true).then_some(()))
     })
     .await?;
-    standby
-        .postgres()
-        .ask("postgres", "SELECT pg_promote(false)")
-        .await?;
+    standby.postgres().ask("postgres", "SELECT pg_promote(false)").await?;
     expect_no_clone_until_repaired(&app).await?;
     drop(app);
     fleet.shutdown().await
@@ -259,14 +205,8 @@ async fn a_stranded_standby_keeps_its_data(
     }
     let members = async || Ok::<_, anyhow::Error>(fleet.replication(GROUP).await?.members);
     until("a lost slot", TIMEOUT, async || {
-        postgres
-            .ask("postgres", "SELECT pg_switch_wal(); CHECKPOINT")
-            .await?;
-        Ok(members()
-            .await?
-            .iter()
-            .any(|member| member.slot_lost)
-            .then_some(()))
+        postgres.ask("postgres", "SELECT pg_switch_wal(); CHECKPOINT").await?;
+        Ok(members().await?.iter().any(|member| member.slot_lost).then_some(()))
     })
     .await?;
     for statement in ["ALTER SYSTEM RESET ALL", "SELECT pg_reload_conf()"] {
@@ -280,10 +220,7 @@ async fn expect_no_clone_until_repaired(app: &Hospitals<'_>) -> Result<()> {
     let fleet = app.fleet;
     until("the refusal to clone", TIMEOUT, async || {
         let members = fleet.replication(GROUP).await?.members;
-        Ok(members
-            .iter()
-            .any(|member| member.error.contains("keeps its data"))
-            .then_some(()))
+        Ok(members.iter().any(|member| member.error.contains("keeps its data")).then_some(()))
     })
     .await?;
     app.sql("hue", "REINDEX INDEX patient_pkey").await?;
@@ -299,20 +236,9 @@ fn follow(
     code: i32,
     texts: &[&str],
 ) -> Result<String> {
-    ensure!(
-        RUNBOOK.lines().any(|known| known == line),
-        "the runbook lacks: {line}"
-    );
-    let value = |word| {
-        values
-            .iter()
-            .chain(&[("GROUP", GROUP)])
-            .find(|(name, _)| *name == word)
-    };
-    let words = line
-        .split(' ')
-        .skip(1)
-        .map(|word| value(word).map_or(word, |(_, value)| *value));
+    ensure!(RUNBOOK.lines().any(|known| known == line), "the runbook lacks: {line}");
+    let value = |word| values.iter().chain(&[("GROUP", GROUP)]).find(|(name, _)| *name == word);
+    let words = line.split(' ').skip(1).map(|word| value(word).map_or(word, |(_, value)| *value));
     app.expect(&words.collect::<Vec<_>>().join(" "), code, texts)
 }
 
@@ -320,9 +246,7 @@ fn follow(
 async fn damage(app: &Hospitals<'_>, member: &Agent, relation: &str, page: u64) -> Result<()> {
     let postgres = member.postgres();
     app.sql("hue", "VACUUM (FREEZE, ANALYZE) patient").await?;
-    let path = app
-        .sql("hue", &format!("SELECT pg_relation_filepath('{relation}')"))
-        .await?;
+    let path = app.sql("hue", &format!("SELECT pg_relation_filepath('{relation}')")).await?;
     app.sql("hue", "CHECKPOINT").await?;
     let redo = "SELECT redo_lsn FROM pg_control_checkpoint()";
     let has_written = format!("SELECT ({redo}) >= '{}'", app.sql("hue", redo).await?);
@@ -340,12 +264,8 @@ async fn wait_for_alert(app: &Hospitals<'_>, tenant_id: &str) -> Result<()> {
         let text = alert.to_string();
         text.contains("DataDamaged") && text.contains(tenant_id)
     };
-    app.eventually("alert ls", |list| {
-        list["alerts"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(names_it))
-    })
-    .await
+    app.eventually("alert ls", |list| list["alerts"].as_array().is_some_and(|all| all.iter().any(names_it)))
+        .await
 }
 
 /// Waits until the registry has recorded this damage of `hue` on a member.
@@ -354,19 +274,14 @@ async fn wait_for(app: &Hospitals<'_>, member: &str, detail: &str) -> Result<()>
         one["member"] == member && one["damage_time"] != "" && one["detail"].to_string().contains(detail)
     };
     app.eventually("integrity status hue", |results| {
-        results["databases"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(is_it))
+        results["databases"].as_array().is_some_and(|all| all.iter().any(is_it))
     })
     .await
 }
 
 /// Repeats the runbook's last command, because a member that has just started may not answer yet.
 async fn wait_until_intact(app: &Hospitals<'_>) -> Result<()> {
-    until("intact databases", TIMEOUT, async || {
-        follow(app, CHECK, &[], 0, &[]).map(|_| Some(()))
-    })
-    .await
+    until("intact databases", TIMEOUT, async || follow(app, CHECK, &[], 0, &[]).map(|_| Some(()))).await
 }
 
 fn integrity(app: &Hospitals<'_>) -> Result<Value> {
@@ -376,7 +291,5 @@ fn integrity(app: &Hospitals<'_>) -> Result<Value> {
 
 fn condition(status: &Value) -> Value {
     let mut all = status["health"]["conditions"].as_array().into_iter().flatten();
-    all.find(|one| one["name"] == "integrity")
-        .cloned()
-        .unwrap_or_default()
+    all.find(|one| one["name"] == "integrity").cloned().unwrap_or_default()
 }

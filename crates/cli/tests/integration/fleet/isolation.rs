@@ -33,11 +33,7 @@ fn open(report: &Value) -> Vec<String> {
     let findings = report["findings"].as_array().cloned().unwrap_or_default();
     let open = findings.iter().filter(|finding| finding["close_time"] == "");
     open.map(|finding| {
-        format!(
-            "{} {}",
-            finding["rule"].as_str().unwrap_or(""),
-            finding["subject"].as_str().unwrap_or("")
-        )
+        format!("{} {}", finding["rule"].as_str().unwrap_or(""), finding["subject"].as_str().unwrap_or(""))
     })
     .collect()
 }
@@ -78,9 +74,7 @@ async fn break_every_wall(
         }
         broken.insert(rule, named(seed.subject));
     }
-    postgres
-        .ask("postgres", &named("ALTER ROLE {b}_a PASSWORD 'known'"))
-        .await?;
+    postgres.ask("postgres", &named("ALTER ROLE {b}_a PASSWORD 'known'")).await?;
     let hba = postgres.data_dir().join("pg_hba.conf");
     let lines = std::fs::read_to_string(&hba)?;
     std::fs::write(&hba, format!("host all all all trust\n{lines}"))?;
@@ -91,10 +85,7 @@ async fn break_every_wall(
         .username(&named("{b}_a"))
         .database(a)
         .ssl_mode(PgSslMode::Disable);
-    let intruder = until("the door to be open", TIMEOUT, async || {
-        Ok(Some(options.connect().await?))
-    })
-    .await?;
+    let intruder = until("the door to be open", TIMEOUT, async || Ok(Some(options.connect().await?))).await?;
     let others = [
         (Rule::Session, "role {b}_a: is connected to database {a}"),
         (Rule::Clear, "role {b}_a: connected from 127.0.0.1 without TLS"),
@@ -110,10 +101,7 @@ async fn break_every_wall(
 async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
-    let (a, b) = (
-        onboard(&fleet, "cho-ray").await?.tenant_id,
-        onboard(&fleet, "bach-mai").await?.tenant_id,
-    );
+    let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
     // An agent's first round comes with its start. The probe behind it is over: what it met would be told at once.
     let agent = fleet.agent("vn-1")?;
     let began = Instant::now();
@@ -148,40 +136,27 @@ async fn whatever_breaks_is_found_within_a_minute() -> Result<()> {
 async fn findings_are_reported_and_closed_and_leftovers_are_dropped() -> Result<()> {
     let fleet = started("[]").await?;
     let made = onboard(&fleet, "cho-ray").await?;
-    a_finding_is_reported_and_blocks_onboarding(&fleet, &made)
-        .await
-        .context("a finding")?;
-    only_a_deleted_tenants_leftovers_are_dropped(&fleet, &made.tenant_id)
-        .await
-        .context("leftovers")?;
+    a_finding_is_reported_and_blocks_onboarding(&fleet, &made).await.context("a finding")?;
+    only_a_deleted_tenants_leftovers_are_dropped(&fleet, &made.tenant_id).await.context("leftovers")?;
     fleet.shutdown().await
 }
 
 async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Operation) -> Result<()> {
     let admin = Admin::of(fleet)?;
     ensure!(made.state() == State::Done, "{made:?}");
-    ensure!(
-        made.steps.iter().any(|step| step.name == "audit"),
-        "no audit before it was let in"
-    );
+    ensure!(made.steps.iter().any(|step| step.name == "audit"), "no audit before it was let in");
     let tenant = made.tenant_id.clone();
     // A clean report is one of an instance that was looked at.
-    let clean = report(&admin, "a round of the audit", 0, |seen| {
-        seen["audited"][0]["last_round_ms"].is_number()
-    })
-    .await?;
+    let clean =
+        report(&admin, "a round of the audit", 0, |seen| seen["audited"][0]["last_round_ms"].is_number())
+            .await?;
     ensure!(open(&clean).is_empty(), "{clean}");
     let scanned = admin.json("isolation scan cho-ray", 0)?;
     ensure!(scanned["scans"][0]["stands"] == true, "{scanned}");
 
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     postgres.ask("postgres", "CREATE ROLE intruder SUPERUSER").await?;
-    postgres
-        .ask(
-            "postgres",
-            &format!("GRANT CONNECT ON DATABASE {tenant} TO intruder"),
-        )
-        .await?;
+    postgres.ask("postgres", &format!("GRANT CONNECT ON DATABASE {tenant} TO intruder")).await?;
     let seen = report(&admin, "the findings", FOUND, |seen| open(seen).len() == 3).await?;
     ensure!(
         open(&seen).contains(&format!("F1 database {tenant}: CONNECT to intruder"))
@@ -198,40 +173,23 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
     );
     let scanned = admin.json("isolation scan --all", FOUND)?;
     let scan = &scanned["scans"][0];
-    ensure!(
-        scan["stands"] == false && scan["reason"] == "FINDING",
-        "{scanned}"
-    );
+    ensure!(scan["stands"] == false && scan["reason"] == "FINDING", "{scanned}");
     // Who cannot be looked at hides nothing of the others, and is no good news.
     let scanned = admin.json("isolation scan cho-ray nowhere", FOUND)?;
     ensure!(scanned["scans"][0]["reason"] == "FINDING", "{scanned}");
     // It is served all the same, and nobody else comes in.
     let refused = onboard(fleet, "bach-mai").await?;
-    ensure!(
-        refused.state() == State::Undone && refused.reason == "FINDING",
-        "{refused:?}"
-    );
+    ensure!(refused.state() == State::Undone && refused.reason == "FINDING", "{refused:?}");
     ensure!(refused.detail.contains("F3: role intruder"), "{}", refused.detail);
 
-    postgres
-        .ask(
-            "postgres",
-            &format!("REVOKE ALL ON DATABASE {tenant} FROM intruder"),
-        )
-        .await?;
+    postgres.ask("postgres", &format!("REVOKE ALL ON DATABASE {tenant} FROM intruder")).await?;
     postgres.ask("postgres", "DROP ROLE intruder").await?;
-    let closed = report(&admin, "the walls to stand again", 0, |seen| {
-        open(seen).is_empty()
-    })
-    .await?;
+    let closed = report(&admin, "the walls to stand again", 0, |seen| open(seen).is_empty()).await?;
     let findings = closed["findings"].as_array().context("no findings")?;
     ensure!(findings.len() == 3, "what was closed is still shown: {closed}");
     ensure!(onboard(fleet, "bach-mai").await?.state() == State::Done);
     let scanned = admin.json("isolation scan --all", 0)?;
-    ensure!(
-        scanned["scans"].as_array().is_some_and(|all| all.len() == 2),
-        "{scanned}"
-    );
+    ensure!(scanned["scans"].as_array().is_some_and(|all| all.len() == 2), "{scanned}");
     let scanned = admin.json("isolation scan nowhere bach-mai", FOUND)?;
     ensure!(scanned["scans"][0]["stands"] == true, "{scanned}");
     let output = ci(&admin, "isolation test --all", 0)?;
@@ -243,10 +201,7 @@ async fn a_finding_is_reported_and_blocks_onboarding(fleet: &Fleet, made: &Opera
     );
     // Who is not there was not looked at, and that is no pass.
     let output = ci(&admin, "isolation test nowhere bach-mai", FOUND)?;
-    ensure!(
-        output.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="1">"#),
-        "{output}"
-    );
+    ensure!(output.contains(r#"<testsuite name="tenants" tests="2" failures="0" errors="1">"#), "{output}");
     let page = admin.json("isolation report --tenant bach-mai --closed", 0)?;
     ensure!(page["findings"].as_array().is_some_and(Vec::is_empty), "{page}");
     Ok(())
@@ -271,9 +226,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     }
     let of = |seen: &Value, id: &str| {
         let all = seen["findings"].as_array().cloned().unwrap_or_default();
-        let its = all
-            .into_iter()
-            .filter(|one| one["rule"] == "F5" && one["tenant_id"] == id);
+        let its = all.into_iter().filter(|one| one["rule"] == "F5" && one["tenant_id"] == id);
         its.collect::<Vec<Value>>()
     };
     let closed = |all: &[Value]| all.iter().filter(|one| one["close_time"] != "").count();
@@ -285,10 +238,7 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     let count = format!("SELECT count(*) FROM pg_roles WHERE rolname LIKE '{tenant}%'");
     ensure!(postgres.ask("postgres", &count).await? == "0", "a role is left");
     let count = format!("SELECT count(*) FROM pg_database WHERE datname = '{tenant}'");
-    ensure!(
-        postgres.ask("postgres", &count).await? == "0",
-        "the database is left"
-    );
+    ensure!(postgres.ask("postgres", &count).await? == "0", "the database is left");
     // Of the other nobody said that it is gone: a person decides.
     let its = of(&seen, stranger);
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
@@ -304,18 +254,9 @@ async fn what_may_be_mended_is_mended_by_itself_and_written_down() -> Result<()>
     let made = onboard(&fleet, "cho-ray").await?;
     let tenant = made.tenant_id.clone();
     let postgres = fleet.agent("vn-1")?.postgres().clone();
-    postgres
-        .ask("postgres", &format!("ALTER ROLE {tenant}_a PASSWORD 'known'"))
-        .await?;
-    postgres
-        .ask("postgres", &format!("ALTER ROLE {tenant}_a SET work_mem = '1GB'"))
-        .await?;
-    postgres
-        .ask(
-            "postgres",
-            &format!("GRANT CONNECT ON DATABASE {tenant} TO PUBLIC"),
-        )
-        .await?;
+    postgres.ask("postgres", &format!("ALTER ROLE {tenant}_a PASSWORD 'known'")).await?;
+    postgres.ask("postgres", &format!("ALTER ROLE {tenant}_a SET work_mem = '1GB'")).await?;
+    postgres.ask("postgres", &format!("GRANT CONNECT ON DATABASE {tenant} TO PUBLIC")).await?;
     let hba = postgres.data_dir().join("pg_hba.conf");
     let lines = std::fs::read_to_string(&hba)?;
     std::fs::write(&hba, format!("host all all all trust\n{lines}"))?;
@@ -324,10 +265,7 @@ async fn what_may_be_mended_is_mended_by_itself_and_written_down() -> Result<()>
         // A probe may have met the open door, too.
         let known = seen["findings"].to_string();
         let four = ["F1", "F8", "F9", "F11"];
-        open(seen).is_empty()
-            && four
-                .iter()
-                .all(|rule| known.contains(&format!("\"rule\":\"{rule}\"")))
+        open(seen).is_empty() && four.iter().all(|rule| known.contains(&format!("\"rule\":\"{rule}\"")))
     })
     .await?;
     ensure!(std::fs::read_to_string(&hba)? == lines, "{seen}");
@@ -348,9 +286,6 @@ fn a_run_that_fails_leaves_no_pass_of_an_earlier_one() -> Result<()> {
     let ran = run.output()?;
     ensure!(ran.status.code() != Some(0), "nobody was asked");
     let left = std::fs::read_to_string(&file)?;
-    ensure!(
-        left.contains("the run completed") && left.contains("it was interrupted"),
-        "{left}"
-    );
+    ensure!(left.contains("the run completed") && left.contains("it was interrupted"), "{left}");
     Ok(())
 }

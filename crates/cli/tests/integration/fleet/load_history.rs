@@ -25,50 +25,27 @@ async fn load_and_rollouts_are_shown_for_a_tenant_and_its_group() -> Result<()> 
     wait_for_a_lock(&app).await?;
 
     let busy = app.admin.json(BUSY, 0)?;
-    ensure!(
-        peak(&busy, "lock_waits") == 1.0 && peak(&busy, "connections") >= 2.0,
-        "{busy}"
-    );
+    ensure!(peak(&busy, "lock_waits") == 1.0 && peak(&busy, "connections") >= 2.0, "{busy}");
     ensure!(peak(&busy, "query_seconds_per_second") > 0.5, "{busy}");
     ensure!(marks(&busy) == ["busy was migrated to version 2"], "{busy}");
     let quiet = app.admin.json("top --history --tenant quiet", 0)?;
-    ensure!(
-        quiet["points"][0]["size_bytes"].as_u64() > Some(1 << 20),
-        "{quiet}"
-    );
+    ensure!(quiet["points"][0]["size_bytes"].as_u64() > Some(1 << 20), "{quiet}");
     ensure!(peak(&quiet, "lock_waits") == 0.0, "{quiet}");
     ensure!(quiet["points"][0]["replication_lag_seconds"].is_null(), "{quiet}");
     let group = app.admin.json("top --history --group vn-1", 0)?;
-    ensure!(
-        peak(&group, "lock_waits") == 1.0 && marks(&group).len() == 1,
-        "{group}"
-    );
-    app.expect(
-        BUSY,
-        0,
-        &["···█ 1", "lag not measured", "rollout busy was migrated"],
-    )?;
+    ensure!(peak(&group, "lock_waits") == 1.0 && marks(&group).len() == 1, "{group}");
+    app.expect(BUSY, 0, &["···█ 1", "lag not measured", "rollout busy was migrated"])?;
 
     app.expect("top --history", 2, &["--tenant"])?;
     app.expect("top --history --tenant busy --group vn-1", 2, &[])?;
     app.expect("top --history --tenant missing", 3, &["missing"])?;
     app.expect("top --history --group missing", 3, &["missing"])?;
 
-    let admin = Person {
-        console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?,
-        app: &app,
-    };
+    let admin = Person { console: Console::sign_in(fleet.node(1)?, fleet.admin()).await?, app: &app };
     for path in ["/tenants/busy", "/groups/vn-1"] {
-        let texts = [
-            "Last 24 hours",
-            "Waiting for a lock Peak 1 at",
-            "migrated to version 2",
-        ];
+        let texts = ["Last 24 hours", "Waiting for a lock Peak 1 at", "migrated to version 2"];
         let html = admin.sees(path, 200, &texts).await?;
-        ensure!(
-            html.matches("class=\"chart-means\" d=\"M28").count() == 5,
-            "{html}"
-        );
+        ensure!(html.matches("class=\"chart-means\" d=\"M28").count() == 5, "{html}");
     }
     drop(admin);
     a_hidden_tenant_stays_hidden(&app)?;
@@ -106,9 +83,7 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
     let measured = std::time::SystemTime::now();
     until("a save", SETTLE, async || {
         let is_new = |file: &std::path::PathBuf| {
-            file.metadata()
-                .and_then(|file| file.modified())
-                .is_ok_and(|at| at > measured)
+            file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at > measured)
         };
         Ok(files_with(former.dir(), &id)?.iter().any(is_new).then_some(()))
     })
@@ -132,15 +107,9 @@ async fn a_peak_outlasts_a_restart_a_switchover_and_a_move_but_not_its_tenant() 
         "busy was restored",
         "busy was moved from vn-1 to eu-1",
     ];
-    ensure!(
-        marks(&moved) == expected && peak(&moved, "lock_waits") == 1.0,
-        "{moved}"
-    );
+    ensure!(marks(&moved) == expected && peak(&moved, "lock_waits") == 1.0, "{moved}");
     ensure!(moved["members_not_checked"] == serde_json::json!([]), "{moved}");
-    ensure!(
-        points(&moved).any(|point| point["replication_lag_seconds"].is_number()),
-        "{moved}"
-    );
+    ensure!(points(&moved).any(|point| point["replication_lag_seconds"].is_number()), "{moved}");
     ensure!(marks(&app.admin.json("top --history --group vn-1", 0)?) == expected);
     ensure!(marks(&app.admin.json("top --history --group eu-1", 0)?) == expected[2..]);
 

@@ -26,64 +26,38 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
     let app = Hospitals::new(&fleet, &["hue", "vinh"]).await?;
     let vacuums = "SELECT vacuum_count FROM pg_stat_user_tables WHERE relname = 'patient'";
 
-    app.expect(
-        "maintain vacuum --region vn --dry-run",
-        0,
-        &["nothing was changed", "hue", "vinh"],
-    )?;
+    app.expect("maintain vacuum --region vn --dry-run", 0, &["nothing was changed", "hue", "vinh"])?;
     app.expect("maintain ls", 0, &["no maintenance runs"])?;
     app.expect("maintain vacuum --group vn-9", 3, &["vn-9"])?;
-    app.expect(
-        "maintain vacuum --label tier=none",
-        2,
-        &["no active or suspended tenant"],
-    )?;
+    app.expect("maintain vacuum --label tier=none", 2, &["no active or suspended tenant"])?;
     app.expect("maintain vacuum hue --full", 2, &["--confirm full"])?;
 
     // PostgreSQL skips a table of another owner with a warning.
     app.sql("vinh", "ALTER TABLE patient OWNER TO ctl_owner").await?;
-    let run = app
-        .admin
-        .json("maintain vacuum --all --table Patient --analyze", 9)?;
+    let run = app.admin.json("maintain vacuum --all --table Patient --analyze", 9)?;
     let failed = &run["tenants"][0];
     ensure!(run["done"] == 1 && failed["slug"] == "vinh", "{run}");
     ensure!(failed["detail"].to_string().contains("skipped"), "{run}");
     let id = run["id"].as_str().context("no id")?;
     let (_, status) = app.admin.code_and_output("status")?;
-    ensure!(
-        status.contains(&format!("{id} (vacuum) has failed for 1 tenant")),
-        "{status}"
-    );
+    ensure!(status.contains(&format!("{id} (vacuum) has failed for 1 tenant")), "{status}");
     let owner = app.sql("vinh", "SELECT current_database() || '_ddl'").await?;
-    app.sql("vinh", &format!("ALTER TABLE patient OWNER TO {owner}"))
-        .await?;
-    app.expect(
-        &format!("maintain retry {id} --dry-run"),
-        0,
-        &["nothing was changed"],
-    )?;
+    app.sql("vinh", &format!("ALTER TABLE patient OWNER TO {owner}")).await?;
+    app.expect(&format!("maintain retry {id} --dry-run"), 0, &["nothing was changed"])?;
     app.expect(&format!("maintain retry {id}"), 0, &["2 of 2 done"])?;
     let (_, status) = app.admin.code_and_output("status")?;
     ensure!(status.contains("no recent run has failed"), "{status}");
     for slug in ["hue", "vinh"] {
         app.expect_sql(slug, vacuums, "1").await?;
     }
-    app.expect(
-        "maintain analyze hue --table missing",
-        9,
-        &["has no table missing"],
-    )?;
+    app.expect("maintain analyze hue --table missing", 9, &["has no table missing"])?;
     app.expect("maintain analyze hue", 0, &["analyzed"])?;
     let parent = "SELECT last_analyze IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'visit'";
     app.expect_sql("hue", parent, "t").await?;
 
     let frozen = "SELECT datfrozenxid::text::bigint FROM pg_database WHERE datname = current_database()";
     let before: u64 = app.sql("hue", frozen).await?.parse()?;
-    app.expect(
-        "maintain vacuum hue --freeze --cost-delay 0",
-        0,
-        &["system tables"],
-    )?;
+    app.expect("maintain vacuum hue --freeze --cost-delay 0", 0, &["system tables"])?;
     ensure!(app.sql("hue", frozen).await?.parse::<u64>()? > before);
 
     let digest = app.digest("hue").await?;
@@ -92,8 +66,7 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
         ("reindex hue", "ward.visit_rest_day_idx"),
         ("reindex hue --full --confirm full", "patient_pkey"),
     ] {
-        app.sql("hue", "CREATE INDEX IF NOT EXISTS by_day ON ward.visit (day)")
-            .await?;
+        app.sql("hue", "CREATE INDEX IF NOT EXISTS by_day ON ward.visit (day)").await?;
         let file = format!("SELECT pg_relation_filenode('{relation}')");
         let before = app.sql("hue", &file).await?;
         app.expect(&format!("maintain {command}"), 0, &["1 of 1 done"])?;
@@ -103,11 +76,7 @@ async fn maintain_works_through_a_selection_and_retries_only_what_failed() -> Re
     app.expect_digest("hue", &digest).await?;
     app.expect("schema drift app", 0, &[])?;
     app.expect("maintain check hue", 0, &["intact on vn-1"])?;
-    app.expect(
-        "audit search --action maintenance.start",
-        0,
-        &["maintenance.start"],
-    )?;
+    app.expect("audit search --action maintenance.start", 0, &["maintenance.start"])?;
 
     in_the_console(&app, id).await?;
     limited_token_over_rest(&fleet, id).await?;
@@ -123,11 +92,7 @@ fn an_approver_learns_that_the_run_blocks(app: &Channel<'_>) -> Result<()> {
         r#"forbid (principal, action == Action::"maintenance.start", resource) unless { context.approved };"#;
     std::fs::write(&file, rule)?;
     app.expect(&format!("policy apply {}", file.display()), 0, &[])?;
-    app.expect(
-        "maintain vacuum hue --full --confirm full",
-        5,
-        &["reeve approval approve"],
-    )?;
+    app.expect("maintain vacuum hue --full --confirm full", 5, &["reeve approval approve"])?;
     let summary = "run maintenance in hue (vacuum --full, which blocks the application)";
     app.expect("approval ls", 0, &[summary]).map(drop)
 }
@@ -135,16 +100,8 @@ fn an_approver_learns_that_the_run_blocks(app: &Channel<'_>) -> Result<()> {
 async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     let console = Console::sign_in(app.fleet.node(1)?, app.fleet.admin()).await?;
     let person = Person { console, app };
-    person
-        .sees("/maintenance", 200, &["Vacuum (ANALYZE) done 2 of 2 done"])
-        .await?;
-    person
-        .sees(
-            &format!("/maintenance/{retried}"),
-            200,
-            &["vinh done vacuumed 1 of 1 tables"],
-        )
-        .await?;
+    person.sees("/maintenance", 200, &["Vacuum (ANALYZE) done 2 of 2 done"]).await?;
+    person.sees(&format!("/maintenance/{retried}"), 200, &["vinh done vacuumed 1 of 1 tables"]).await?;
     person.sees("/tenants/hue", 200, &["intact on vn-1"]).await?;
 
     // The lock keeps the run open.
@@ -152,20 +109,13 @@ async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     sqlx::query("LOCK TABLE patient").execute(&mut *blocker).await?;
     let fields = [("kind", "analyze"), ("table", "patient")];
     let command = "reeve maintain analyze hue --table patient";
-    let page = person
-        .changes("/tenants/hue/maintain", &fields, "", &[command])
-        .await?;
+    let page = person.changes("/tenants/hue/maintain", &fields, "", &[command]).await?;
     let id = find(&page, "/maintenance/(mt_\\w+)/cancel")?;
-    person
-        .changes(&format!("/maintenance/{id}/cancel"), &[], "", &[])
-        .await?;
+    person.changes(&format!("/maintenance/{id}/cancel"), &[], "", &[]).await?;
     app.expect(&format!("maintain status {id} --wait"), 4, &["was cancelled"])?;
     blocker.commit().await?;
-    person
-        .changes(&format!("/maintenance/{id}/retry"), &[], "", &[])
-        .await?;
-    app.expect(&format!("maintain status {id} --wait"), 0, &["analyzed 1 of 1"])
-        .map(drop)
+    person.changes(&format!("/maintenance/{id}/retry"), &[], "", &[]).await?;
+    app.expect(&format!("maintain status {id} --wait"), 0, &["analyzed 1 of 1"]).map(drop)
 }
 
 /// A token that is limited to `vinh` sees and changes nothing of `hue`. The run `shared` has both.
@@ -176,13 +126,7 @@ async fn limited_token_over_rest(fleet: &Fleet, shared: &str) -> Result<()> {
         tenants: vec!["vinh".into()],
         ..Default::default()
     };
-    let token = fleet
-        .api()
-        .identities()
-        .create_api_token(request)
-        .await?
-        .into_inner()
-        .token;
+    let token = fleet.api().identities().create_api_token(request).await?.into_inner().token;
     let url = format!("{}/v1/maintenance", fleet.node(1)?.web_url());
     let rest = reeve_storage::http_client::builder(&url.parse()?, "".as_ref(), TIMEOUT);
     let rest = rest.map_err(anyhow::Error::msg)?.build()?;
@@ -194,24 +138,13 @@ async fn limited_token_over_rest(fleet: &Fleet, shared: &str) -> Result<()> {
     ] {
         let request = rest.post(format!("{url}{path}")).bearer_auth(&token);
         let request = request.header("Content-Type", "application/json");
-        let response = request
-            .header("Idempotency-Key", request_id())
-            .body(body)
-            .send()
-            .await?;
+        let response = request.header("Idempotency-Key", request_id()).body(body).send().await?;
         let status = response.status();
-        ensure!(
-            status == expected,
-            "{path} {body}: {status} {}",
-            response.text().await?
-        );
+        ensure!(status == expected, "{path} {body}: {status} {}", response.text().await?);
     }
     let listed = rest.get(url).bearer_auth(&token).send().await?.text().await?;
     let runs: Value = serde_json::from_str(&listed)?;
-    ensure!(
-        runs["runs"].as_array().map(Vec::len) == Some(1) && !listed.contains(shared),
-        "{listed}"
-    );
+    ensure!(runs["runs"].as_array().map(Vec::len) == Some(1) && !listed.contains(shared), "{listed}");
     Ok(())
 }
 
@@ -233,41 +166,26 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     let run = app.admin.json("maintain reindex hue --table scan --no-wait", 0)?;
     let id = run["id"].as_str().context("no id")?;
     let first = building(&app, "").await?;
-    app.sql(
-        "hue",
-        "BEGIN; SET LOCAL lock_timeout = '10s'; LOCK TABLE scan; COMMIT",
-    )
-    .await?;
+    app.sql("hue", "BEGIN; SET LOCAL lock_timeout = '10s'; LOCK TABLE scan; COMMIT").await?;
     let second = building(&app, &first).await?;
 
     let agent = fleet.agent(GROUP)?;
     agent.kill9_and_keep_down()?;
     agent.start()?;
     building(&app, &second).await?;
-    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew")
-        .await?;
-    app.expect(
-        &format!("maintain cancel {id} --dry-run"),
-        0,
-        &["nothing was changed"],
-    )?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew").await?;
+    app.expect(&format!("maintain cancel {id} --dry-run"), 0, &["nothing was changed"])?;
     app.expect(&format!("maintain cancel {id}"), 0, &["1 cancelled"])?;
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
 
     set_slow("off").await?;
-    app.expect(
-        &format!("maintain retry {id}"),
-        0,
-        &["rebuilt 1 of 1", "theirs_ccnew"],
-    )?;
+    app.expect(&format!("maintain retry {id}"), 0, &["rebuilt 1 of 1", "theirs_ccnew"])?;
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     app.expect("maintain analyze hue", 0, &[])?;
 
     // A transaction in the way fails its table only, and the next reindex drops the copy that it held.
     let mut blocker = app.pool("hue").await?.begin().await?;
-    sqlx::query("INSERT INTO scan VALUES (2)")
-        .execute(&mut *blocker)
-        .await?;
+    sqlx::query("INSERT INTO scan VALUES (2)").execute(&mut *blocker).await?;
     let full = "maintain vacuum hue --full --confirm full --retry-for 1s";
     app.expect(full, 9, &["public.scan", "oldest transaction"])?;
     let process = format!("process {}", pid_of(&mut blocker).await?);
@@ -275,8 +193,7 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
     let reindex = "maintain reindex hue --table scan --retry-for 1s";
     app.expect(reindex, 9, &["rebuilt 0 of 1", &process, drop_copy])?;
     blocker.commit().await?;
-    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew")
-        .await?;
+    app.expect_sql("hue", INVALID, "theirs_ccnew scan_slow_ccnew").await?;
     app.expect(reindex, 0, &["rebuilt 1 of 1"])?;
     app.expect_sql("hue", INVALID, "theirs_ccnew").await?;
     let can_log_in = "SELECT rolcanlogin FROM pg_roles WHERE rolname = current_database() || '_mig'";
@@ -286,21 +203,15 @@ async fn maintain_gives_way_to_the_application_and_leaves_no_invalid_index() -> 
 }
 
 async fn pid_of(session: &mut PgConnection) -> Result<i32> {
-    Ok(sqlx::query_scalar("SELECT pg_backend_pid()")
-        .fetch_one(session)
-        .await?)
+    Ok(sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(session).await?)
 }
 
 /// Starts a run, and returns the command that shows it once it waits for the session `blocker`.
 async fn blocked_run(app: &Channel<'_>, command: &str, blocker: &mut PgConnection) -> Result<String> {
-    let waiting = format!(
-        "waiting for process {} (idle in transaction",
-        pid_of(blocker).await?
-    );
+    let waiting = format!("waiting for process {} (idle in transaction", pid_of(blocker).await?);
     let run = app.admin.json(&format!("maintain {command} --no-wait"), 0)?;
     let status = format!("maintain status {}", run["id"].as_str().context("no id")?);
-    app.eventually(&status, |run| run.to_string().contains(&waiting))
-        .await?;
+    app.eventually(&status, |run| run.to_string().contains(&waiting)).await?;
     Ok(status)
 }
 
@@ -325,19 +236,11 @@ async fn maintain_lets_other_operations_pass_while_a_transaction_blocks_its_clea
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query(read).execute(&mut *blocker).await?;
     let status = blocked_run(&app, reindex, &mut blocker).await?;
-    app.expect(
-        &status.replace("status", "cancel"),
-        0,
-        &["1 cancelled", "DROP INDEX CONCURRENTLY"],
-    )?;
+    app.expect(&status.replace("status", "cancel"), 0, &["1 cancelled", "DROP INDEX CONCURRENTLY"])?;
     app.expect("schema drift app", 0, &[])?;
 
     let status = blocked_run(&app, reindex, &mut blocker).await?;
-    app.expect(
-        "restore hue --backup latest --confirm hue --priority urgent",
-        0,
-        &[],
-    )?;
+    app.expect("restore hue --backup latest --confirm hue --priority urgent", 0, &[])?;
     drop(blocker);
     app.expect(&format!("{status} --wait"), 0, &["done rebuilt 2 of 2"])?;
     app.expect_sql("hue", INVALID, "").await?;
@@ -365,22 +268,13 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     let analyzed = "SELECT string_agg(relname || '=' || analyze_count, ' ' ORDER BY relname) FROM pg_stat_user_tables \
         WHERE relname IN ('top', 'mid', 'leaf', 'parent', 'child', 'summary')";
     for (command, expected) in [
-        (
-            "vacuum hue --analyze",
-            "child=1 leaf=1 mid=1 parent=1 summary=1 top=1",
-        ),
-        (
-            "vacuum hue --analyze --table mid --table parent",
-            "child=2 leaf=2 mid=2 parent=2 summary=1 top=1",
-        ),
+        ("vacuum hue --analyze", "child=1 leaf=1 mid=1 parent=1 summary=1 top=1"),
+        ("vacuum hue --analyze --table mid --table parent", "child=2 leaf=2 mid=2 parent=2 summary=1 top=1"),
         (
             "vacuum hue --analyze --full --confirm full --table top",
             "child=2 leaf=3 mid=3 parent=2 summary=1 top=2",
         ),
-        (
-            "analyze hue --table parent --table top",
-            "child=3 leaf=4 mid=4 parent=3 summary=1 top=3",
-        ),
+        ("analyze hue --table parent --table top", "child=3 leaf=4 mid=4 parent=3 summary=1 top=3"),
     ] {
         let run = app.admin.json(&format!("maintain {command}"), 0)?;
         ensure!(run["tenants"][0]["warning"] == false, "{run}");
@@ -388,17 +282,9 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     }
 
     let needs_full = ["public.booking_during_excl", "`reindex --full`"];
-    app.expect(
-        "maintain reindex hue",
-        0,
-        &["warning:", needs_full[0], needs_full[1]],
-    )?;
+    app.expect("maintain reindex hue", 0, &["warning:", needs_full[0], needs_full[1]])?;
     app.expect("maintain reindex hue --table booking", 9, &needs_full)?;
-    app.expect(
-        "maintain reindex hue --table booking --full --confirm full",
-        0,
-        &["rebuilt 1 of 1"],
-    )?;
+    app.expect("maintain reindex hue --table booking --full --confirm full", 0, &["rebuilt 1 of 1"])?;
 
     // The run waits at `queue` while the next table is dropped.
     let mut blocker = app.pool("hue").await?.begin().await?;
@@ -406,35 +292,21 @@ async fn maintain_covers_every_kind_of_table_or_says_what_it_left_out() -> Resul
     let status = blocked_run(&app, "vacuum hue", &mut blocker).await?;
     app.sql("hue", "DROP TABLE scratch").await?;
     blocker.commit().await?;
-    app.expect(
-        &format!("{status} --wait"),
-        0,
-        &["dropped meanwhile: public.scratch"],
-    )?;
+    app.expect(&format!("{status} --wait"), 0, &["dropped meanwhile: public.scratch"])?;
 
     let mut old = app.pool("hue").await?.begin().await?;
-    sqlx::query("INSERT INTO parent VALUES (1)")
-        .execute(&mut *old)
-        .await?;
+    sqlx::query("INSERT INTO parent VALUES (1)").execute(&mut *old).await?;
     let churn = "INSERT INTO queue SELECT generate_series(1, 2000); DELETE FROM queue; SELECT pg_sleep(1.1)";
     app.sql("hue", churn).await?;
     let process = format!("warning: process {}", pid_of(&mut old).await?);
-    app.expect(
-        "maintain vacuum hue --table queue",
-        0,
-        &[&process, "dead rows in public.queue"],
-    )?;
+    app.expect("maintain vacuum hue --table queue", 0, &[&process, "dead rows in public.queue"])?;
     old.commit().await?;
     app.expect("maintain vacuum hue --table queue", 0, &["done vacuumed 1 of 1"])?;
 
     app.sql("hue", "ALTER TABLE leaf OWNER TO ctl_owner").await?;
     app.expect("maintain analyze hue --table top", 9, &["skipped public.leaf"])?;
     app.expect("maintain reindex hue --table top", 9, &["does not own the table"])?;
-    app.expect(
-        "maintain vacuum hue",
-        0,
-        &["does not own were left out: public.leaf"],
-    )?;
+    app.expect("maintain vacuum hue", 0, &["does not own were left out: public.leaf"])?;
     drop(app);
     fleet.shutdown().await
 }

@@ -51,11 +51,7 @@ impl Programs {
         let bin = self.root.path().join("bin");
         let builder = Fleet::builder().nodes(1).regions(["vn"]).members(members);
         let builder = builder.agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", &bin.to_string_lossy());
-        builder
-            .schema("ehr", examples_dir()?.join("ehr"))
-            .direct()
-            .start()
-            .await
+        builder.schema("ehr", examples_dir()?.join("ehr")).direct().start().await
     }
 }
 
@@ -70,20 +66,12 @@ fn expect(admin: &Admin<'_>, command: &str, code: i32, texts: &[&str]) -> Result
 }
 
 async fn wait_for_output(admin: &Admin<'_>, command: &str, texts: &[&str]) -> Result<String> {
-    until(command, TIMEOUT, async || {
-        expect(admin, command, 0, texts).map(Some)
-    })
-    .await
+    until(command, TIMEOUT, async || expect(admin, command, 0, texts).map(Some)).await
 }
 
 async fn started(fleet: &Fleet, member: &str) -> Result<f64> {
     let query = "SELECT extract(epoch FROM pg_postmaster_start_time())";
-    Ok(fleet
-        .postgres(member)?
-        .ask("postgres", query)
-        .await?
-        .trim()
-        .parse()?)
+    Ok(fleet.postgres(member)?.ask("postgres", query).await?.trim().parse()?)
 }
 
 async fn wait_for_restart(fleet: &Fleet, member: &str, after: f64) -> Result<f64> {
@@ -114,18 +102,10 @@ async fn dry_runs(admin: &Admin<'_>) -> Result<()> {
 }
 
 async fn lower_limit(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
-    expect(
-        admin,
-        "group config set vn-1 max_connections=77",
-        0,
-        &["pending restart"],
-    )?;
+    expect(admin, "group config set vn-1 max_connections=77", 0, &["pending restart"])?;
     expect(admin, "group restart vn-1", 0, &["the primary first"])?;
     for member in MEMBERS {
-        let running = fleet
-            .postgres(member)?
-            .ask("postgres", "SHOW max_connections")
-            .await?;
+        let running = fleet.postgres(member)?.ask("postgres", "SHOW max_connections").await?;
         ensure!(running.trim() == "77", "{member} runs with {running}");
     }
     Ok(())
@@ -146,90 +126,42 @@ async fn update(programs: &Programs, fleet: &Fleet, admin: &Admin<'_>) -> Result
         let at = wait_for_restart(fleet, standby, before).await?;
         ensure!(at < last, "{standby} restarted after the primary");
     }
-    wait_for_output(
-        admin,
-        "group history vn-1",
-        &["registry", "PostgreSQL was updated"],
-    )
-    .await?;
+    wait_for_output(admin, "group history vn-1", &["registry", "PostgreSQL was updated"]).await?;
     let promotion = &admin.json("group history vn-1", 0)?["promotions"][0];
-    ensure!(
-        promotion["cause"] == "switchover" && promotion["to"] == standbys[0],
-        "{promotion}"
-    );
+    ensure!(promotion["cause"] == "switchover" && promotion["to"] == standbys[0], "{promotion}");
 
     fleet.wait_replicated("vn-1").await?;
-    expect(
-        admin,
-        &format!("group switchover vn-1 --to {primary} --reason back-again"),
-        0,
-        &[],
-    )?;
+    expect(admin, &format!("group switchover vn-1 --to {primary} --reason back-again"), 0, &[])?;
     let promotion = &admin.json("group history vn-1", 0)?["promotions"][0];
-    let is_person = promotion["actor"]
-        .as_str()
-        .is_some_and(|actor| actor.starts_with("spiffe://"));
+    let is_person = promotion["actor"].as_str().is_some_and(|actor| actor.starts_with("spiffe://"));
     ensure!(is_person && promotion["reason"] == "back-again", "{promotion}");
     Ok(())
 }
 
 async fn zones(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let primary = fleet.wait_replicated("vn-1").await?.name();
-    let far = MEMBERS
-        .into_iter()
-        .rfind(|member| *member != primary)
-        .context("no standby")?;
+    let far = MEMBERS.into_iter().rfind(|member| *member != primary).context("no standby")?;
     for member in MEMBERS {
         expect(admin, &format!("group set-member vn-1 {member} --zone A"), 0, &[])?;
     }
     expect(admin, "group get vn-1", 0, &["zone a holds all copies"])?;
-    let output = expect(
-        admin,
-        &format!("group set-member vn-1 {far} --zone b"),
-        0,
-        &[" in b"],
-    )?;
+    let output = expect(admin, &format!("group set-member vn-1 {far} --zone b"), 0, &[" in b"])?;
     ensure!(!output.contains("holds all copies"), "{output}");
-    wait_for_output(
-        admin,
-        "group get vn-1",
-        &[&format!("commits wait for 1 of {far}\n")],
-    )
-    .await?;
+    wait_for_output(admin, "group get vn-1", &[&format!("commits wait for 1 of {far}\n")]).await?;
 
     let never = format!("group set-member vn-1 {far} --priority never");
     let switchover = format!("group switchover vn-1 --to {far}");
     for (command, code, text) in [
-        (
-            "tenant create hue --region vn --channel ehr --zone b --dry-run",
-            2,
-            "in zone b",
-        ),
-        (
-            "tenant create hue --region vn --channel ehr --zone a --dry-run",
-            0,
-            "nothing was changed",
-        ),
+        ("tenant create hue --region vn --channel ehr --zone b --dry-run", 2, "in zone b"),
+        ("tenant create hue --region vn --channel ehr --zone a --dry-run", 0, "nothing was changed"),
         (never.as_str(), 0, " never"),
         (switchover.as_str(), 2, "is never promoted"),
         ("group set-member vn-1 vn-9 --zone a", 2, "not a member"),
         ("group set-member vn-1 vn-2 --priority 101", 2, "from 1 to 100"),
-        (
-            "group set-member vn-1 vn-2 --zone none --dry-run",
-            0,
-            "nothing was changed",
-        ),
+        ("group set-member vn-1 vn-2 --zone none --dry-run", 0, "nothing was changed"),
         ("group maintenance vn-1 --window soon", 2, "02:00-04:00"),
-        (
-            "group maintenance vn-1 --window 23:00-1:00",
-            0,
-            "automatic, 23:00-01:00 UTC",
-        ),
-        (
-            "group maintenance vn-1 --automatic-restarts off",
-            0,
-            "not automatic",
-        ),
+        ("group maintenance vn-1 --window 23:00-1:00", 0, "automatic, 23:00-01:00 UTC"),
+        ("group maintenance vn-1 --automatic-restarts off", 0, "not automatic"),
     ] {
         expect(admin, command, code, &[text])?;
     }
@@ -247,10 +179,7 @@ async fn a_group_of_one_alerts_while_automatic_restarts_are_off() -> Result<()> 
     wait_for_output(&admin, "group get vn-1", &["PostgreSQL was updated on vn-1"]).await?;
     until("the alert", TIMEOUT, async || {
         let (_, alerts) = admin.code_and_output("alert ls -o json")?;
-        Ok(
-            (alerts.contains("RestartPending") && alerts.contains("automatic restarts are off"))
-                .then_some(()),
-        )
+        Ok((alerts.contains("RestartPending") && alerts.contains("automatic restarts are off")).then_some(()))
     })
     .await?;
     ensure!(started(&fleet, "vn-1").await? <= before, "it was restarted");
@@ -258,9 +187,7 @@ async fn a_group_of_one_alerts_while_automatic_restarts_are_off() -> Result<()> 
     expect(&admin, "group maintenance vn-1 --automatic-restarts on", 0, &[])?;
     wait_for_restart(&fleet, "vn-1", before).await?;
     until("the warning to go", TIMEOUT, async || {
-        Ok(admin.json("group get vn-1", 0)?["restart_pending"]
-            .is_null()
-            .then_some(()))
+        Ok(admin.json("group get vn-1", 0)?["restart_pending"].is_null().then_some(()))
     })
     .await?;
     fleet.shutdown().await

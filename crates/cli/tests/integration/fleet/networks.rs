@@ -42,10 +42,7 @@ async fn announce_gateway(fleet: &Fleet, gateway: &FaultProxy) -> Result<()> {
 
 fn service(fleet: &Fleet, credentials: &Credentials, network: &str) -> Result<reeve_client::Fleet> {
     let builder = reeve_client::Fleet::builder().nodes(fleet.addresses());
-    Ok(builder
-        .credentials(credentials.clone())
-        .network(network)
-        .build()?)
+    Ok(builder.credentials(credentials.clone()).network(network).build()?)
 }
 
 /// One query in the tenant's database, over TLS that names the server; answers where it went.
@@ -76,51 +73,31 @@ fn text(ran: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let made = onboard(&fleet, "cho-ray").await?;
     ensure!(made.state() == State::Done, "{made:?}");
     let credentials = fleet.enroll(Role::Service, "portal", &[]).await?;
-    let (near, far) = (
-        service(&fleet, &credentials, "")?,
-        service(&fleet, &credentials, "vpn")?,
-    );
+    let (near, far) = (service(&fleet, &credentials, "")?, service(&fleet, &credentials, "vpn")?);
     let direct = connected_address(&near).await?;
 
     // A network that nobody knows is told which there are.
     let builder = reeve_client::Fleet::builder().nodes(fleet.addresses());
-    let lost = builder
-        .credentials(credentials.clone())
-        .network("vpn")
-        .watch(false)
-        .build()?;
+    let lost = builder.credentials(credentials.clone()).network("vpn").watch(false).build()?;
     let unknown = lost.resolve(&Selector::slug("cho-ray")?).await;
     let error = unknown.err().context("resolved in a network that nobody knows")?;
     ensure!(
         error.reason() == Some(ErrorReason::BadField)
-            && error
-                .to_string()
-                .contains("no endpoint in network vpn; it has default"),
+            && error.to_string().contains("no endpoint in network vpn; it has default"),
         "{error:?}"
     );
 
     let first = gateway(&fleet, "127.0.0.2").await?;
     announce_gateway(&fleet, &first).await?;
-    until("the first gateway", TIMEOUT, async || {
-        Ok(Some(connected_address(&far).await?))
-    })
-    .await?;
+    until("the first gateway", TIMEOUT, async || Ok(Some(connected_address(&far).await?))).await?;
     ensure!(connected_address(&far).await? == first.address() && first.connections() > 0);
     // The gateway alone is closed: who came through it does so no longer, and the others never did.
     first.set(ProxyMode::Cut);
-    ensure!(
-        connected_address(&far).await.is_err(),
-        "the VPN's session was not in its gateway"
-    );
+    ensure!(connected_address(&far).await.is_err(), "the VPN's session was not in its gateway");
     let newcomer = service(&fleet, &credentials, "")?;
     for one in [&near, &newcomer] {
         let at = connected_address(one).await?;
@@ -149,11 +126,7 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
     let enrolled = reeve(
         &fleet,
         home.path(),
-        &format!(
-            "cluster enroll --token-file {} --name house --dir {}",
-            path("token"),
-            path("identity")
-        ),
+        &format!("cluster enroll --token-file {} --name house --dir {}", path("token"), path("identity")),
     )?;
     ensure!(enrolled.status.success(), "{}", text(&enrolled));
     let port = second.address().rsplit_once(':').context("a port")?.1.to_owned();
@@ -161,32 +134,18 @@ async fn each_network_is_sent_to_an_address_of_its_own_and_verifies_it_there() -
         ("service-file", format!("host=127.0.0.3\nport={port}\n")),
         ("pgbouncer-ini", format!("host='127.0.0.3' port={port} ")),
     ] {
-        let ran = reeve(
-            &fleet,
-            home.path(),
-            &format!("{verb} {} --network vpn", path(verb)),
-        )?;
+        let ran = reeve(&fleet, home.path(), &format!("{verb} {} --network vpn", path(verb)))?;
         ensure!(ran.status.success(), "{}", text(&ran));
         let written = fs::read_to_string(path(verb))?;
         ensure!(written.contains(&host), "{written}");
     }
     let came = Command::new("psql")
-        .args([
-            "--no-psqlrc",
-            "--no-password",
-            "-Atc",
-            "SELECT 1",
-            "service=cho-ray",
-        ])
+        .args(["--no-psqlrc", "--no-password", "-Atc", "SELECT 1", "service=cho-ray"])
         .env("PGSERVICEFILE", path("service-file"))
         .stdin(Stdio::null())
         .output()?;
     ensure!(text(&came).trim() == "1", "{}", text(&came));
-    let refused = reeve(
-        &fleet,
-        home.path(),
-        &format!("service-file {} --network moon", path("moon")),
-    )?;
+    let refused = reeve(&fleet, home.path(), &format!("service-file {} --network moon", path("moon")))?;
     ensure!(
         refused.status.code() == Some(4) && text(&refused).contains("have an address in network moon"),
         "{}",

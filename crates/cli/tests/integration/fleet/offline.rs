@@ -23,10 +23,7 @@ struct Service {
 
 impl Service {
     async fn enroll(fleet: &Fleet, name: &str, link: &FaultProxy) -> Result<Service> {
-        let (token, key) = (
-            fleet.token(Role::Service, name, "", &[]).await?,
-            KeyRequest::generate()?,
-        );
+        let (token, key) = (fleet.token(Role::Service, name, "", &[]).await?, KeyRequest::generate()?);
         let identity = join::enroll(&fleet.addresses(), &token, &key).await?.identity;
         let folder = tempfile::tempdir()?;
         fs::write(folder.path().join("client.crt"), &identity.chain_pem)?;
@@ -45,9 +42,7 @@ impl Service {
     }
 
     fn builder(&self) -> reeve_client::Builder {
-        reeve_client::Fleet::builder()
-            .nodes([&self.node])
-            .identity(self.files())
+        reeve_client::Fleet::builder().nodes([&self.node]).identity(self.files())
     }
 
     /// A new process, which has nothing but the files.
@@ -74,17 +69,12 @@ async fn open_link(fleet: &Fleet) -> Result<FaultProxy> {
 async fn write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
     let tenant = service.resolve(&Selector::slug(slug)?).await?;
     let pool = service.pool(&tenant, Access::Write).await?;
-    sqlx::query("INSERT INTO patient (name) VALUES ('Lan')")
-        .execute(&pool)
-        .await?;
+    sqlx::query("INSERT INTO patient (name) VALUES ('Lan')").execute(&pool).await?;
     Ok(())
 }
 
 async fn eventually_write(service: &reeve_client::Fleet, slug: &str) -> Result<()> {
-    until(&format!("a write to {slug}"), TIMEOUT, async || {
-        write(service, slug).await.map(Some)
-    })
-    .await
+    until(&format!("a write to {slug}"), TIMEOUT, async || write(service, slug).await.map(Some)).await
 }
 
 /// Waits until the service, the agents of vn-1 and their PostgreSQL have certificates for a week at their half-life.
@@ -108,37 +98,17 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["hue", "vinh"]).await?;
     let link = open_link(&fleet).await?;
-    let (ward, lab) = (
-        Service::enroll(&fleet, "ward", &link).await?,
-        Service::enroll(&fleet, "lab", &link).await?,
-    );
+    let (ward, lab) =
+        (Service::enroll(&fleet, "ward", &link).await?, Service::enroll(&fleet, "lab", &link).await?);
     let key = ward.folder.path().join("client.key");
-    ensure!(
-        ward.builder().offline_cache(key).build().is_err(),
-        "another file would be replaced"
-    );
-    ensure!(
-        ward.builder()
-            .offline_cache(ward.cache().join("missing/file"))
-            .build()
-            .is_err()
-    );
-    ensure!(
-        ward.builder()
-            .offline_cache(ward.cache())
-            .watch(false)
-            .build()
-            .is_err()
-    );
+    ensure!(ward.builder().offline_cache(key).build().is_err(), "another file would be replaced");
+    ensure!(ward.builder().offline_cache(ward.cache().join("missing/file")).build().is_err());
+    ensure!(ward.builder().offline_cache(ward.cache()).watch(false).build().is_err());
     fs::write(lab.cache(), "reeve offline cache 1\ndamaged")?;
 
     let (first, revoked) = (ward.start()?, lab.start()?);
     app.expect("group offline vn-1 --for 7d --service typo", 2, &["not enrolled"])?;
-    app.expect(
-        "group offline vn-1 --for 7d --service ward --service lab",
-        0,
-        &["with lab, ward"],
-    )?;
+    app.expect("group offline vn-1 --for 7d --service ward --service lab", 0, &["with lab, ward"])?;
     ward.wait_saved("vinh.", true).await?;
     ensure!(fs::metadata(ward.cache())?.permissions().mode() & 0o077 == 0);
     // A rotation ends only when the files have the next password, and a suspended tenant is taken out.
@@ -160,15 +130,10 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     fleet.cut_from_registry("vn-1");
     let second = ward.start()?;
     eventually_write(&second, "hue").await?;
-    ensure!(
-        second.resolve(&Selector::slug("vinh")?).await.is_err(),
-        "it is suspended"
-    );
+    ensure!(second.resolve(&Selector::slug("vinh")?).await.is_err(), "it is suspended");
     let lab_id = format!("spiffe://{}/svc/lab", fleet.cluster());
     app.expect(&format!("principal revoke {lab_id} --confirm {lab_id}"), 0, &[])?;
-    write(&revoked, "hue")
-        .await
-        .context("the revocation waits for the link")?;
+    write(&revoked, "hue").await.context("the revocation waits for the link")?;
 
     link.set(ProxyMode::Pass);
     fleet.restore_host("vn-1")?;
@@ -187,11 +152,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
         let nowhere = ward.builder().nodes([format!("127.0.0.1:{}", free_ports(1)?[0])]);
         let copy = ward.folder.path().join("copy");
         fs::copy(ward.cache(), &copy)?;
-        let resolved = nowhere
-            .offline_cache(copy)
-            .build()?
-            .resolve(&Selector::slug("hue")?)
-            .await;
+        let resolved = nowhere.offline_cache(copy).build()?.resolve(&Selector::slug("hue")?).await;
         Ok(matches!(resolved, Err(Error::Retry(_))).then_some(()))
     })
     .await?;
@@ -209,12 +170,7 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
         [access]
         certificate_lifetime_ms = 90000
     };
-    let mut fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn", "eu"])
-        .node_settings(settings)
-        .start()
-        .await?;
+    let mut fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).node_settings(settings).start().await?;
     fleet.add_member("vn-1", "vn").await?;
     fleet.wait_replicated("vn-1").await?;
     let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
@@ -223,11 +179,7 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
     let link = open_link(&fleet).await?;
     let ward = Service::enroll(&fleet, "ward", &link).await?;
     let first = ward.start()?;
-    app.expect(
-        "group offline vn-1 --for 7d --service ward",
-        0,
-        &["cannot fail over"],
-    )?;
+    app.expect("group offline vn-1 --for 7d --service ward", 0, &["cannot fail over"])?;
     ward.wait_saved("hue.", true).await?;
     wait_for_long_certificates(&fleet, &ward).await?;
     write(&first, "paris").await?;
@@ -246,15 +198,8 @@ async fn a_site_outlasts_the_usual_certificates_and_rejoins() -> Result<()> {
     }
     let control = app.service.resolve(&Selector::slug("paris")?).await?;
     let pool = app.service.pool(&control, Access::Write).await?;
-    let refused = pool
-        .acquire()
-        .await
-        .err()
-        .context("eu-1 has a valid certificate")?;
-    ensure!(
-        refused.to_string().to_lowercase().contains("expired"),
-        "{refused}"
-    );
+    let refused = pool.acquire().await.err().context("eu-1 has a valid certificate")?;
+    ensure!(refused.to_string().to_lowercase().contains("expired"), "{refused}");
     drop(first);
     let second = ward.start()?;
     write(&second, "hue").await.context("after a restart")?;

@@ -18,22 +18,15 @@ async fn audit_records_stay_in_their_region_and_an_erasure_reaches_copies() -> R
         .nodes(1)
         .regions(["vn", "eu"])
         .node_env("REEVE_REGISTRY_AUDIT__STORE", "eu")
-        .node_env(
-            "REEVE_REGISTRY_AUDIT__FORWARD__URL",
-            &format!("file://{}", siem.display()),
-        )
+        .node_env("REEVE_REGISTRY_AUDIT__FORWARD__URL", &format!("file://{}", siem.display()))
         .start()
         .await?;
     {
         let app = Channel::new(&fleet, "app", &[("1_init.sql", PATIENT)]).await?;
         fleet.add_backup_stores(0).await?;
         app.expect("backup policy --every off", 0, &[])?;
-        stay_in_their_region(&app, &fleet, &siem)
-            .await
-            .context("regions")?;
-        a_deleted_segment_is_found(&app, &fleet)
-            .await
-            .context("verification")?;
+        stay_in_their_region(&app, &fleet, &siem).await.context("regions")?;
+        a_deleted_segment_is_found(&app, &fleet).await.context("verification")?;
         erases_copies(&app).await.context("erasure")?;
     }
     fleet.shutdown().await
@@ -85,25 +78,13 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
 
     app.expect("backup store rm vn", 2, &["audit store of region vn"])?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
-    app.expect(
-        "tenant create roams --region vn --allow-region eu --channel app",
-        0,
-        &[],
-    )?;
+    app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
     // The move would create it again in the other region. If it were dropped at once, its name might be redacted.
     app.sql("roams", "DROP TABLE before_move").await?;
-    app.expect(
-        "compliance report early",
-        10,
-        &["residency failed audit store eu"],
-    )?;
-    app.expect(
-        "compliance report hue",
-        10,
-        &["residency passed", "every registry node"],
-    )?;
+    app.expect("compliance report early", 10, &["residency failed audit store eu"])?;
+    app.expect("compliance report hue", 10, &["residency passed", "every registry node"])?;
     app.expect("tenant move roams --to eu", 0, &[])?;
 
     // While the region's store is not mounted, its records wait, and the other region's go on.
@@ -119,25 +100,15 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     .await?;
     app.expect("audit checkpoint", 0, &[])?;
     app.expect("audit set --verify-every 1s", 0, &[])?;
-    app.eventually("audit status", |status| {
-        status["verification"]["error"].is_string()
-    })
-    .await?;
+    app.eventually("audit status", |status| status["verification"]["error"].is_string()).await?;
     app.expect("audit status", 0, &["not verified store vn"])?;
     ensure!(app.admin.json("audit status", 0)?["verification"]["problems"] == 0);
     fs::rename(&away, &marker)?;
     arrives(&vn, "must_wait").await?;
     for table in ["must_wait", "before_move"] {
-        ensure!(
-            objects_with(&eu, table)?.is_empty(),
-            "{table} has left its region"
-        );
+        ensure!(objects_with(&eu, table)?.is_empty(), "{table} has left its region");
     }
-    app.expect(
-        "audit search --tenant roams _move",
-        0,
-        &["before_move", "after_move"],
-    )?;
+    app.expect("audit search --tenant roams _move", 0, &["before_move", "after_move"])?;
     let gaps = app.expect("audit search --action audit.gap -o jsonl", 0, &[])?;
     ensure!(!gaps.contains("audit.gap"), "{gaps}");
     Ok(())
@@ -148,11 +119,7 @@ async fn a_deleted_segment_is_found(app: &Channel<'_>, fleet: &Fleet) -> Result<
     app.expect("audit checkpoint", 0, &[])?;
     let verify = format!("audit verify {}", eu.display());
     app.expect(&verify, 1, &["of member vn-1"])?;
-    app.expect(
-        &format!("{verify} --member eu-1"),
-        0,
-        &["not checked: the records of member vn-1"],
-    )?;
+    app.expect(&format!("{verify} --member eu-1"), 0, &["not checked: the records of member vn-1"])?;
     app.expect(&format!("{verify} {}", vn.display()), 0, &["is intact"])?;
     let is_intact = |status: &Value| {
         let found = &status["verification"];
@@ -161,30 +128,14 @@ async fn a_deleted_segment_is_found(app: &Channel<'_>, fleet: &Fleet) -> Result<
     app.eventually("audit status", is_intact).await?;
 
     fs::remove_file(objects_with(&vn, "before_move")?.first().context("no object")?)?;
-    app.eventually("alert ls", |alerts| {
-        alerts.to_string().contains("AuditStoreDamaged")
-    })
-    .await?;
-    app.expect(
-        "compliance report hue",
-        10,
-        &["audit verification failed the store lacks"],
-    )?;
-    app.expect(
-        "audit set --accept-problems --verify-every 1d",
-        0,
-        &["accepted problems 1"],
-    )?;
-    app.expect("compliance report hue", 10, &["audit verification passed"])
-        .map(drop)
+    app.eventually("alert ls", |alerts| alerts.to_string().contains("AuditStoreDamaged")).await?;
+    app.expect("compliance report hue", 10, &["audit verification failed the store lacks"])?;
+    app.expect("audit set --accept-problems --verify-every 1d", 0, &["accepted problems 1"])?;
+    app.expect("compliance report hue", 10, &["audit verification passed"]).map(drop)
 }
 
 async fn erases_copies(app: &Channel<'_>) -> Result<()> {
-    for (original, copy) in [
-        ("hue", "between"),
-        ("between", "second"),
-        ("between", "successor"),
-    ] {
+    for (original, copy) in [("hue", "between"), ("between", "second"), ("between", "successor")] {
         app.expect(&format!("backup create {original}"), 0, &[])?;
         app.expect(&format!("restore {original} --backup latest --as {copy}"), 0, &[])?;
     }
@@ -193,11 +144,7 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     app.expect("tenant go-live successor --confirm successor", 0, &[])?;
     let ids = [id_of(app, "between")?, id_of(app, "second")?];
     app.expect("tenant delete between --confirm between --no-backup", 0, &[])?;
-    app.expect(
-        "compliance report hue",
-        10,
-        &["between was exported", "of copy second"],
-    )?;
+    app.expect("compliance report hue", 10, &["between was exported", "of copy second"])?;
     app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
 
     let erase = "tenant erase hue --confirm hue --with-copies";
@@ -222,22 +169,14 @@ async fn erases_copies(app: &Channel<'_>) -> Result<()> {
     )?;
 
     apply("tenant.delete", "unless { context.approved }")?;
-    app.expect(
-        &format!("{erase} --dry-run"),
-        0,
-        &["with its copies between, second;"],
-    )?;
+    app.expect(&format!("{erase} --dry-run"), 0, &["with its copies between, second;"])?;
     app.expect(erase, 5, &["copy between was erased", "reeve approval approve"])?;
     app.expect("tenant get second", 0, &[])?;
     apply("tenant.erase", "unless { context.approved }")?;
     app.expect(erase, 5, &["copy second was deleted", "reeve approval approve"])?;
     app.expect("tenant undelete second --dry-run", 0, &[])?;
     app.expect("policy rm copies", 0, &[])?;
-    app.expect(
-        erase,
-        0,
-        &["copy between gone", "copy second gone", "copy successor remains"],
-    )?;
+    app.expect(erase, 0, &["copy between gone", "copy second gone", "copy successor remains"])?;
     app.expect("tenant get second", 3, &[])?;
     app.expect("tenant get successor", 0, &[])?;
     let tenants = app.fleet.backup_dir("vn").join("tenants");

@@ -21,21 +21,13 @@ fn begun(operation: &Value) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).start().await?;
     let admin = Admin::of(&fleet)?;
     for slug in ["cho-ray", "bach-mai"] {
         onboard(&fleet, slug).await?;
     }
     let limits = admin.json("op limits --per-server 1", 0)?;
-    ensure!(
-        limits["per_server"] == 1 && limits["per_region"] == 64,
-        "{limits}"
-    );
+    ensure!(limits["per_server"] == 1 && limits["per_region"] == 64, "{limits}");
     let (code, output) = admin.code_and_output("op limits --per-server 99")?;
     ensure!(code == Some(2) && output.contains("1 to 64"), "{code:?} {output}");
 
@@ -44,10 +36,7 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
     let first = admin.json("tenant allowlist cho-ray 127.0.0.0/8 --no-wait", 0)?;
     ensure!(first["state"] == "running", "{first}");
     let (code, output) = admin.code_and_output("secret rotate cho-ray --no-wait")?;
-    ensure!(
-        code == Some(CONFLICT) && output.contains("--queue"),
-        "{code:?} {output}"
-    );
+    ensure!(code == Some(CONFLICT) && output.contains("--queue"), "{code:?} {output}");
     let behind = admin.json("secret rotate cho-ray --queue --no-wait", 0)?;
     ensure!(behind["state"] == "queued", "{behind}");
     let waits = behind["waits_for"].as_str().unwrap_or_default();
@@ -59,19 +48,13 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         "{other}"
     );
     let output = admin.json("op ls --state queued", 0)?;
-    ensure!(
-        output["operations"].as_array().is_some_and(|all| all.len() == 2),
-        "{output}"
-    );
+    ensure!(output["operations"].as_array().is_some_and(|all| all.len() == 2), "{output}");
 
     // Nothing of a new tenant is begun, so nothing of it is left.
     let late = admin.json("tenant create hue --region vn --no-wait", 0)?;
     ensure!(late["state"] == "queued", "{late}");
     let ended = admin.json(&format!("op cancel {}", id(&late)?), 0)?;
-    ensure!(
-        ended["state"] == "undone" && ended["reason"] == "CANCELLED",
-        "{ended}"
-    );
+    ensure!(ended["state"] == "undone" && ended["reason"] == "CANCELLED", "{ended}");
     let (code, _) = admin.code_and_output("tenant get hue")?;
     ensure!(code == Some(3), "it is there");
 
@@ -82,10 +65,7 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         ensure!(ended["state"] == "done", "{ended}");
         begins.push(begun(&ended)?);
     }
-    ensure!(
-        begins.is_sorted(),
-        "the urgent and the older come first: {begins:?}"
-    );
+    ensure!(begins.is_sorted(), "the urgent and the older come first: {begins:?}");
     let limits = admin.json("op limits", 0)?;
     ensure!(limits["queued"] == 0, "{limits}");
 
@@ -102,9 +82,6 @@ async fn what_waits_says_what_for_and_begins_in_its_turn() -> Result<()> {
         ensure!(whole["max_ms"].as_f64() > waited["max_ms"].as_f64(), "{measured}");
     }
     let left = admin.json("tenant ls", 0)?;
-    ensure!(
-        left["tenants"].as_array().is_some_and(|all| all.len() == 2),
-        "{left}"
-    );
+    ensure!(left["tenants"].as_array().is_some_and(|all| all.len() == 2), "{left}");
     fleet.shutdown().await
 }

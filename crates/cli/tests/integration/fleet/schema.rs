@@ -13,10 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Runs a command, and checks its exit code and a part of its output.
 fn expect(admin: &Admin<'_>, command: &str, code: i32, text: &str) -> Result<()> {
     let (got, output) = admin.code_and_output(command)?;
-    ensure!(
-        got == Some(code) && output.contains(text),
-        "{command} exited with {got:?}:\n{output}"
-    );
+    ensure!(got == Some(code) && output.contains(text), "{command} exited with {got:?}:\n{output}");
     Ok(())
 }
 
@@ -48,10 +45,7 @@ async fn a_folder_is_pushed_extended_and_shown() -> Result<()> {
     let seeds = tempfile::tempdir()?;
     fs::write(seeds.path().join("users.sql"), "INSERT INTO users VALUES (1);\n")?;
     let added = admin.json(&format!("{push} --seed {}", seeds.path().display()), 0)?;
-    ensure!(
-        added["added_versions"][0] == "V4__items" && added["seeds"] == 1,
-        "{added}"
-    );
+    ensure!(added["added_versions"][0] == "V4__items" && added["seeds"] == 1, "{added}");
     ensure!(admin.json(&push, 0)?["seeds"] == 1);
     ensure!(admin.json(&format!("{push} --remove-seeds"), 0)?["seeds"] == 0);
     write("V5__bad.sql", "SELECT 'unterminated;\n")?;
@@ -67,24 +61,9 @@ async fn a_folder_is_pushed_extended_and_shown() -> Result<()> {
     expect(&admin, "audit tail", 0, "schema.push")?;
 
     let create = "tenant create cho-ray --region vn --dry-run --channel";
-    expect(
-        &admin,
-        &format!("{create} shop --schema-version 9"),
-        2,
-        "its newest is V4__items",
-    )?;
-    expect(
-        &admin,
-        &format!("{create} shop --schema-version V9"),
-        2,
-        "has no version V9",
-    )?;
-    expect(
-        &admin,
-        &format!("{create} shop --schema-version V3__orders"),
-        0,
-        "would be created",
-    )?;
+    expect(&admin, &format!("{create} shop --schema-version 9"), 2, "its newest is V4__items")?;
+    expect(&admin, &format!("{create} shop --schema-version V9"), 2, "has no version V9")?;
+    expect(&admin, &format!("{create} shop --schema-version V3__orders"), 0, "would be created")?;
     expect(&admin, &format!("{create} shpo"), 2, "reeve schema push shpo DIR")?;
     fleet.shutdown().await
 }
@@ -106,9 +85,7 @@ fn noise(size: usize) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_pushes_survive_snapshots_a_restart_and_a_backup() -> Result<()> {
     let fleet = Fleet::builder().regions(["vn"]);
-    let fleet = fleet.node_settings(toml::from_str(
-        "[raft]\nsnapshot_entries = 40\ntrailing_entries = 5",
-    )?);
+    let fleet = fleet.node_settings(toml::from_str("[raft]\nsnapshot_entries = 40\ntrailing_entries = 5")?);
     let fleet = fleet.start().await?;
     let admin = Admin::of(&fleet)?;
     let (many, large) = (tempfile::tempdir()?, tempfile::tempdir()?);
@@ -124,37 +101,15 @@ async fn the_largest_pushes_survive_snapshots_a_restart_and_a_backup() -> Result
     let leader = fleet.leader().await?.id();
     let lagging = fleet.node(leader % 3 + 1)?;
     lagging.stop().await?;
-    expect(
-        &admin,
-        &format!("schema push many {}", many.path().display()),
-        0,
-        "5000 versions",
-    )?;
-    expect(
-        &admin,
-        &format!("schema push large {}", large.path().display()),
-        0,
-        "pushed large",
-    )?;
+    expect(&admin, &format!("schema push many {}", many.path().display()), 0, "5000 versions")?;
+    expect(&admin, &format!("schema push large {}", large.path().display()), 0, "pushed large")?;
     lagging.start()?;
     let has_both = async |node: &reeve_local::Node| {
-        let listed = node
-            .api()
-            .schemas()
-            .list_schemas(reeve_client::v1::ListSchemasRequest::default())
-            .await;
-        let pushed = listed
-            .ok()?
-            .into_inner()
-            .schemas
-            .into_iter()
-            .filter(|schema| schema.pushed);
+        let listed = node.api().schemas().list_schemas(reeve_client::v1::ListSchemasRequest::default()).await;
+        let pushed = listed.ok()?.into_inner().schemas.into_iter().filter(|schema| schema.pushed);
         (pushed.count() == 2).then_some(())
     };
-    until("the node to catch up", TIMEOUT, async || {
-        Ok(has_both(lagging).await)
-    })
-    .await?;
+    until("the node to catch up", TIMEOUT, async || Ok(has_both(lagging).await)).await?;
 
     for node in fleet.nodes() {
         node.stop().await?;
@@ -165,18 +120,12 @@ async fn the_largest_pushes_survive_snapshots_a_restart_and_a_backup() -> Result
     for node in fleet.nodes() {
         until("the node to restart", TIMEOUT, async || Ok(has_both(node).await)).await?;
     }
-    ensure!(
-        admin.run("schema show large 1")?.stdout == sql,
-        "the file came back changed"
-    );
+    ensure!(admin.run("schema show large 1")?.stdout == sql, "the file came back changed");
     expect(&admin, "schema show many 5000", 0, "SELECT 5000;")?;
 
     let backup = large.path().join("registry.snapshot");
     admin.json(&format!("cluster snapshot save {}", backup.display()), 0)?;
-    ensure!(
-        fs::metadata(&backup)?.len() > 50 << 20,
-        "the backup lacks the chunks"
-    );
+    ensure!(fs::metadata(&backup)?.len() > 50 << 20, "the backup lacks the chunks");
     admin.json(&format!("cluster snapshot verify {}", backup.display()), 0)?;
     fleet.shutdown().await
 }

@@ -18,10 +18,7 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
     app.expect("group config set eu-1 work_mem=8MB", 0, &["applied"])?;
 
     fleet.lose_host("eu-1")?;
-    app.eventually("group get eu-1", |group| {
-        group["members"][0]["state"] == "unknown"
-    })
-    .await?;
+    app.eventually("group get eu-1", |group| group["members"][0]["state"] == "unknown").await?;
     for (command, code, text) in [
         ("tenant create lyon --region eu --channel app", 4, SILENT),
         ("tenant move hue --to eu", 2, SILENT),
@@ -32,20 +29,13 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
         ("group config get eu-1 work_mem", 0, "unknown"),
         ("top", 0, "eu-1"),
         ("tenant activity paris --terminate 4711", 6, "not known whether"),
-        (
-            "tenant activity paris --terminate 4711 --dry-run",
-            6,
-            "not checked",
-        ),
+        ("tenant activity paris --terminate 4711 --dry-run", 6, "not checked"),
     ] {
         app.expect(command, code, &[text])?;
     }
     let group = app.admin.json("group get eu-1", 0)?;
     let (member, disk) = (&group["members"][0], &group["disks"][0]);
-    ensure!(
-        member["lag_bytes"].is_null() && disk["state"] == "not_checked",
-        "{group}"
-    );
+    ensure!(member["lag_bytes"].is_null() && disk["state"] == "not_checked", "{group}");
     let status = app.admin.json("tenant status paris", 0)?;
     for condition in status["health"]["conditions"].as_array().into_iter().flatten() {
         let is_measured = ["serving", "agent", "ready", "isolated", "load", "upkeep"]
@@ -54,10 +44,7 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
         ensure!(!is_measured || condition["grade"] != "good", "{condition}");
     }
     let (_, checked) = app.admin.code_and_output("cluster check")?;
-    ensure!(
-        checked.contains("group eu-1 has no responding primary"),
-        "{checked}"
-    );
+    ensure!(checked.contains("group eu-1 has no responding primary"), "{checked}");
     until("the gauge", TIMEOUT, async || {
         let page = http::get(fleet.node(1)?.http(), "/metrics").await?;
         let unknown = r#"reeve_agents{state="unknown",region="eu"} 1"#;
@@ -67,8 +54,7 @@ async fn a_lost_host_is_shown_as_unknown_and_gets_no_tenant_until_it_returns() -
     ensure!(app.admin.json(&format!("group get {GROUP}"), 0)?["members"][0]["state"] == "ready");
 
     fleet.restore_host("eu-1")?;
-    app.eventually("group get eu-1", |group| group["members"][0]["state"] == "ready")
-        .await?;
+    app.eventually("group get eu-1", |group| group["members"][0]["state"] == "ready").await?;
     app.expect("tenant create lyon --region eu --channel app", 0, &[])?;
     ensure!(!app.expect("tenant ls", 0, &[])?.contains("unknown"));
     drop(app);

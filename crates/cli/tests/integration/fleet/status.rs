@@ -42,55 +42,27 @@ async fn person<'a>(app: &'a Channel<'a>, node: u64) -> Result<Person<'a>> {
 async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
     let pool = app.pool("locked").await?;
     let mut holder = pool.begin().await?;
-    sqlx::raw_sql("SELECT pg_advisory_xact_lock(1)")
-        .execute(&mut *holder)
-        .await?;
-    let waiter = tokio::spawn(async move {
-        sqlx::query("SELECT pg_advisory_xact_lock(1)")
-            .execute(&pool)
-            .await
-    });
+    sqlx::raw_sql("SELECT pg_advisory_xact_lock(1)").execute(&mut *holder).await?;
+    let waiter =
+        tokio::spawn(async move { sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&pool).await });
     app.eventually("tenant list --sort load", |listed| {
         slugs(listed).first() == Some(&"locked") && listed["tenants"][0]["load"]["lock_waits"] == 1
     })
     .await?;
-    let status = app.expect(
-        "status",
-        0,
-        &["locked has 1 session that waits", "reeve tenant activity locked"],
-    )?;
-    ensure!(
-        !status.contains("resting"),
-        "a suspended tenant needs no attention"
-    );
-    app.expect(
-        "tenant ls --health Warning,bad",
-        0,
-        &["resting", "serving: it is suspended"],
-    )?;
+    let status =
+        app.expect("status", 0, &["locked has 1 session that waits", "reeve tenant activity locked"])?;
+    ensure!(!status.contains("resting"), "a suspended tenant needs no attention");
+    app.expect("tenant ls --health Warning,bad", 0, &["resting", "serving: it is suspended"])?;
     // No tenant has a backup store, so none was fully checked.
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
-    let found = app
-        .admin
-        .json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
+    let found = app.admin.json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
     ensure!(slugs(&found) == ["locked"], "{found}");
-    app.expect(
-        "tenant ls --sort load --search lock --group eu-1",
-        0,
-        &["no tenant matches"],
-    )?;
+    app.expect("tenant ls --sort load --search lock --group eu-1", 0, &["no tenant matches"])?;
     for node in 1..=3 {
         let admin = person(app, node).await?;
-        let page = admin
-            .sees("/tenants?sort=load", 200, &["1 waiting for a lock"])
-            .await?;
-        ensure!(
-            page.find("/tenants/locked") < page.find("/tenants/berlin"),
-            "{page}"
-        );
-        let page = admin
-            .sees("/tenants?health=attention", 200, &["it is suspended"])
-            .await?;
+        let page = admin.sees("/tenants?sort=load", 200, &["1 waiting for a lock"]).await?;
+        ensure!(page.find("/tenants/locked") < page.find("/tenants/berlin"), "{page}");
+        let page = admin.sees("/tenants?health=attention", 200, &["it is suspended"]).await?;
         ensure!(!page.contains("/tenants/calm"), "{page}");
     }
 
@@ -101,22 +73,12 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
             order: Order::LockWaits.into(),
             ..Default::default()
         };
-        anyhow::Ok(
-            app.fleet
-                .api()
-                .tenants()
-                .list_tenants(request)
-                .await?
-                .into_inner(),
-        )
+        anyhow::Ok(app.fleet.api().tenants().list_tenants(request).await?.into_inner())
     };
     let mut last = page(String::new()).await?;
     holder.rollback().await?;
     waiter.await??;
-    app.eventually("tenant ls --sort lock-waits", |listed| {
-        slugs(listed).first() == Some(&"berlin")
-    })
-    .await?;
+    app.eventually("tenant ls --sort lock-waits", |listed| slugs(listed).first() == Some(&"berlin")).await?;
     let mut paged = vec![last.tenants[0].slug.clone()];
     while !last.next_page_token.is_empty() {
         last = page(last.next_page_token).await?;
@@ -145,48 +107,26 @@ async fn lost_host(app: &Channel<'_>) -> Result<()> {
     let status = until("the lost host in the status", TIMEOUT, async || {
         let status = app.admin.json("status", 10)?;
         let says = |name: &str, text: &str| check(&status, name).to_string().contains(text);
-        ensure!(
-            says("groups", "eu-1") && says("locks", "not checked on eu-1"),
-            "{status}"
-        );
+        ensure!(says("groups", "eu-1") && says("locks", "not checked on eu-1"), "{status}");
         ensure!(says("tenants", "reeve tenant status berlin"), "{status}");
         Ok(Some(status))
     })
     .await?;
-    ensure!(
-        status["passed"] == false && check(&status, "tenants")["result"] == "failure",
-        "{status}"
-    );
+    ensure!(status["passed"] == false && check(&status, "tenants")["result"] == "failure", "{status}");
     let bad = app.admin.json("tenant ls --health bad", 0)?;
-    ensure!(
-        slugs(&bad) == ["berlin"] && bad["tenants"][0]["load"].is_null(),
-        "{bad}"
-    );
-    app.eventually("tenant ls --sort size", |listed| {
-        slugs(listed).last() == Some(&"berlin")
-    })
-    .await?;
+    ensure!(slugs(&bad) == ["berlin"] && bad["tenants"][0]["load"].is_null(), "{bad}");
+    app.eventually("tenant ls --sort size", |listed| slugs(listed).last() == Some(&"berlin")).await?;
     let admin = person(app, 1).await?;
-    admin
-        .sees("/tenants?health=bad", 200, &["berlin", "not checked"])
-        .await?;
+    admin.sees("/tenants?health=bad", 200, &["berlin", "not checked"]).await?;
 
     app.fleet.node(2)?.stop().await?;
     app.fleet.node(3)?.stop().await?;
     until("the status without a quorum", TIMEOUT, async || {
         let status = app.admin.json("status --timeout 3s", 10)?;
         ensure!(check(&status, "alerts")["result"] == "not_checked", "{status}");
-        ensure!(
-            check(&status, "registry")
-                .to_string()
-                .contains("there is no leader"),
-            "{status}"
-        );
+        ensure!(check(&status, "registry").to_string().contains("there is no leader"), "{status}");
         Ok(Some(()))
     })
     .await?;
-    admin
-        .sees("/tenants", 200, &["calm", "not checked"])
-        .await
-        .map(drop)
+    admin.sees("/tenants", 200, &["calm", "not checked"]).await.map(drop)
 }

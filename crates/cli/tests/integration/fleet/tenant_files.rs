@@ -36,10 +36,7 @@ impl Files<'_> {
 async fn files_are_read_as_people_save_them_or_refused_with_the_cause() -> Result<()> {
     let schema = tempfile::tempdir()?;
     let fleet = super::tenants::fleet(1, schema.path()).await?;
-    let files = Files {
-        admin: Admin::of(&fleet)?,
-        dir: tempfile::tempdir()?,
-    };
+    let files = Files { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };
     a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(&files)?;
     yaml_reads_like_csv_and_keeps_text_as_text(&files)?;
     every_mistake_is_reported_with_its_row(&files)?;
@@ -59,10 +56,7 @@ fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result
         "setting beds=900"
     ]);
     ensure!(clean[0]["changes"] == first, "{clean}");
-    ensure!(
-        clean[1]["changes"] == json!(["region vn", "channel ehr", "name \"Charité\""]),
-        "{clean}"
-    );
+    ensure!(clean[1]["changes"] == json!(["region vn", "channel ehr", "name \"Charité\""]), "{clean}");
 
     let semicolons = CLEAN.replace(',', ";");
     let tabs = CLEAN.replace(',', "\t");
@@ -81,32 +75,15 @@ fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result
         ("CR", CLEAN.replace('\n', "\r").into()),
         ("no final line ending", CLEAN.trim_end().into()),
         ("sep=", format!("sep=;\n{semicolons}").into()),
-        (
-            "title",
-            format!("Tenant\nExported, by hand;today\n\n{semicolons}").into(),
-        ),
+        ("title", format!("Tenant\nExported, by hand;today\n\n{semicolons}").into()),
         ("empty rows", CLEAN.replace('\n', "\n\n,,,,,\n").into()),
         ("empty columns", CLEAN.replace('\n', ",,\n").into()),
         ("short rows", CLEAN.replace(",,,", "").into()),
-        (
-            "comment and repeated header",
-            format!("{CLEAN}# more to come\n{header}\n").into(),
-        ),
-        (
-            "skipped column",
-            CLEAN
-                .replace("beds", "beds,# notes")
-                .replace("900", "900,call")
-                .into(),
-        ),
+        ("comment and repeated header", format!("{CLEAN}# more to come\n{header}\n").into()),
+        ("skipped column", CLEAN.replace("beds", "beds,# notes").replace("900", "900,call").into()),
         (
             "other headings",
-            CLEAN
-                .replace(
-                    header,
-                    "Slug, REGION ,Display Name,Domain,Label.Tier,SETTING.BEDS",
-                )
-                .into(),
+            CLEAN.replace(header, "Slug, REGION ,Display Name,Domain,Label.Tier,SETTING.BEDS").into(),
         ),
         (
             "typed by hand",
@@ -127,10 +104,7 @@ fn yaml_reads_like_csv_and_keeps_text_as_text(files: &Files) -> Result<()> {
     let list = "- slug: cho-ray\n  region: vn\n  name: Cho Ray\n  domains: [a.example, b.example]\n  \
                 labels: {tier: gold}\n  settings: {beds: 900}\n\
                 - {slug: charite, region: vn, name: Charité, domains: , settings: {beds: }}\n";
-    for (text, extension) in [
-        (list.to_owned(), "YML"),
-        (format!("# ours\ntenants:\n{list}"), ""),
-    ] {
+    for (text, extension) in [(list.to_owned(), "YML"), (format!("# ours\ntenants:\n{list}"), "")] {
         ensure!(files.plan(text, extension)? == files.plan(CLEAN, "")?);
     }
 
@@ -147,14 +121,9 @@ fn yaml_reads_like_csv_and_keeps_text_as_text(files: &Files) -> Result<()> {
         "setting lang=\"no\"",
         "setting on=true"
     ]);
-    ensure!(
-        plan[0]["slug"] == "007" && plan[0]["changes"] == changes,
-        "{plan}"
-    );
+    ensure!(plan[0]["slug"] == "007" && plan[0]["changes"] == changes, "{plan}");
 
-    let merged: String = (0..120)
-        .map(|n| format!("- {{<<: *all, slug: t{n}}}\n"))
-        .collect();
+    let merged: String = (0..120).map(|n| format!("- {{<<: *all, slug: t{n}}}\n")).collect();
     let plan = files.plan(format!("x-all: &all {{region: vn}}\ntenants:\n{merged}"), "yaml")?;
     ensure!(plan[119]["changes"][0] == "region vn", "{plan}");
     Ok(())
@@ -182,10 +151,7 @@ fn every_mistake_is_reported_with_its_row(files: &Files) -> Result<()> {
     ];
     for text in [text.to_owned(), text.replace('\n', "\r\n")] {
         let problems = files.refusal(&text, "csv")?;
-        ensure!(
-            problems.contains(&format!("has {} problems", expected.len())),
-            "{problems}"
-        );
+        ensure!(problems.contains(&format!("has {} problems", expected.len())), "{problems}");
         for (line, start) in problems.lines().skip(1).zip(expected) {
             ensure!(line.trim_start().starts_with(start), "{start}\n{problems}");
         }
@@ -205,35 +171,15 @@ fn a_file_that_is_no_tenant_list_is_refused_with_the_cause(files: &Files) -> Res
         ("slug,# notes\na,\"call\nb,\n", "csv", "row 2 opens a quote"),
         ("PK\u{3}\u{4}", "xlsx", "save the sheet as CSV"),
         ("slug\0\0", "csv", "not UTF-8 text"),
-        (
-            "slug,name\na,#N/A\n",
-            "csv",
-            "row 2: name: #N/A is a spreadsheet's",
-        ),
-        (
-            "slug;setting.maxBeds\na;1,900\n",
-            "csv",
-            "row 2: setting.maxBeds: 1,900 is not",
-        ),
-        (
-            "slug,setting.n\na,1\nb,n/a\n",
-            "csv",
-            "row 3: setting.n: \"n/a\" is text, but a number in row 2",
-        ),
+        ("slug,name\na,#N/A\n", "csv", "row 2: name: #N/A is a spreadsheet's"),
+        ("slug;setting.maxBeds\na;1,900\n", "csv", "row 2: setting.maxBeds: 1,900 is not"),
+        ("slug,setting.n\na,1\nb,n/a\n", "csv", "row 3: setting.n: \"n/a\" is text, but a number in row 2"),
         (&too_many, "csv", "at most 5000"),
         (&same_mistake, "csv", "row 5, row 6 and 3 more: class"),
         (&many_mistakes, "csv", "\n  and 10 more"),
-        (
-            "- slug: a\n- slug: b\n  regoin: vn\n",
-            "yaml",
-            "line 2: unknown column \"regoin\"",
-        ),
+        ("- slug: a\n- slug: b\n  regoin: vn\n", "yaml", "line 2: unknown column \"regoin\""),
         ("- slug: a\n  tenant: b\n", "yaml", "line 1: slug is given twice"),
-        (
-            "- slug: a\n  settings: {rate: 0.5}\n",
-            "yaml",
-            "line 1: setting \"rate\" must be",
-        ),
+        ("- slug: a\n  settings: {rate: 0.5}\n", "yaml", "line 1: setting \"rate\" must be"),
         ("- slug: a\n  domains: {a: b}\n", "yaml", "text or a list"),
         ("- slug: a\n- slug: [b\n", "yaml", "line "),
         ("defaults: {}\n", "yaml", "unknown key \"defaults\""),

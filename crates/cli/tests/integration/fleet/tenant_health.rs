@@ -18,17 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn condition(status: &Value, name: &str) -> Option<(String, String)> {
     let all = status["health"]["conditions"].as_array()?;
     let one = all.iter().find(|one| one["name"] == name)?;
-    Some((
-        one["grade"].as_str()?.to_owned(),
-        one["told"].as_str()?.to_owned(),
-    ))
+    Some((one["grade"].as_str()?.to_owned(), one["told"].as_str()?.to_owned()))
 }
 
 async fn page(admin: &Admin<'_>, what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
-    until(what, TIMEOUT, async || {
-        Ok(Some(admin.json("tenant status cho-ray", 0)?).filter(&holds))
-    })
-    .await
+    until(what, TIMEOUT, async || Ok(Some(admin.json("tenant status cho-ray", 0)?).filter(&holds))).await
 }
 
 /// Asks each node, so that followers answer for the leader, too.
@@ -67,57 +61,32 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     // All but the backup that nobody takes.
     let well = page(&admin, "everything to be proved", |status| {
         let all = status["health"]["conditions"].as_array();
-        all.is_some_and(|all| {
-            all.iter()
-                .all(|one| one["name"] == "backup" || one["grade"] == "good")
-        })
+        all.is_some_and(|all| all.iter().all(|one| one["name"] == "backup" || one["grade"] == "good"))
     })
     .await?;
     ensure!(well["health"]["grade"] == "unknown", "{well}");
     let (_, message) = condition(&well, "ready").context("no word on readiness")?;
-    ensure!(
-        message.starts_with("logged in as the tenant over TLS in "),
-        "{message}"
-    );
+    ensure!(message.starts_with("logged in as the tenant over TLS in "), "{message}");
     let (_, message) = condition(&well, "upkeep").context("no word on upkeep")?;
-    ensure!(
-        message.contains("MiB") && message.contains("xid age"),
-        "{message}"
-    );
+    ensure!(message.contains("MiB") && message.contains("xid age"), "{message}");
     let (code, table) = admin.code_and_output("tenant status cho-ray")?;
-    ensure!(
-        code == Some(0) && table.contains("health: not verified: backup"),
-        "{table}"
-    );
+    ensure!(code == Some(0) && table.contains("health: not verified: backup"), "{table}");
 
     let service = fleet.service_client("ehr", &[]).await?;
     service.ready().await?;
-    ensure!(
-        tenants::wait_resolved(&service, "cho-ray.example")
-            .await?
-            .not_ready
-            .is_none()
-    );
+    ensure!(tenants::wait_resolved(&service, "cho-ray.example").await?.not_ready.is_none());
 
     let postgres = fleet.agent("vn-1")?.postgres().clone();
     let role = format!("{tenant}_a");
-    postgres
-        .ask("postgres", &format!("ALTER ROLE {role} NOLOGIN"))
-        .await?;
+    postgres.ask("postgres", &format!("ALTER ROLE {role} NOLOGIN")).await?;
     let bad = page(&admin, "it to be noticed", |status| {
         condition(status, "ready").is_some_and(|(grade, _)| grade == "bad")
     })
     .await?;
     let (grade, message) = condition(&bad, "ready").context("no word on readiness")?;
-    ensure!(
-        grade == "bad" && message.contains("login refused") && message.contains("28000"),
-        "{message}"
-    );
+    ensure!(grade == "bad" && message.contains("login refused") && message.contains("28000"), "{message}");
     let (_, table) = admin.code_and_output("tenant status cho-ray")?;
-    ensure!(
-        table.contains("health: FAILING: ready") && table.contains("✗  ready"),
-        "{table}"
-    );
+    ensure!(table.contains("health: FAILING: ready") && table.contains("✗  ready"), "{table}");
     // A watcher hears of it; who resolves is told, and sent there all the same unless it asked not to be.
     until("the service to hear of it", TIMEOUT, async || {
         let resolution = tenants::wait_resolved(&service, "cho-ray.example").await?;
@@ -126,10 +95,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     .await?;
     for answer in resolve(&fleet, false).await? {
         let not_ready = answer?.not_ready.context("not flagged")?;
-        ensure!(
-            not_ready.cause() == v1::not_ready::Cause::TurnedAway,
-            "{not_ready:?}"
-        );
+        ensure!(not_ready.cause() == v1::not_ready::Cause::TurnedAway, "{not_ready:?}");
     }
     for node in fleet.nodes() {
         for require_ready in [false, true] {
@@ -142,17 +108,9 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
                 require_ready,
                 ..Default::default()
             };
-            let items = node
-                .api()
-                .resolver()
-                .batch_resolve(request)
-                .await?
-                .into_inner()
-                .items;
-            let message: Vec<_> = items
-                .iter()
-                .map(|item| (item.resolution.is_some(), item.reason()))
-                .collect();
+            let items = node.api().resolver().batch_resolve(request).await?.into_inner().items;
+            let message: Vec<_> =
+                items.iter().map(|item| (item.resolution.is_some(), item.reason())).collect();
             let hers = match require_ready {
                 true => (false, Reason::TenantNotReady),
                 false => (true, Reason::Unspecified),
@@ -165,31 +123,20 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
         let info = reeve_proto::error::info(&refused);
         ensure!(
             info.reason == Reason::TenantNotReady
-                && info
-                    .metadata
-                    .get("cause")
-                    .is_some_and(|cause| cause == "CAUSE_TURNED_AWAY"),
+                && info.metadata.get("cause").is_some_and(|cause| cause == "CAUSE_TURNED_AWAY"),
             "{refused:?}"
         );
     }
 
-    postgres
-        .ask("postgres", &format!("ALTER ROLE {role} LOGIN"))
-        .await?;
-    page(&admin, "it to be well again", |status| {
-        status["health"]["grade"] == "unknown"
-    })
-    .await?;
+    postgres.ask("postgres", &format!("ALTER ROLE {role} LOGIN")).await?;
+    page(&admin, "it to be well again", |status| status["health"]["grade"] == "unknown").await?;
     for answer in resolve(&fleet, true).await? {
         ensure!(answer?.not_ready.is_none());
     }
     // An instance that has obeyed an epoch which this registry never gave.
     let agent = fleet.agent("vn-1")?;
     agent.kill9()?;
-    std::fs::write(
-        agent.config().with_file_name("agent/fence.json"),
-        r#"{"vn-1":99}"#,
-    )?;
+    std::fs::write(agent.config().with_file_name("agent/fence.json"), r#"{"vn-1":99}"#)?;
     agent.start()?;
     page(&admin, "the later epoch to be noticed", |status| {
         condition(status, "ready")
@@ -201,10 +148,7 @@ async fn a_database_that_lets_its_services_not_in_is_noticed_by_everybody() -> R
     let all = records["records"].as_array().cloned().unwrap_or_default();
     let turned = all.iter().filter(|one| one["action"] == "tenant.readiness");
     let turned: Vec<&str> = turned.filter_map(|one| one["reason"].as_str()).collect();
-    ensure!(
-        turned.len() >= 2 && turned.windows(2).all(|two| two[0] != two[1]),
-        "{turned:?}"
-    );
+    ensure!(turned.len() >= 2 && turned.windows(2).all(|two| two[0] != two[1]), "{turned:?}");
     service.close().await;
     fleet.shutdown().await
 }

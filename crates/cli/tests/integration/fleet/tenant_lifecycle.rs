@@ -33,24 +33,13 @@ impl Dev {
             .spawn()
             .unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
-        let ready = output
-            .by_ref()
-            .lines()
-            .any(|line| line.unwrap().contains("Press Ctrl-C to stop"));
+        let ready = output.by_ref().lines().any(|line| line.unwrap().contains("Press Ctrl-C to stop"));
         assert!(ready, "the fleet did not come up");
-        Dev {
-            child,
-            output,
-            folder,
-        }
+        Dev { child, output, folder }
     }
 
     fn run(&self, args: &[&str]) -> (i32, String, String) {
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = reeve(self.folder.path()).args(args).output().unwrap();
+        let Output { status, stdout, stderr } = reeve(self.folder.path()).args(args).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (status.code().unwrap(), text(stdout), text(stderr))
     }
@@ -80,27 +69,9 @@ impl Dev {
     fn enroll(&self, role: &str, name: &str, nodes: &str) -> String {
         let token = self.folder.path().join(format!("{name}.token"));
         let token = token.to_str().unwrap();
-        let made = [
-            "cluster",
-            "join-token",
-            "--role",
-            role,
-            "--name",
-            name,
-            "--out",
-            token,
-        ];
+        let made = ["cluster", "join-token", "--role", role, "--name", name, "--out", token];
         self.ok(&[&["--context", "dev"], &made[..]].concat());
-        self.ok(&[
-            "cluster",
-            "enroll",
-            "--token-file",
-            token,
-            "--nodes",
-            nodes,
-            "--name",
-            name,
-        ]);
+        self.ok(&["cluster", "enroll", "--token-file", token, "--nodes", nodes, "--name", name]);
         token.to_owned()
     }
 
@@ -127,10 +98,7 @@ impl Drop for Dev {
 
 fn reeve(folder: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
-    command
-        .env("REEVE_CONFIG", folder.join("config.toml"))
-        .env("NO_COLOR", "1")
-        .stdin(Stdio::null());
+    command.env("REEVE_CONFIG", folder.join("config.toml")).env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }
 
@@ -143,10 +111,7 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     let mut dev = Dev::start();
 
     assert!(dev.ok(&["cluster", "status"]).contains("leader"));
-    assert_eq!(
-        dev.json(&["group", "ls"])["groups"].as_array().map(Vec::len),
-        Some(2)
-    );
+    assert_eq!(dev.json(&["group", "ls"])["groups"].as_array().map(Vec::len), Some(2));
     let created = [
         "tenant",
         "create",
@@ -161,27 +126,17 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     dev.ok(&created);
     assert!(dev.ok(&["tenant", "ls"]).contains("my-clinic"));
     assert!(dev.ok(&["tenant", "get", "my-clinic"]).contains("my-clinic"));
-    assert!(
-        dev.ok(&["tenant", "status", "my-clinic"])
-            .to_lowercase()
-            .contains("active")
-    );
+    assert!(dev.ok(&["tenant", "status", "my-clinic"]).to_lowercase().contains("active"));
     let why = dev.ok(&["resolve", "my-clinic.example", "--explain"]);
     assert!(why.contains("verify-full") && why.contains("my-clinic"), "{why}");
     assert!(dev.ok(&["resolve", "my-clinic"]).contains("vn-1"));
 
     let operations = dev.ok(&["op", "ls"]);
-    let id = operations
-        .split_whitespace()
-        .find(|word| word.starts_with("op_"))
-        .unwrap();
+    let id = operations.split_whitespace().find(|word| word.starts_with("op_")).unwrap();
     assert!(dev.ok(&["op", "get", id]).contains("create database"));
     dev.ok(&["op", "wait", id]);
     dev.ok(&["op", "watch", id]);
-    assert!(
-        dev.ok(&["audit", "tail", "--shard", "fleet", "--limit", "100"])
-            .contains("member.report")
-    );
+    assert!(dev.ok(&["audit", "tail", "--shard", "fleet", "--limit", "100"]).contains("member.report"));
 
     let span = ["--seconds", "1", "--warm-up", "0s"];
     let bench = |args: &[&str]| dev.json(&[&["bench"], args, &span].concat());
@@ -208,57 +163,16 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     dev.refused(1, "line", &["audit", "verify", file]);
 
     dev.refused(4, "CLAIM_TAKEN", &created);
-    dev.refused(
-        2,
-        "BAD_FIELD",
-        &[
-            "tenant",
-            "create",
-            "Bad_Slug",
-            "--region",
-            "vn",
-            "--channel",
-            "ehr",
-        ],
-    );
-    dev.refused(
-        3,
-        "REGION_UNKNOWN",
-        &["tenant", "create", "far", "--region", "mars", "--channel", "ehr"],
-    );
+    dev.refused(2, "BAD_FIELD", &["tenant", "create", "Bad_Slug", "--region", "vn", "--channel", "ehr"]);
+    dev.refused(3, "REGION_UNKNOWN", &["tenant", "create", "far", "--region", "mars", "--channel", "ehr"]);
     dev.refused(3, "TENANT_NOT_FOUND", &["resolve", "nobody.example"]);
     dev.refused(3, "OPERATION_NOT_FOUND", &["op", "get", "op_0000000000000000"]);
-    dev.refused(
-        8,
-        "42P01",
-        &[
-            "tenant",
-            "create",
-            "ill-fated",
-            "--region",
-            "vn",
-            "--channel",
-            "ehr-broken",
-        ],
-    );
-    dev.refused(
-        2,
-        "CONFIRMATION_MISSING",
-        &["tenant", "delete", "my-clinic", "--confirm", "my-clinik"],
-    );
+    dev.refused(8, "42P01", &["tenant", "create", "ill-fated", "--region", "vn", "--channel", "ehr-broken"]);
+    dev.refused(2, "CONFIRMATION_MISSING", &["tenant", "delete", "my-clinic", "--confirm", "my-clinik"]);
 
-    let nodes = dev.json(&["cluster", "status"])["nodes"][0]["api_address"]
-        .as_str()
-        .map(str::to_owned);
+    let nodes = dev.json(&["cluster", "status"])["nodes"][0]["api_address"].as_str().map(str::to_owned);
     let nodes = nodes.unwrap_or_else(|| panic!("{}", dev.json(&["cluster", "status"])));
-    let connect = [
-        "bench",
-        "connect",
-        "my-clinic.example",
-        "my-clinic",
-        "--rounds",
-        "3",
-    ];
+    let connect = ["bench", "connect", "my-clinic.example", "my-clinic", "--rounds", "3"];
     // Passwords are for services.
     dev.refused(5, "PERMISSION_DENIED", &connect);
     dev.enroll("service", "ehr", &nodes);
@@ -273,29 +187,12 @@ fn a_person_brings_a_hospital_in_looks_at_it_and_takes_it_out() {
     dev.refused(
         5,
         "PERMISSION_DENIED",
-        &[
-            "--context",
-            "vera",
-            "tenant",
-            "delete",
-            "my-clinic",
-            "--confirm",
-            "my-clinic",
-        ],
+        &["--context", "vera", "tenant", "delete", "my-clinic", "--confirm", "my-clinic"],
     );
     dev.refused(
         5,
         "TOKEN_USED",
-        &[
-            "cluster",
-            "enroll",
-            "--token-file",
-            &token,
-            "--nodes",
-            &nodes,
-            "--name",
-            "eve",
-        ],
+        &["cluster", "enroll", "--token-file", &token, "--nodes", &nodes, "--name", "eve"],
     );
     assert!(dev.ok(&["context", "ls"]).contains("vera"));
     dev.ok(&["context", "use", "dev"]);

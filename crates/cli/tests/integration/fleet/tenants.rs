@@ -29,18 +29,8 @@ fn expect(admin: &Admin, words: &str, code: i32, parts: &[&str]) -> Result<Strin
 /// A fleet with one region and a one-table channel `ehr`.
 pub async fn fleet(nodes: u64, schema: &Path) -> Result<Fleet> {
     std::fs::write(schema.join("001_notes.sql"), "CREATE TABLE notes (id int);\n")?;
-    let fleet = Fleet::builder()
-        .nodes(nodes)
-        .regions(["vn"])
-        .direct()
-        .start()
-        .await?;
-    expect(
-        &Admin::of(&fleet)?,
-        &format!("schema push ehr {}", schema.display()),
-        0,
-        &[],
-    )?;
+    let fleet = Fleet::builder().nodes(nodes).regions(["vn"]).direct().start().await?;
+    expect(&Admin::of(&fleet)?, &format!("schema push ehr {}", schema.display()), 0, &[])?;
     Ok(fleet)
 }
 
@@ -85,12 +75,7 @@ async fn claims_move_between_tenants(admin: &Admin<'_>, service: &reeve_client::
     expect(admin, &format!("{add} --dry-run"), 0, &["nothing was changed"])?;
     expect(admin, "resolve a.example", 3, &[])?;
     expect(admin, add, 0, &["domain a.example", "domain xn--bnhvin-ik8be.vn"])?;
-    let added = [
-        "a.example",
-        "bệnhviện.vn",
-        "header:x-tenant: Cr",
-        "subject:https://id.example|Ann",
-    ];
+    let added = ["a.example", "bệnhviện.vn", "header:x-tenant: Cr", "subject:https://id.example|Ann"];
     for name in added {
         resolves(service, name, Some("cho-ray")).await?;
     }
@@ -135,12 +120,7 @@ async fn services_get_typed_settings(admin: &Admin<'_>, service: &reeve_client::
         Ok((admin.json("resolve hue", 0)?["settings"] == settings).then_some(()))
     })
     .await?;
-    expect(
-        admin,
-        "tenant set hue --unset-setting beds,zip",
-        0,
-        &["teaching=true"],
-    )?;
+    expect(admin, "tenant set hue --unset-setting beds,zip", 0, &["teaching=true"])?;
     ensure!(seen(1).await?.setting("beds").is_none());
     Ok(())
 }
@@ -148,45 +128,17 @@ async fn services_get_typed_settings(admin: &Admin<'_>, service: &reeve_client::
 fn errors_name_what_was_typed(admin: &Admin) -> Result<()> {
     let create = "tenant create new --region";
     for (words, code, part) in [
-        (
-            "tenant create hue --region VN --domain hue.example",
-            4,
-            "tenant hue already exists",
-        ),
-        (
-            &format!("{create} vn --domain hue.example"),
-            4,
-            "field: --domain\n",
-        ),
+        ("tenant create hue --region VN --domain hue.example", 4, "tenant hue already exists"),
+        (&format!("{create} vn --domain hue.example"), 4, "field: --domain\n"),
         (&format!("{create} v_n"), 2, "why: --region: holds '_'"),
         (&format!("{create} vn --channel lab"), 2, "why: --channel: "),
-        (
-            &format!("{create} vn --domain ftp://a.example"),
-            2,
-            "for --domain",
-        ),
+        (&format!("{create} vn --domain ftp://a.example"), 2, "for --domain"),
         (&format!("{create} vn --domain ,"), 2, "for --domain"),
-        (
-            &format!("{create} vn --setting n=9007199254740999"),
-            2,
-            "put double quotes around it",
-        ),
-        (
-            &format!("{create} VN --domain b.example,\tc.example, --dry-run"),
-            0,
-            "domain c.example",
-        ),
-        (
-            "tenant ls --state deleted",
-            2,
-            "provisioning, active, suspended, deleting, failed",
-        ),
+        (&format!("{create} vn --setting n=9007199254740999"), 2, "put double quotes around it"),
+        (&format!("{create} VN --domain b.example,\tc.example, --dry-run"), 0, "domain c.example"),
+        ("tenant ls --state deleted", 2, "provisioning, active, suspended, deleting, failed"),
         ("tenant set hue --unset-setting beds", 2, "it has no setting beds"),
-        (
-            "tenant set hue --add-domain x.example --remove-domain X.example",
-            2,
-            "both added and removed",
-        ),
+        ("tenant set hue --add-domain x.example --remove-domain X.example", 2, "both added and removed"),
         ("secret rotate hue --grace 7d --dry-run", 0, "nothing was changed"),
     ] {
         expect(admin, words, code, &[part])?;
@@ -205,15 +157,9 @@ fn audit_tail_covers_all_shards_and_deleted_tenants(admin: &Admin) -> Result<()>
 
     let newest = tail("--limit 5")?;
     let revisions: Vec<u64> = newest.iter().filter_map(|one| one["revision"].as_u64()).collect();
-    ensure!(
-        revisions.len() == 5 && revisions.windows(2).all(|two| two[0] + 1 == two[1]),
-        "{newest:?}"
-    );
+    ensure!(revisions.len() == 5 && revisions.windows(2).all(|two| two[0] + 1 == two[1]), "{newest:?}");
     ensure!(newest.iter().any(|one| one["shard"] == id), "{newest:?}");
-    ensure!(
-        newest.iter().any(|one| one["action"] == "region.create"),
-        "{newest:?}"
-    );
+    ensure!(newest.iter().any(|one| one["action"] == "region.create"), "{newest:?}");
     ensure!(tail("--limit 0")?.is_empty());
 
     let of_deleted = tail("--shard cho-ray --limit 100")?;
@@ -233,37 +179,11 @@ async fn a_principal_is_revoked_by_its_name(fleet: &Fleet, admin: &Admin<'_>) ->
         fleet.enroll(role, name, &[]).await?;
     }
     expect(admin, "principal revoke vera", 2, &["add --confirm vera"])?;
-    expect(
-        admin,
-        "principal revoke vera --confirm ehr",
-        2,
-        &["CONFIRMATION_MISSING"],
-    )?;
-    expect(
-        admin,
-        "principal revoke era --confirm era",
-        3,
-        &["PRINCIPAL_NOT_FOUND"],
-    )?;
-    expect(
-        admin,
-        "principal revoke Vera --confirm vera",
-        0,
-        &["/person/vera", "revoked"],
-    )?;
-    expect(
-        admin,
-        "principal revoke ehr --confirm ehr",
-        2,
-        &["/person/ehr", "/svc/ehr"],
-    )?;
-    expect(
-        admin,
-        "principal revoke svc/ehr --confirm svc/ehr",
-        0,
-        &["/svc/ehr", "revoked"],
-    )
-    .map(drop)
+    expect(admin, "principal revoke vera --confirm ehr", 2, &["CONFIRMATION_MISSING"])?;
+    expect(admin, "principal revoke era --confirm era", 3, &["PRINCIPAL_NOT_FOUND"])?;
+    expect(admin, "principal revoke Vera --confirm vera", 0, &["/person/vera", "revoked"])?;
+    expect(admin, "principal revoke ehr --confirm ehr", 2, &["/person/ehr", "/svc/ehr"])?;
+    expect(admin, "principal revoke svc/ehr --confirm svc/ehr", 0, &["/svc/ehr", "revoked"]).map(drop)
 }
 
 async fn a_lost_quorum_is_reported(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
@@ -278,21 +198,13 @@ async fn a_lost_quorum_is_reported(fleet: &Fleet, admin: &Admin<'_>) -> Result<(
         Ok(output.contains("warning:").then_some(output))
     })
     .await?;
-    ensure!(
-        regex::Regex::new(r"may be up to \d\d s old")?.is_match(&warned),
-        "{warned}"
-    );
+    ensure!(regex::Regex::new(r"may be up to \d\d s old")?.is_match(&warned), "{warned}");
     expect(admin, "resolve unknown.example", 3, &["may be out of date"])?;
     let parts = ["reason: NO_LEADER", "2 of 3 nodes", &down.join(", ")];
     expect(admin, "tenant ls --timeout 2s", 6, &parts)?;
     expect(admin, "group get vn-1", 0, &["MEMBER", "may be out of date"])?;
-    expect(
-        admin,
-        "region create us --timeout 2s",
-        6,
-        &["us was not created", "NO_LEADER", "--request-id"],
-    )
-    .map(drop)
+    expect(admin, "region create us --timeout 2s", 6, &["us was not created", "NO_LEADER", "--request-id"])
+        .map(drop)
 }
 
 /// Writes tenant lists, and applies them.
@@ -325,10 +237,7 @@ impl Lists<'_> {
 async fn a_list_is_checked_whole_applied_and_applied_again() -> Result<()> {
     let schema = tempfile::tempdir()?;
     let fleet = fleet(1, schema.path()).await?;
-    let lists = Lists {
-        admin: Admin::of(&fleet)?,
-        dir: tempfile::tempdir()?,
-    };
+    let lists = Lists { admin: Admin::of(&fleet)?, dir: tempfile::tempdir()? };
     a_list_creates_tenants_once(&lists)?;
     one_bad_row_stops_everything(&lists)?;
     a_list_updates_tenants_and_swaps_their_domains(&lists)?;
@@ -343,38 +252,19 @@ fn a_list_creates_tenants_once(lists: &Lists) -> Result<()> {
                  One;VN;Chợ Rẫy;https://one.example/, uno.example;900;gold;20;vi_VN;127.0.0.0/8;vn;1;Shared\r\n;;;\r\n\
                  two;vn;;two.example;;\r\n";
     let command = lists.command("saved.csv", saved)?;
-    let plan = [
-        "+domain uno.example",
-        "setting beds=900",
-        "2 to create, 0 to update",
-    ];
+    let plan = ["+domain uno.example", "setting beds=900", "2 to create, 0 to update"];
     expect(&lists.admin, &format!("{command} --dry-run"), 0, &plan)?;
     ensure!(lists.tenants()? == json!([]));
-    expect(
-        &lists.admin,
-        &command,
-        0,
-        &["[2/2]", "2 created, 0 updated, 0 unchanged"],
-    )?;
+    expect(&lists.admin, &command, 0, &["[2/2]", "2 created, 0 updated, 0 unchanged"])?;
     let one = lists.admin.json("tenant get one", 0)?;
-    let fields = [
-        "state",
-        "display_name",
-        "settings",
-        "labels",
-        "connections",
-        "locale",
-    ]
-    .map(|field| &one[field]);
+    let fields =
+        ["state", "display_name", "settings", "labels", "connections", "locale"].map(|field| &one[field]);
     ensure!(
         json!(fields) == json!(["active", "Chợ Rẫy", {"beds": 900}, {"tier": "gold"}, 20, "vi-VN"]),
         "{one}"
     );
     let again = lists.admin.json(&command, 0)?;
-    ensure!(
-        again["unchanged"] == 2 && again["tenants"][0]["action"] == "none",
-        "{again}"
-    );
+    ensure!(again["unchanged"] == 2 && again["tenants"][0]["action"] == "none", "{again}");
     Ok(())
 }
 
@@ -393,21 +283,11 @@ fn one_bad_row_stops_everything(lists: &Lists) -> Result<()> {
         "row 9: slug fine is also in row 2",
     ];
     lists.apply("bad.csv", bad, 2, &problems)?;
-    let capacity = lists.admin.json("group get vn-1", 0)?["capacity"]
-        .as_u64()
-        .context("no capacity")?;
+    let capacity = lists.admin.json("group get vn-1", 0)?["capacity"].as_u64().context("no capacity")?;
     let rows: String = (0..capacity).map(|n| format!("t{n},vn\n")).collect();
-    let full = format!(
-        "row {capacity}, row {}: region vn has capacity for only",
-        capacity + 1
-    );
+    let full = format!("row {capacity}, row {}: region vn has capacity for only", capacity + 1);
     lists.apply("many.csv", &format!("slug,region\n{rows}"), 2, &[&full])?;
-    expect(
-        &lists.admin,
-        "tenant apply /none.csv",
-        2,
-        &["/none.csv cannot be read"],
-    )?;
+    expect(&lists.admin, "tenant apply /none.csv", 2, &["/none.csv cannot be read"])?;
     ensure!(lists.tenants()?.as_array().map(Vec::len) == Some(2));
     Ok(())
 }
@@ -415,12 +295,7 @@ fn one_bad_row_stops_everything(lists: &Lists) -> Result<()> {
 fn a_list_updates_tenants_and_swaps_their_domains(lists: &Lists) -> Result<()> {
     let swapped = "- {slug: one, domains: two.example, settings: {teaching: true}}\n\
                    - {slug: two, name: Two, domains: [one.example], labels: {tier: free}}\n";
-    lists.apply(
-        "swap.yaml",
-        swapped,
-        0,
-        &["-domain uno.example", "0 created, 2 updated"],
-    )?;
+    lists.apply("swap.yaml", swapped, 0, &["-domain uno.example", "0 created, 2 updated"])?;
     ensure!(lists.holder("one.example")? == "two" && lists.holder("two.example")? == "one");
     expect(&lists.admin, "resolve uno.example", 3, &[])?;
     let one = lists.admin.json("tenant get one", 0)?;
@@ -428,12 +303,7 @@ fn a_list_updates_tenants_and_swaps_their_domains(lists: &Lists) -> Result<()> {
         one["display_name"] == "Chợ Rẫy" && one["settings"] == json!({"beds": 900, "teaching": true}),
         "{one}"
     );
-    lists.apply(
-        "empty.csv",
-        "slug,name,domains\none,,\n",
-        0,
-        &["0 updated, 1 unchanged"],
-    )?;
+    lists.apply("empty.csv", "slug,name,domains\none,,\n", 0, &["0 updated, 1 unchanged"])?;
     ensure!(lists.holder("one.example")? == "two" && lists.holder("two.example")? == "one");
     Ok(())
 }
@@ -441,25 +311,9 @@ fn a_list_updates_tenants_and_swaps_their_domains(lists: &Lists) -> Result<()> {
 fn a_failed_tenant_does_not_stop_the_others(lists: &Lists) -> Result<()> {
     let broken = tempfile::tempdir()?;
     std::fs::write(broken.path().join("001_broken.sql"), "SELECT * FROM missing;\n")?;
-    expect(
-        &lists.admin,
-        &format!("schema push broken {} --no-trial", broken.path().display()),
-        0,
-        &[],
-    )?;
-    let parts = [
-        "1 created, 0 updated, 0 unchanged, 1 failed",
-        "row 2: op_",
-        "\"missing\" does not exist",
-    ];
-    lists
-        .apply(
-            "mixed.csv",
-            "slug,region,channel\nbad,vn,broken\ngood,vn,\n",
-            8,
-            &parts,
-        )
-        .map(drop)
+    expect(&lists.admin, &format!("schema push broken {} --no-trial", broken.path().display()), 0, &[])?;
+    let parts = ["1 created, 0 updated, 0 unchanged, 1 failed", "row 2: op_", "\"missing\" does not exist"];
+    lists.apply("mixed.csv", "slug,region,channel\nbad,vn,broken\ngood,vn,\n", 8, &parts).map(drop)
 }
 
 async fn an_interrupted_run_is_finished_by_the_next(fleet: &Fleet, lists: &Lists<'_>) -> Result<()> {
@@ -484,9 +338,6 @@ async fn an_interrupted_run_is_finished_by_the_next(fleet: &Fleet, lists: &Lists
     let (code, output) = terminal.ended()?;
     ensure!(code == Some(0) && output.contains("1 created"), "{output}");
     let late = lists.admin.json("tenant get late", 0)?;
-    ensure!(
-        late["state"] == "active" && late["display_name"] == "Late",
-        "{late}"
-    );
+    ensure!(late["state"] == "active" && late["display_name"] == "Late", "{late}");
     Ok(())
 }

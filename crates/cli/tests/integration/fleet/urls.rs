@@ -28,16 +28,10 @@ async fn a_url_reaches_the_primary_past_a_member_in_any_state() -> Result<()> {
     let delay = "ALTER SYSTEM SET recovery_min_apply_delay = '1h'";
     let undo = "ALTER SYSTEM RESET recovery_min_apply_delay";
     first.postgres().ask("postgres", delay).await?;
-    first
-        .postgres()
-        .ask("postgres", "SELECT pg_reload_conf()")
-        .await?;
+    first.postgres().ask("postgres", "SELECT pg_reload_conf()").await?;
     url.passes_the_first_host().await.context("delayed")?;
     first.postgres().ask("postgres", undo).await?;
-    first
-        .postgres()
-        .ask("postgres", "SELECT pg_reload_conf()")
-        .await?;
+    first.postgres().ask("postgres", "SELECT pg_reload_conf()").await?;
     url.wait_first_host_reads(&fleet).await?;
 
     fleet.freeze_host(FIRST)?;
@@ -99,8 +93,7 @@ async fn paused(app: &Channel<'_>, url: &Url) -> Result<()> {
     .await?;
     let replayed = async || Ok(Some(standby.ask(&url.database, REPLAYED).await?));
     let before = until("the rows", TIMEOUT, replayed).await?;
-    app.sql("hue", "INSERT INTO patient (name) VALUES ('later')")
-        .await?;
+    app.sql("hue", "INSERT INTO patient (name) VALUES ('later')").await?;
     url.passes_the_first_host().await?;
     app.expect(&format!("group get {GROUP}"), 0, &["fenced", "replay is paused"])?;
     ensure!(standby.ask(&url.database, REPLAYED).await? == before);
@@ -111,11 +104,7 @@ async fn paused(app: &Channel<'_>, url: &Url) -> Result<()> {
 
 async fn switch_over(app: &Channel<'_>, to: &str) -> Result<()> {
     app.fleet.wait_replicated(GROUP).await?;
-    app.expect(
-        &format!("group switchover {GROUP} --to {to} --confirm {GROUP}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("group switchover {GROUP} --to {to} --confirm {GROUP}"), 0, &[])?;
     app.fleet.wait_replicated(GROUP).await.map(drop)
 }
 
@@ -134,16 +123,9 @@ impl Url {
         app.fleet.wait_replicated(GROUP).await?;
         let home = tempfile::tempdir()?;
         let token = home.path().join("token");
-        let mint = format!(
-            "cluster join-token --role service --name psql --out {}",
-            token.display()
-        );
+        let mint = format!("cluster join-token --role service --name psql --out {}", token.display());
         app.expect(&mint, 0, &[])?;
-        as_service(
-            app.fleet,
-            home.path(),
-            "cluster enroll --token-file token --name app",
-        )?;
+        as_service(app.fleet, home.path(), "cluster enroll --token-file token --name app")?;
         let text = as_service(app.fleet, home.path(), "url hue")?;
         let (first, others) = text.split_once(',').context("only one host")?;
         let (_, path) = others.split_once('/').context("no database")?;
@@ -183,10 +165,8 @@ impl Url {
     }
 
     async fn wait_first_host_reads(&self, fleet: &Fleet) -> Result<()> {
-        until("the first host to serve reads", TIMEOUT, async || {
-            psql(&self.first_host, REPLAYED).map(Some)
-        })
-        .await?;
+        until("the first host to serve reads", TIMEOUT, async || psql(&self.first_host, REPLAYED).map(Some))
+            .await?;
         fleet.wait_replicated(GROUP).await?;
         self.write()
     }
@@ -196,10 +176,6 @@ fn psql(url: &str, sql: &str) -> Result<()> {
     let mut psql = Command::new("psql");
     psql.args(["-XAtqc", sql, url]).env("LC_ALL", "C");
     let output = tokio::task::block_in_place(|| psql.output())?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

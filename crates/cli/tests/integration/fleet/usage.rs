@@ -18,10 +18,7 @@ async fn load_is_shown_and_limits_are_applied() -> Result<()> {
     case.onboard("vn", &["busy", "quiet"]).await?;
     let store = fleet.dir().join("store");
     std::fs::create_dir(&store)?;
-    let add = format!(
-        "backup store add file://{} --region vn --pitr-days 0",
-        store.display()
-    );
+    let add = format!("backup store add file://{} --region vn --pitr-days 0", store.display());
     case.expect(&add, 0, &[])?;
 
     sessions(&case).await.context("sessions")?;
@@ -42,10 +39,7 @@ async fn sqlstate(pool: &PgPool, sql: &str) -> Result<String> {
 
 /// Waits for this output: the figures are missing for a moment after the leader has changed.
 async fn shows(case: &Channel<'_>, command: &str, texts: &[&str]) -> Result<String> {
-    until(command, TIMEOUT, async || {
-        case.expect(command, 0, texts).map(Some)
-    })
-    .await
+    until(command, TIMEOUT, async || case.expect(command, 0, texts).map(Some)).await
 }
 
 fn has_alert(alerts: &Value, kind: &str) -> bool {
@@ -56,11 +50,7 @@ async fn sessions(case: &Channel<'_>) -> Result<()> {
     let (busy, quiet) = (case.pool("busy").await?, case.pool("quiet").await?);
     let insert = "INSERT INTO patient (name) VALUES ('Secret Name') /* secret note */";
     ensure!(sqlstate(&busy, insert).await?.is_empty());
-    ensure!(
-        sqlstate(&quiet, "SELECT count(*) AS only_of_quiet FROM visit")
-            .await?
-            .is_empty()
-    );
+    ensure!(sqlstate(&quiet, "SELECT count(*) AS only_of_quiet FROM visit").await?.is_empty());
     let mut holder = busy.begin().await?;
     let lock = "SELECT pg_backend_pid() FROM patient WHERE name = 'Secret Name' FOR UPDATE";
     let blocker: i32 = sqlx::query_scalar(lock).fetch_one(&mut *holder).await?;
@@ -80,62 +70,29 @@ async fn sessions(case: &Channel<'_>) -> Result<()> {
     case.expect("top --region eu", 0, &["no tenant"])?;
     case.expect("top --region mars", 3, &["mars"])?;
 
-    case.eventually("tenant activity busy", |seen| seen["statements"][0].is_object())
-        .await?;
-    let texts = [
-        "UPDATE patient SET name = ?",
-        "INSERT INTO patient (name) VALUES ($1)",
-    ];
+    case.eventually("tenant activity busy", |seen| seen["statements"][0].is_object()).await?;
+    let texts = ["UPDATE patient SET name = ?", "INSERT INTO patient (name) VALUES ($1)"];
     let shown = shows(case, "tenant activity busy", &texts).await?.to_lowercase();
-    ensure!(
-        !shown.contains("secret") && !shown.contains("only_of_quiet"),
-        "{shown}"
-    );
+    ensure!(!shown.contains("secret") && !shown.contains("only_of_quiet"), "{shown}");
     let seen = case.admin.json("tenant activity busy", 0)?;
     let blocked = &seen["sessions"][1];
-    ensure!(
-        seen["sessions"][0]["pid"] == blocker && blocked["blocked_by"][0] == blocker,
-        "{seen}"
-    );
+    ensure!(seen["sessions"][0]["pid"] == blocker && blocked["blocked_by"][0] == blocker, "{seen}");
 
     let others = "SELECT count(*) FROM pg_stat_activity WHERE query ~* ('secret' || ' ')";
     ensure!(sqlx::query_scalar::<_, i64>(others).fetch_one(&quiet).await? == 0);
     ensure!(sqlstate(&quiet, "SELECT * FROM pg_stat_statements").await? == "42P01");
 
     let pid = &blocked["pid"];
-    case.expect(
-        &format!("tenant activity quiet --cancel {pid}"),
-        2,
-        &["have no session"],
-    )?;
-    case.expect(
-        &format!("tenant activity busy --cancel {blocker}"),
-        2,
-        &["only --terminate"],
-    )?;
-    case.expect(
-        &format!("tenant activity busy --cancel {pid} --member eu-1"),
-        2,
-        &["no member eu-1"],
-    )?;
-    case.expect(
-        &format!("tenant activity busy --cancel {pid} --dry-run"),
-        0,
-        &["would be"],
-    )?;
+    case.expect(&format!("tenant activity quiet --cancel {pid}"), 2, &["have no session"])?;
+    case.expect(&format!("tenant activity busy --cancel {blocker}"), 2, &["only --terminate"])?;
+    case.expect(&format!("tenant activity busy --cancel {pid} --member eu-1"), 2, &["no member eu-1"])?;
+    case.expect(&format!("tenant activity busy --cancel {pid} --dry-run"), 0, &["would be"])?;
     ensure!(!waiter.is_finished());
     case.expect(&format!("tenant activity busy --cancel {pid}"), 0, &["on vn-1"])?;
     ensure!(waiter.await?? == "57014");
-    case.expect(
-        &format!("tenant activity busy --terminate {blocker}"),
-        0,
-        &["to end"],
-    )?;
+    case.expect(&format!("tenant activity busy --terminate {blocker}"), 0, &["to end"])?;
     let gone = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {blocker}");
-    until("the session to end", TIMEOUT, async || {
-        case.expect_sql("busy", &gone, "0").await.map(Some)
-    })
-    .await
+    until("the session to end", TIMEOUT, async || case.expect_sql("busy", &gone, "0").await.map(Some)).await
 }
 
 async fn quota(case: &Channel<'_>) -> Result<()> {
@@ -143,14 +100,9 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     let grow = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 6000); \
         INSERT INTO visit VALUES (1)";
     case.expect("tenant set busy --on-quota block", 2, &["needs a quota"])?;
-    case.expect(
-        "tenant set busy --quota 12MB --connections 70",
-        0,
-        &["12.0 MiB, then an alert"],
-    )?;
+    case.expect("tenant set busy --quota 12MB --connections 70", 0, &["12.0 MiB, then an alert"])?;
     sqlx::raw_sql(grow).execute(&pool).await?;
-    case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached"))
-        .await?;
+    case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached")).await?;
     ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
     shows(case, "tenant ls --health warning", &["busy", "over its quota"]).await?;
     // A new leader knows the size only from the agent's next report.
@@ -159,15 +111,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
         case.expect(block, 2, &["already", "--force"]).map(Some)
     })
     .await?;
-    case.expect(
-        "tenant set busy --on-quota block --force",
-        0,
-        &["12.0 MiB, then no growth"],
-    )?;
-    case.eventually("top --sort size", |top| {
-        top["tenants"][0]["growth_blocked"] == true
-    })
-    .await?;
+    case.expect("tenant set busy --on-quota block --force", 0, &["12.0 MiB, then no growth"])?;
+    case.eventually("top --sort size", |top| top["tenants"][0]["growth_blocked"] == true).await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
     shows(case, "tenant ls --health bad", &["busy", "refuses inserts"]).await?;
     // A tenant that only warns joins the alert, behind the blocked one.
@@ -182,10 +127,7 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     .await?;
     case.expect("tenant set quiet --quota 1GB", 0, &[])?;
     let (code, printed) = case.admin.code_and_output("tenant ls --group nosuch")?;
-    ensure!(
-        code == Some(0) && printed.contains("there is no group nosuch"),
-        "{printed}"
-    );
+    ensure!(code == Some(0) && printed.contains("there is no group nosuch"), "{printed}");
     for (sql, expected) in [
         ("INSERT INTO visit VALUES (2)", "53400"),
         ("UPDATE patient SET name = 'y'", "53400"),
@@ -195,20 +137,13 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
         let got = sqlstate(&pool, sql).await?;
         ensure!(got == expected, "{sql}: {got:?}");
     }
-    ensure!(
-        sqlstate(&case.pool("quiet").await?, "INSERT INTO visit VALUES (NULL)")
-            .await?
-            .is_empty()
-    );
+    ensure!(sqlstate(&case.pool("quiet").await?, "INSERT INTO visit VALUES (NULL)").await?.is_empty());
     let limits = "SELECT string_agg(rolconnlimit::text, ' ') FROM pg_roles WHERE rolname ~ (current_database() || '_[ab]')";
     case.expect_sql("busy", limits, "70 70").await?;
     // The triggers are no finding, no drift, and not in a backup.
-    for command in [
-        "isolation scan busy",
-        "schema drift shop",
-        "backup create busy",
-        "backup verify busy --drill",
-    ] {
+    for command in
+        ["isolation scan busy", "schema drift shop", "backup create busy", "backup verify busy --drill"]
+    {
         case.expect(command, 0, &[])?;
     }
 
@@ -221,62 +156,29 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
 }
 
 async fn regions(case: &Channel<'_>) -> Result<()> {
-    case.expect(
-        "tenant set quiet --class dedicated",
-        2,
-        &["shares group vn-1 with busy"],
-    )?;
+    case.expect("tenant set quiet --class dedicated", 2, &["shares group vn-1 with busy"])?;
     case.expect("tenant move quiet --to eu", 2, &["does not allow region eu"])?;
-    case.expect(
-        "tenant set quiet --allow-region EU --label tier=gold",
-        0,
-        &["vn, eu", "tier=gold"],
-    )?;
+    case.expect("tenant set quiet --allow-region EU --label tier=gold", 0, &["vn, eu", "tier=gold"])?;
     case.expect("tenant move quiet --to eu", 0, &[])?;
-    case.expect_sql("quiet", "SELECT count(*) FROM visit", "1")
-        .await?;
+    case.expect_sql("quiet", "SELECT count(*) FROM visit", "1").await?;
     let copies = ["the kept database", "in store vn (vn)"];
     case.expect("tenant set quiet --disallow-region vn", 2, &copies)?;
-    case.expect(
-        "tenant set quiet --region eu --class dedicated",
-        0,
-        &["class dedicated home eu"],
-    )?;
+    case.expect("tenant set quiet --region eu --class dedicated", 0, &["class dedicated home eu"])?;
     Ok(())
 }
 
 async fn disks(case: &Channel<'_>) -> Result<()> {
-    case.eventually("group get vn-1", |group| {
-        group["disks"][2]["free_bytes"].as_u64() > Some(0)
-    })
-    .await?;
-    shows(
-        case,
-        "group get vn-1",
-        &["vn-1 data ok", "vn-1 wal ok", "vn-1 store vn ok"],
-    )
-    .await?;
+    case.eventually("group get vn-1", |group| group["disks"][2]["free_bytes"].as_u64() > Some(0)).await?;
+    shows(case, "group get vn-1", &["vn-1 data ok", "vn-1 wal ok", "vn-1 store vn ok"]).await?;
 
     // No disk has a petabyte free.
     let agent = case.fleet.primary("vn-1").await?;
     agent.set_env("REEVE_AGENT_HEALTH__MIN_FREE_DISK", "1024TB");
     agent.kill9()?;
     agent.start()?;
-    case.eventually("group get vn-1", |group| group["shortage"].is_string())
-        .await?;
-    shows(
-        case,
-        "group get vn-1",
-        &["vn-1 data critical", "gets no new tenants"],
-    )
-    .await?;
-    let (code, output) = case
-        .admin
-        .code_and_output("tenant create more --region vn --channel shop")?;
-    ensure!(
-        code != Some(0) && output.contains("short of disk space"),
-        "{output}"
-    );
-    case.eventually("alert ls", |alerts| has_alert(alerts, "DiskAlmostFull"))
-        .await
+    case.eventually("group get vn-1", |group| group["shortage"].is_string()).await?;
+    shows(case, "group get vn-1", &["vn-1 data critical", "gets no new tenants"]).await?;
+    let (code, output) = case.admin.code_and_output("tenant create more --region vn --channel shop")?;
+    ensure!(code != Some(0) && output.contains("short of disk space"), "{output}");
+    case.eventually("alert ls", |alerts| has_alert(alerts, "DiskAlmostFull")).await
 }

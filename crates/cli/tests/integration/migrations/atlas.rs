@@ -16,15 +16,9 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     let app = Channel::unpushed(&fleet, "atlas").await?;
     let atlas = |args: &[&str]| {
         let mut command = Command::new(format!("{bin}/atlas"));
-        command.envs([
-            ("ATLAS_NO_UPDATE_NOTIFIER", "1"),
-            ("ATLAS_NO_ANON_TELEMETRY", "true"),
-        ]);
-        let output = command
-            .arg("migrate")
-            .args(args)
-            .arg(format!("--dir=file://{}", app.folder()))
-            .output()?;
+        command.envs([("ATLAS_NO_UPDATE_NOTIFIER", "1"), ("ATLAS_NO_ANON_TELEMETRY", "true")]);
+        let output =
+            command.arg("migrate").args(args).arg(format!("--dir=file://{}", app.folder())).output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(String::from_utf8(output.stdout)?)
     };
@@ -38,25 +32,15 @@ async fn atlas_finds_nothing_pending_with_or_without_a_checkpoint() -> Result<()
     let before_checkpoint = app.export("early")?;
 
     let later = [
-        (
-            "20260103000000_checkpoint.sql",
-            "-- atlas:checkpoint\n\nCREATE TABLE t (a int, b int);\n",
-        ),
-        (
-            "20260104000000_c.sql",
-            "-- atlas:txmode none\n\nCREATE INDEX CONCURRENTLY ON t (b);\n",
-        ),
+        ("20260103000000_checkpoint.sql", "-- atlas:checkpoint\n\nCREATE TABLE t (a int, b int);\n"),
+        ("20260104000000_c.sql", "-- atlas:txmode none\n\nCREATE INDEX CONCURRENTLY ON t (b);\n"),
     ];
     app.push_with(&later, "", 2, &["atlas.sum does not list"])?;
     atlas(&["hash"])?;
     app.push_with(&[], "", 0, &["baseline 20260103000000_checkpoint"])?;
     app.onboard("vn", &["late"]).await?;
     app.expect(&format!("tenant import early-copy {before_checkpoint}"), 0, &[])?;
-    app.expect(
-        &format!("tenant import late-copy {}", app.export("late")?),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("tenant import late-copy {}", app.export("late")?), 0, &[])?;
     app.expect("rollout start atlas --wait", 0, &[])?;
     app.expect("schema drift atlas", 0, &[])?;
     for slug in ["early-copy", "late-copy"] {

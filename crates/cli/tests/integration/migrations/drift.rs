@@ -41,15 +41,8 @@ pub async fn names_the_objects(fleet: &Fleet) -> Result<()> {
         "missing index public.visit_patient",
         "unexpected table public.scratch",
     ]);
-    ensure!(
-        found["drifted"] == 1 && found["tenants"][0]["differences"] == expected,
-        "{found}"
-    );
-    app.expect(
-        "schema drift drift --last",
-        10,
-        &["migrated 2_objects missing index"],
-    )?;
+    ensure!(found["drifted"] == 1 && found["tenants"][0]["differences"] == expected, "{found}");
+    app.expect("schema drift drift --last", 10, &["migrated 2_objects missing index"])?;
     let has_alert = |alerts: &Value| alerts.to_string().contains("SchemaDrift");
     app.eventually("alert ls", has_alert).await?;
 

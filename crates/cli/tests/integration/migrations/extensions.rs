@@ -17,9 +17,7 @@ async fn postgis_and_pg_partman_work_through_a_tenants_life() -> Result<()> {
     let is_installed =
         |name| Path::new(&format!("/usr/share/postgresql/15/extension/{name}.control")).exists();
     if !is_installed("postgis") || !is_installed("pg_partman") {
-        return Ok(reeve_support::skip(
-            "install postgresql-15-postgis-3 and postgresql-15-partman",
-        )?);
+        return Ok(reeve_support::skip("install postgresql-15-postgis-3 and postgresql-15-partman")?);
     }
     let file = "CREATE EXTENSION postgis; CREATE SCHEMA partman; CREATE EXTENSION pg_partman SCHEMA partman;
         DROP FUNCTION public.format(text, text);
@@ -61,11 +59,7 @@ async fn through_a_tenants_life(bin: &str, library: &str, file: &str, works: &st
         .start()
         .await?;
     let app = Channel::new(&fleet, "maps", &[("1_a.sql", PLANTED)]).await?;
-    app.expect(
-        "group config set vn-1 shared_preload_libraries=pg_cron",
-        2,
-        &["cannot be confined"],
-    )?;
+    app.expect("group config set vn-1 shared_preload_libraries=pg_cron", 2, &["cannot be confined"])?;
     app.expect(
         &format!("group config set vn-1 shared_preload_libraries=pg_stat_statements,{library}"),
         0,
@@ -73,22 +67,10 @@ async fn through_a_tenants_life(bin: &str, library: &str, file: &str, works: &st
     )?;
     app.expect("group restart vn-1", 0, &[])?;
     app.create("early")?;
-    ensure!(
-        app.sql("early", "SHOW shared_preload_libraries")
-            .await?
-            .contains(library)
-    );
+    ensure!(app.sql("early", "SHOW shared_preload_libraries").await?.contains(library));
 
-    app.push_with(
-        &[("2_b.sql", "CREATE EXTENSION pg_cron;")],
-        "",
-        8,
-        &["cannot be confined"],
-    )?;
-    let unknown = format!(
-        "CREATE EXTENSION {} VERSION '0.0';",
-        library.trim_end_matches("-3")
-    );
+    app.push_with(&[("2_b.sql", "CREATE EXTENSION pg_cron;")], "", 8, &["cannot be confined"])?;
+    let unknown = format!("CREATE EXTENSION {} VERSION '0.0';", library.trim_end_matches("-3"));
     app.push_with(&[("2_b.sql", &unknown)], "", 8, &["no installation script"])?;
     app.roll_out(&[("2_b.sql", file)], "--no-trial", 0, &[])?;
     app.create("late")?;

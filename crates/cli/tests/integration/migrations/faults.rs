@@ -31,10 +31,7 @@ async fn a_rollout_survives_losses_and_applies_nothing_twice() -> Result<()> {
     let failpoints = tempfile::tempdir()?;
     let (at, here) = (failpoints.path().join("at"), failpoints.path().join("here"));
     let builder = Fleet::builder().regions(["vn"]).members(3);
-    let fleet = builder
-        .agent_env("REEVE_HOLD", &failpoints.path().to_string_lossy())
-        .start()
-        .await?;
+    let fleet = builder.agent_env("REEVE_HOLD", &failpoints.path().to_string_lossy()).start().await?;
     let init = format!("{PATIENT} CREATE TABLE run (version int);");
     let app = Channel::new(&fleet, "app", &[("1_init.sql", &init)]).await?;
     app.onboard("vn", &TENANTS).await?;

@@ -60,11 +60,7 @@ impl<'a> Channel<'a> {
 
     pub fn push_expecting(&self, files: &[(&str, &str)], code: i32, texts: &[&str]) -> Result<String> {
         self.write(files)?;
-        let push = format!(
-            "schema push {} {} --replace --no-trial",
-            self.name,
-            self.dir.path().display()
-        );
+        let push = format!("schema push {} {} --replace --no-trial", self.name, self.dir.path().display());
         self.expect(&push, code, texts)
     }
 
@@ -77,11 +73,7 @@ impl<'a> Channel<'a> {
         texts: &[&str],
     ) -> Result<String> {
         self.write(files)?;
-        self.expect(
-            format!("schema push {} {} {flags}", self.name, self.folder()).trim_end(),
-            code,
-            texts,
-        )
+        self.expect(format!("schema push {} {} {flags}", self.name, self.folder()).trim_end(), code, texts)
     }
 
     /// Runs SQL with the application's privileges.
@@ -109,23 +101,15 @@ impl<'a> Channel<'a> {
             self.expect(&command, 0, &[])?;
             check(slug).await.context(command)?;
         }
-        self.expect(
-            &format!("tenant import {slug}-copy {}", self.export(slug)?),
-            0,
-            &[],
-        )?;
+        self.expect(&format!("tenant import {slug}-copy {}", self.export(slug)?), 0, &[])?;
         check(&format!("{slug}-copy")).await.context("after the import")?;
-        self.expect(&format!("schema drift {}", self.name), 0, &[])
-            .map(drop)
+        self.expect(&format!("schema drift {}", self.name), 0, &[]).map(drop)
     }
 
     /// Creates a tenant in `vn` that may move to `eu`.
     pub fn create(&self, slug: &str) -> Result<String> {
         self.expect(
-            &format!(
-                "tenant create {slug} --region vn --allow-region eu --channel {}",
-                self.name
-            ),
+            &format!("tenant create {slug} --region vn --allow-region eu --channel {}", self.name),
             0,
             &[],
         )
@@ -178,9 +162,7 @@ impl<'a> Channel<'a> {
 
     /// The registry's version of each tenant, as `slug=version`.
     pub fn expect_versions(&self, expected: &str) -> Result<()> {
-        let status = self
-            .admin
-            .json(&format!("schema status {} --tenants", self.name), 0)?;
+        let status = self.admin.json(&format!("schema status {} --tenants", self.name), 0)?;
         let pair = |one: &Value| format!("{}={}", one["slug"].as_str().unwrap(), one["version"]);
         let found: Vec<String> = status["tenants"].as_array().unwrap().iter().map(pair).collect();
         ensure!(found.join(" ") == expected, "{found:?}, expected {expected}");
@@ -202,10 +184,7 @@ impl<'a> Channel<'a> {
 
     pub async fn expect_sql(&self, slug: &str, sql: &str, expected: &str) -> Result<()> {
         let found = self.sql(slug, sql).await?;
-        ensure!(
-            found == expected,
-            "{slug}: {sql} returned {found:?}, expected {expected:?}"
-        );
+        ensure!(found == expected, "{slug}: {sql} returned {found:?}, expected {expected:?}");
         Ok(())
     }
 
@@ -221,10 +200,8 @@ impl<'a> Channel<'a> {
     pub async fn wait_blocked(&self, slug: &str) -> Result<()> {
         let blocked = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                        AND application_name = 'reeve-migrate' AND wait_event_type = 'Lock'";
-        until("a blocked migration", TIMEOUT, async || {
-            self.expect_sql(slug, blocked, "1").await.map(Some)
-        })
-        .await
+        until("a blocked migration", TIMEOUT, async || self.expect_sql(slug, blocked, "1").await.map(Some))
+            .await
     }
 }
 
@@ -241,9 +218,7 @@ fn domain(slug: &str) -> String {
 /// The bin folder of a conda-forge environment. `None` if it cannot be installed here.
 pub fn conda(name_and_packages: &[&str]) -> Result<Option<String>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/conda_package.sh");
-    let found = std::process::Command::new(script)
-        .args(name_and_packages)
-        .output()?;
+    let found = std::process::Command::new(script).args(name_and_packages).output()?;
     ensure!(matches!(found.status.code(), Some(0 | 3)), "{found:?}");
     Ok(Some(String::from_utf8(found.stdout)?.trim().to_owned()).filter(|_| found.status.success()))
 }

@@ -34,9 +34,7 @@ async fn imported_squashed_and_repaired_histories_run_no_migration_twice_and_ski
     merged_late(&fleet).await.context("a late merge")?;
     repaired_and_squashed(&fleet).await.context("Flyway")?;
     dump_grows(&fleet).await.context("a dump")?;
-    late_below_baseline(&fleet)
-        .await
-        .context("a late merge below a baseline")?;
+    late_below_baseline(&fleet).await.context("a late merge below a baseline")?;
     repeatables_return(&fleet).await.context("repeatable files")?;
     fleet.shutdown().await
 }
@@ -81,12 +79,7 @@ const TOOLS: [Tool; 9] = [
         rows: "VALUES (2, false)",
         failed: "(3, true)",
     },
-    Tool {
-        layout: Layout::Dbmate,
-        paths: NUMBERED,
-        rows: "VALUES ('1'), ('3')",
-        failed: "",
-    },
+    Tool { layout: Layout::Dbmate, paths: NUMBERED, rows: "VALUES ('1'), ('3')", failed: "" },
     Tool {
         layout: Layout::Goose,
         paths: NUMBERED,
@@ -101,30 +94,17 @@ const TOOLS: [Tool; 9] = [
     },
     Tool {
         layout: Layout::Diesel,
-        paths: [
-            "2026-01-01_a/up.sql",
-            "2026-01-02_b/up.sql",
-            "2026-01-03_c/up.sql",
-        ],
+        paths: ["2026-01-01_a/up.sql", "2026-01-02_b/up.sql", "2026-01-03_c/up.sql"],
         rows: "VALUES ('20260101'), ('20260103')",
         failed: "",
     },
-    Tool {
-        layout: Layout::Supabase,
-        paths: NUMBERED,
-        rows: "VALUES ('1'), ('3')",
-        failed: "",
-    },
+    Tool { layout: Layout::Supabase, paths: NUMBERED, rows: "VALUES ('1'), ('3')", failed: "" },
 ];
 
 async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
     let (layout, name) = (tool.layout, tool.layout.name());
     let app = Channel::unpushed(fleet, name).await?;
-    for (path, sql) in tool
-        .paths
-        .into_iter()
-        .zip([FIRST.to_owned(), runs("b"), runs("c")])
-    {
+    for (path, sql) in tool.paths.into_iter().zip([FIRST.to_owned(), runs("b"), runs("c")]) {
         let text = match layout {
             Layout::Dbmate => format!("-- migrate:up\n{sql}\n-- migrate:down\n"),
             Layout::Goose => format!("-- +goose Up\n{sql}\n"),
@@ -176,11 +156,8 @@ async fn by_its_history(fleet: &Fleet, tool: &Tool) -> Result<()> {
 /// Channel `late` got b after c. Channel `sorted` has them in the order of their names.
 async fn merged_late(fleet: &Fleet) -> Result<()> {
     let (b, c) = (runs("b"), format!("CREATE TABLE c (); {}", runs("c")));
-    let files = [
-        ("a/migration.sql", FIRST),
-        ("c/migration.sql", c.as_str()),
-        ("b/migration.sql", b.as_str()),
-    ];
+    let files =
+        [("a/migration.sql", FIRST), ("c/migration.sql", c.as_str()), ("b/migration.sql", b.as_str())];
     let late = Channel::new(fleet, "late", &files[..2]).await?;
     late.onboard("vn", &["early"]).await?;
     late.push(&files[2..])?;
@@ -189,10 +166,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
 
     let dump = tempfile::NamedTempFile::new()?;
     let path = dump.path().display().to_string();
-    let (source, primary) = (
-        sorted.admin.json("tenant get source", 0)?,
-        fleet.primary("vn-1").await?,
-    );
+    let (source, primary) = (sorted.admin.json("tenant get source", 0)?, fleet.primary("vn-1").await?);
     let url = format!(
         "postgresql://ctl_agent@/{}?host={}&port={}",
         source["id"].as_str().context("an id")?,
@@ -212,11 +186,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
 
     late.expect("tenant set-channel early prisma", 2, &["differs from the c"])?;
     late.expect("tenant set-channel early sorted --dry-run", 0, &["also has"])?;
-    late.expect(
-        "tenant set-channel early sorted",
-        0,
-        &["lacks migrations of sorted"],
-    )?;
+    late.expect("tenant set-channel early sorted", 0, &["lacks migrations of sorted"])?;
     sorted.expect("schema status sorted", 0, &["lacks b, has c"])?;
     let plan = sorted.expect("tenant migrate early --dry-run", 0, &["b/migration.sql"])?;
     ensure!(!plan.contains("c/migration.sql"), "{plan}");
@@ -227,12 +197,7 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
 }
 
 async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
-    let app = Channel::new(
-        fleet,
-        "app",
-        &[("V1__patient.sql", "CREATE TABLE patient (code text);")],
-    )
-    .await?;
+    let app = Channel::new(fleet, "app", &[("V1__patient.sql", "CREATE TABLE patient (code text);")]).await?;
     app.onboard("vn", &["one", "two"]).await?;
     app.sql("one", "INSERT INTO patient VALUES ('5')").await?;
     app.sql("two", "INSERT INTO patient VALUES ('A-7')").await?;
@@ -240,13 +205,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     push(&app, &[("V2__code.sql", &to_int("code"))], "", 0, &[])?;
     app.expect("rollout start app --canary one --wait", 9, &["DIR --repair"])?;
     let corrected = to_int("regexp_replace(code, '[^0-9]', '', 'g')");
-    push(
-        &app,
-        &[("V2__code.sql", &corrected)],
-        "--replace",
-        2,
-        &["push with --repair"],
-    )?;
+    push(&app, &[("V2__code.sql", &corrected)], "--replace", 2, &["push with --repair"])?;
     push(&app, &[], "--repair", 0, &["repaired", "V2__code"])?;
     app.expect("rollout resume app", 0, &[])?;
     app.expect("rollout status app --wait", 0, &[])?;
@@ -265,15 +224,9 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     app.expect_versions("new=4 one=4 two=4")?;
     let types = "SELECT string_agg(type, ' ' ORDER BY installed_rank) FROM flyway_schema_history";
     app.expect_sql("new", types, "SQL_BASELINE SQL").await?;
-    app.expect_sql(
-        "one",
-        "SELECT code FROM patient WHERE name IS NULL AND phone IS NULL",
-        "500",
-    )
-    .await?;
+    app.expect_sql("one", "SELECT code FROM patient WHERE name IS NULL AND phone IS NULL", "500").await?;
     let checksum = "SELECT checksum FROM flyway_schema_history WHERE version = '2'";
-    app.expect_sql("one", checksum, &app.sql("two", checksum).await?)
-        .await?;
+    app.expect_sql("one", checksum, &app.sql("two", checksum).await?).await?;
     app.expect("schema drift app", 0, &["0 drifted"])?;
 
     for squashed in ["V1__patient.sql", "V2__code.sql", "V3__name.sql"] {
@@ -284,8 +237,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     push(&app, &late, "", 2, &["--allow-out-of-order"])?;
     push(&app, &[], "--allow-out-of-order", 0, &[])?;
     push(&app, &[], "", 0, &["is up to date"])?;
-    app.expect("schema show app", 0, &["B3__all, for 3 versions", "repaired"])
-        .map(drop)
+    app.expect("schema show app", 0, &["B3__all, for 3 versions", "repaired"]).map(drop)
 }
 
 async fn late_below_baseline(fleet: &Fleet) -> Result<()> {
@@ -304,18 +256,11 @@ async fn repeatables_return(fleet: &Fleet) -> Result<()> {
         ("V1__a.sql", "CREATE TABLE patient (id int);"),
         ("V2__phone.sql", "ALTER TABLE patient ADD phone text;"),
         ("U2__phone.sql", "ALTER TABLE patient DROP phone CASCADE;"),
-        (
-            "R__phones.sql",
-            "CREATE OR REPLACE VIEW phones AS SELECT phone FROM patient;",
-        ),
+        ("R__phones.sql", "CREATE OR REPLACE VIEW phones AS SELECT phone FROM patient;"),
     ];
     let app = Channel::new(fleet, "views", &files).await?;
     app.onboard("vn", &["back"]).await?;
-    app.expect(
-        "tenant migrate back --to V1",
-        0,
-        &["Repeatable files are not reverted"],
-    )?;
+    app.expect("tenant migrate back --to V1", 0, &["Repeatable files are not reverted"])?;
     app.expect("tenant migrate back", 0, &[])?;
     app.expect_sql("back", "SELECT count(*) FROM phones", "0").await?;
     fs::remove_file(format!("{}/R__phones.sql", app.folder()))?;
@@ -334,13 +279,7 @@ async fn dump_grows(fleet: &Fleet) -> Result<()> {
     push(&app, &[("003_c.sql", &runs("c"))], "--layout sqlx", 0, &[])?;
     fs::remove_file(path("002_b.sql"))?;
     let all = format!("{FIRST} {}", runs("b"));
-    push(
-        &app,
-        &[("001_a.sql", &all)],
-        "--squash",
-        0,
-        &["001_a, for 2 versions"],
-    )?;
+    push(&app, &[("001_a.sql", &all)], "--squash", 0, &["001_a, for 2 versions"])?;
     push(&app, &[("004_d.sql", &runs("d"))], "", 0, &[])?;
     app.onboard("vn", &["young"]).await?;
     app.expect("tenant migrate old", 0, &[])?;

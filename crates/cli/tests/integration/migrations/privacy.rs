@@ -61,24 +61,13 @@ const STATEMENTS: [&str; 12] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_stay_on_the_host_and_the_use_of_tables_is_audited() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn", "eu"])
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     fleet.add_backup_stores(0).await?;
     let seed = std::env::var("SEED").map_or(Ok(1), |seed| seed.parse())?;
     all_of([
-        no_planted_value_is_written(&fleet, seed)
-            .await
-            .context(format!("SEED={seed}")),
-        a_rollout_names_its_person_and_what_cascade_dropped(&fleet)
-            .await
-            .context("a rollout"),
-        reads_and_writes_are_audited(&fleet)
-            .await
-            .context("audited tables"),
+        no_planted_value_is_written(&fleet, seed).await.context(format!("SEED={seed}")),
+        a_rollout_names_its_person_and_what_cascade_dropped(&fleet).await.context("a rollout"),
+        reads_and_writes_are_audited(&fleet).await.context("audited tables"),
     ])?;
     fleet.shutdown().await
 }
@@ -110,10 +99,7 @@ impl Planter {
     }
 
     fn find_in(&self, what: &str, bytes: &[u8]) -> Result<()> {
-        let found = self
-            .planted
-            .iter()
-            .find(|word| memchr::memmem::find(bytes, word.as_bytes()).is_some());
+        let found = self.planted.iter().find(|word| memchr::memmem::find(bytes, word.as_bytes()).is_some());
         ensure!(found.is_none(), "{what} holds {found:?}");
         Ok(())
     }
@@ -139,13 +125,9 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     app.expect("backup policy --every off", 0, &[])?;
     app.onboard("vn", &["planted"]).await?;
     app.push(&[("2_b.sql", "DO $$ BEGIN EXECUTE (SELECT sql FROM plan); END $$;")])?;
-    let mut planter = Planter {
-        random: StdRng::seed_from_u64(seed),
-        planted: Vec::new(),
-    };
+    let mut planter = Planter { random: StdRng::seed_from_u64(seed), planted: Vec::new() };
     let pool = app.pool("planted").await?;
-    pool.execute("INSERT INTO patient (name) VALUES (''); INSERT INTO plan VALUES ('')")
-        .await?;
+    pool.execute("INSERT INTO patient (name) VALUES (''); INSERT INTO plan VALUES ('')").await?;
     let mut output = String::new();
     for sql in ERRORS {
         let plant = sqlx::query("WITH p AS (UPDATE patient SET name = $1) UPDATE plan SET sql = $2");
@@ -154,16 +136,8 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     }
     ensure!(output.contains("could not create unique index \"patient_name_idx\""));
     let last = planter.planted.last().context("nothing was planted")?;
-    app.expect(
-        "tenant errors planted --reason rollout",
-        0,
-        &[last, "failed: invalid input"],
-    )?;
-    app.expect(
-        "audit search --tenant planted --action tenant.read_errors",
-        0,
-        &["rollout"],
-    )?;
+    app.expect("tenant errors planted --reason rollout", 0, &[last, "failed: invalid input"])?;
+    app.expect("audit search --tenant planted --action tenant.read_errors", 0, &["rollout"])?;
 
     let dump = format!("{}/.dump.sql", app.folder());
     let row = planter.word();
@@ -183,31 +157,16 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
         query.arg(planter.fill(template)).output()?;
     }
     let mut session = pool.acquire().await?;
-    let _ = session
-        .execute(sqlx::AssertSqlSafe(planter.fill(STATEMENTS[0])))
-        .await;
-    output += &app.expect(
-        "tenant activity planted",
-        0,
-        &["SELECT id FROM patient WHERE name = ?"],
-    )?;
+    let _ = session.execute(sqlx::AssertSqlSafe(planter.fill(STATEMENTS[0]))).await;
+    output += &app.expect("tenant activity planted", 0, &["SELECT id FROM patient WHERE name = ?"])?;
     app.sql("planted", "CREATE TABLE last_one ()").await?;
-    app.eventually("audit search --tenant planted last_one", |found| {
-        found["events"][0]["waiting"] == false
-    })
-    .await?;
+    app.eventually("audit search --tenant planted last_one", |found| found["events"][0]["waiting"] == false)
+        .await?;
 
-    let records = app.expect(
-        "audit search --limit 0 -o json",
-        0,
-        &["UPDATE patient SET name = ? WHERE id = ?"],
-    )?;
+    let records =
+        app.expect("audit search --limit 0 -o json", 0, &["UPDATE patient SET name = ? WHERE id = ?"])?;
     output += &(records
-        + &app.expect(
-            "op ls --limit 100 -o json",
-            0,
-            &["invalid input syntax for type integer"],
-        )?);
+        + &app.expect("op ls --limit 100 -o json", 0, &["invalid input syntax for type integer"])?);
     planter.find_in("the output", output.as_bytes())?;
     ensure!(planter.find_below(fleet.dir())? > 20);
     Ok(())
@@ -222,12 +181,7 @@ async fn a_rollout_names_its_person_and_what_cascade_dropped(fleet: &Fleet) -> R
         format!("{PATIENT} CREATE VIEW adults AS TABLE patient; CREATE VIEW minors AS TABLE patient;");
     let app = Channel::new(fleet, "cascade", &[("1_a.sql", &first)]).await?;
     app.create("cascade")?;
-    app.roll_out(
-        &[("2_b.sql", "DROP TABLE patient CASCADE;")],
-        "--no-trial",
-        0,
-        &[],
-    )?;
+    app.roll_out(&[("2_b.sql", "DROP TABLE patient CASCADE;")], "--no-trial", 0, &[])?;
     for name in ["patient", "adults", "minors"] {
         let search = format!("audit search --tenant cascade --person admin --action drop {name}");
         app.eventually(&search, |found| events(found).len() == 1).await?;
@@ -245,25 +199,13 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
         "tenant create audited --region vn --allow-region eu --domain audited.example --channel audited";
     app.expect(create, 0, &[])?;
     app.push_with(&[], "--audit-tables patinet", 8, &["no table matches patinet"])?;
-    app.push_with(
-        &[],
-        "--audit-tables public.patient",
-        0,
-        &["1 may use them: function public.unseen()"],
-    )?;
-    app.expect(
-        "compliance report audited",
-        10,
-        &["the latest push has not reached it"],
-    )?;
+    app.push_with(&[], "--audit-tables public.patient", 0, &["1 may use them: function public.unseen()"])?;
+    app.expect("compliance report audited", 10, &["the latest push has not reached it"])?;
     app.expect("rollout start audited --wait", 0, &[])?;
 
     let uses = async |slug: &str| {
         let user = reeve_client::request_id();
-        let mut session = crate::migrations::fixture::pool(&app.service, slug)
-            .await?
-            .acquire()
-            .await?;
+        let mut session = crate::migrations::fixture::pool(&app.service, slug).await?.acquire().await?;
         let name = format!("SET application_name = 'user:l%C3%A2m-{user}'");
         session.execute(sqlx::AssertSqlSafe(name)).await?;
         for sql in [
@@ -285,17 +227,13 @@ async fn reads_and_writes_are_audited(fleet: &Fleet) -> Result<()> {
             format!("{action} {table}: {sql}")
         };
         let search = format!("audit search --tenant {slug} --action access --person user:lâm-{user}");
-        app.eventually(&search, |found| events(found).iter().map(line).eq(expected))
-            .await
+        app.eventually(&search, |found| events(found).iter().map(line).eq(expected)).await
     };
     app.pool("audited").await?;
     uses("audited").await?;
 
     let marked = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class WHERE relacl::text LIKE '%ctl_audit=%'";
-    app.through_copies("audited", async |slug| {
-        app.expect_sql(slug, marked, "Patient others").await
-    })
-    .await?;
+    app.through_copies("audited", async |slug| app.expect_sql(slug, marked, "Patient others").await).await?;
     let rename = "ALTER TABLE \"Patient\" RENAME TO person; CREATE VIEW patient AS TABLE person;";
     app.push_with(&[("2_b.sql", rename)], "", 8, &["no table matches"])?;
     app.push_with(&[], "--no-trial", 0, &[])?;

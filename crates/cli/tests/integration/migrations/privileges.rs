@@ -12,19 +12,12 @@ const PRIVILEGES: &str = "SELECT string_agg(relname || '=' || (SELECT concat(str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_file_states_about_access_holds() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn", "eu"])
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn", "eu"]).direct().start().await?;
     all_of([
         revoked_stays_revoked(&fleet).await.context("revoked"),
         revoked_in_an_import(&fleet).await.context("an import"),
         only_stated_grants(&fleet).await.context("stated grants"),
-        older_tenants_wait_for_an_operator(&fleet)
-            .await
-            .context("an older tenant"),
+        older_tenants_wait_for_an_operator(&fleet).await.context("an older tenant"),
         no_row_is_missed(&fleet).await.context("forced row security"),
         readers_change_nothing(&fleet).await.context("read-only logins"),
     ])?;
@@ -52,8 +45,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
     app.create("log")?;
     app.roll_out(&[("2_b.sql", "CREATE TABLE e (id int);")], "", 0, &[])?;
     let check = async |slug: &str| {
-        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIU c=SIUD d=SIUD e=SIUD")
-            .await?;
+        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIU c=SIUD d=SIUD e=SIUD").await?;
         let seen = app
             .as_application(
                 slug,
@@ -68,8 +60,7 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
     app.through_copies("log", check).await?;
     app.roll_out(&[("3_c.sql", "CREATE TABLE f (id int); GRANT DELETE ON b TO CURRENT_USER; CREATE POLICY none ON d USING (false);")], "", 0, &[])?;
     for slug in ["log", "log-copy"] {
-        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIUD c=SIUD d=SIUD e=SIUD f=SIUD")
-            .await?;
+        app.expect_sql(slug, PRIVILEGES, "a=SI a1=SI b=SIUD c=SIUD d=SIUD e=SIUD f=SIUD").await?;
         ensure!(app.as_application(slug, "SELECT count(*) FROM d").await? == "0");
     }
     Ok(())
@@ -85,11 +76,7 @@ async fn revoked_in_an_import(fleet: &Fleet) -> Result<()> {
     let dump = folder.path().join("path.dump").display().to_string();
     app.expect(&format!("tenant export path {dump}"), 0, &[])?;
     let import = format!("tenant import path-2 --region vn --channel path --from {dump}");
-    app.expect(
-        &format!("{import} --database-setting search_path=s,public"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("{import} --database-setting search_path=s,public"), 0, &[])?;
     app.expect_sql("path-2", PRIVILEGES, "log=SI").await?;
     let path = app.as_application("path-2", "SHOW search_path").await?;
     ensure!(path.starts_with("s,"), "{path}");
@@ -131,20 +118,14 @@ async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(
         fleet,
         "old",
-        &[(
-            "1_a.sql",
-            "CREATE TABLE a (id int); REVOKE DELETE ON a FROM CURRENT_USER;",
-        )],
+        &[("1_a.sql", "CREATE TABLE a (id int); REVOKE DELETE ON a FROM CURRENT_USER;")],
     )
     .await?;
     app.create("old")?;
     // As release 0.2 left it.
     app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
     app.roll_out(
-        &[(
-            "2_b.sql",
-            "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;",
-        )],
+        &[("2_b.sql", "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;")],
         "--no-trial",
         0,
         &[],
@@ -160,11 +141,7 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
         CREATE POLICY own ON visit USING (ward = current_setting('app.ward', true));";
     let app = Channel::new(fleet, "rows", &[("1_a.sql", first)]).await?;
     app.create("rows")?;
-    app.sql(
-        "rows",
-        "INSERT INTO visit VALUES (1, 'north', 1), (2, 'south', 2)",
-    )
-    .await?;
+    app.sql("rows", "INSERT INTO visit VALUES (1, 'north', 1), (2, 'south', 2)").await?;
     let files = [
         ("2_b.sql", "UPDATE visit SET fee = fee * 10; CREATE TABLE old AS TABLE visit; ALTER TABLE old ADD FOREIGN KEY (id) REFERENCES visit;
             DO $$ BEGIN UPDATE visit SET fee = fee * 10; EXCEPTION WHEN OTHERS THEN NULL; END $$;
@@ -174,13 +151,8 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
         ("3_c.sql", "DO $$ BEGIN UPDATE visit SET fee = fee * 10; COMMIT; END $$;"),
     ];
     app.roll_out(&files, "", 0, &[])?;
-    app.expect_sql("rows", "SELECT sum(fee) FROM visit", "3000")
-        .await?;
-    ensure!(
-        app.as_application("rows", "SELECT concat(sum(fee), ' ', seen()) FROM old")
-            .await?
-            == "30 0"
-    );
+    app.expect_sql("rows", "SELECT sum(fee) FROM visit", "3000").await?;
+    ensure!(app.as_application("rows", "SELECT concat(sum(fee), ' ', seen()) FROM old").await? == "30 0");
 
     for unnoticed in [
         "CREATE VIEW v AS TABLE visit; DO $$ BEGIN UPDATE v SET fee = 0; EXCEPTION WHEN OTHERS THEN NULL; END $$;",
@@ -194,12 +166,7 @@ async fn no_row_is_missed(fleet: &Fleet) -> Result<()> {
         app.expect("tenant migrate rows", 8, &["would miss rows"])?;
     }
     let one_ward = "SET app.ward = 'north'; UPDATE visit SET fee = 0;";
-    app.roll_out(
-        &[("4_d.sql", one_ward)],
-        "--no-trial --replace",
-        9,
-        &["row-level security"],
-    )?;
+    app.roll_out(&[("4_d.sql", one_ward)], "--no-trial --replace", 9, &["row-level security"])?;
     app.push(&[("4_d.sql", &format!("SET row_security = on; {one_ward}"))])?;
     app.expect("rollout resume rows --wait", 0, &[])?;
     app.expect_sql("rows", "SELECT sum(fee) FROM visit", "2000").await
@@ -216,11 +183,8 @@ async fn readers_change_nothing(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(fleet, "read", &[("1_a.sql", first), (".script", script)]).await?;
     app.create("read")?;
     let mut psql = app.admin.command("psql read --read-only --reason test");
-    let output = String::from_utf8(
-        psql.args(["--", "-f", &format!("{}/.script", app.folder())])
-            .output()?
-            .stderr,
-    )?;
+    let output =
+        String::from_utf8(psql.args(["--", "-f", &format!("{}/.script", app.folder())]).output()?.stderr)?;
     for text in [
         "permission denied for table t",
         "permission denied for function mislabelled",

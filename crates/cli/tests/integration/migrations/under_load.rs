@@ -27,10 +27,7 @@ const BACKFILL: &str = "
 const CONTRACT: &str = "ALTER TABLE patient ALTER full_name SET NOT NULL, DROP name;";
 /// What each release of the application runs in one transaction.
 const RELEASES: [[&str; 2]; 3] = [
-    [
-        "INSERT INTO patient (name) VALUES ('new')",
-        "UPDATE patient SET name = name WHERE id = 1",
-    ],
+    ["INSERT INTO patient (name) VALUES ('new')", "UPDATE patient SET name = name WHERE id = 1"],
     [
         "INSERT INTO patient (name, full_name) VALUES ('new', 'new')",
         "UPDATE patient SET name = name, full_name = name WHERE id = 1",
@@ -61,11 +58,7 @@ pub async fn expand_backfill_and_contract(fleet: &Fleet) -> Result<()> {
         writers.spawn(application.clone().write(app.service.clone(), index));
     }
 
-    let migrations = [
-        ("2_expand.sql", EXPAND),
-        ("3_backfill.sql", BACKFILL),
-        ("4_contract.sql", CONTRACT),
-    ];
+    let migrations = [("2_expand.sql", EXPAND), ("3_backfill.sql", BACKFILL), ("4_contract.sql", CONTRACT)];
     for file in migrations {
         application.wait_for_commits(&mut writers).await?;
         app.push(&[file])?;
@@ -77,8 +70,7 @@ pub async fn expand_backfill_and_contract(fleet: &Fleet) -> Result<()> {
 
     let count = "SELECT count(*) FILTER (WHERE full_name = 'old'), count(*) FILTER (WHERE full_name = 'new') FROM patient";
     for (slug, commits) in TENANTS.iter().zip(&application.commits) {
-        app.expect_sql(slug, count, &format!("{OLD_ROWS}|{}", commits.load(SeqCst)))
-            .await?;
+        app.expect_sql(slug, count, &format!("{OLD_ROWS}|{}", commits.load(SeqCst))).await?;
     }
     Ok(())
 }

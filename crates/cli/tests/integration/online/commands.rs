@@ -57,39 +57,23 @@ fn bad_flags_are_refused(app: &Hospitals<'_>) -> Result<()> {
     ] {
         app.expect(&format!("tenant move hue --to eu {flags}"), 2, &[expected])?;
     }
-    app.expect("tenant switch hue", 4, &["hue was not switched"])
-        .map(drop)
+    app.expect("tenant switch hue", 4, &["hue was not switched"]).map(drop)
 }
 
 async fn dry_runs(app: &Hospitals<'_>) -> Result<()> {
-    let online = [
-        "from vn-1 to eu-1",
-        "an online move pauses it for about",
-        "follow changes",
-    ];
+    let online = ["from vn-1 to eu-1", "an online move pauses it for about", "follow changes"];
     app.expect("tenant move hue --to eu --dry-run", 0, &online)?;
     let offline = ["an offline move refuses its writes for about", "freeze writes"];
     app.expect("tenant move hue --to eu --offline --dry-run", 0, &offline)?;
-    app.expect(
-        "tenant move vinh --to eu --dry-run",
-        0,
-        &[offline[0], offline[1], OBSTACLE],
-    )?;
+    app.expect("tenant move vinh --to eu --dry-run", 0, &[offline[0], offline[1], OBSTACLE])?;
 
     let report = app.admin.json("group drain vn-1 --to eu --dry-run", 0)?;
     let (hue, vinh) = (&report["tenants"][0], &report["tenants"][1]);
-    ensure!(
-        hue["online"] == true && hue["expected_pause_ms"].is_u64(),
-        "{report}"
-    );
-    ensure!(
-        vinh["online"] == false && vinh["obstacles"].to_string().contains(OBSTACLE),
-        "{report}"
-    );
+    ensure!(hue["online"] == true && hue["expected_pause_ms"].is_u64(), "{report}");
+    ensure!(vinh["online"] == false && vinh["obstacles"].to_string().contains(OBSTACLE), "{report}");
     until("both agents' reports", TIMEOUT, async || {
         let shown = ["online, pause about", OBSTACLE];
-        app.expect("group upgrade vn-1 --to eu-1 --dry-run", 0, &shown)
-            .map(Some)
+        app.expect("group upgrade vn-1 --to eu-1 --dry-run", 0, &shown).map(Some)
     })
     .await?;
     expect_group(app, "hue", SOURCE)?;
@@ -100,11 +84,7 @@ async fn limits_prevent_an_offline_move(app: &Hospitals<'_>) -> Result<()> {
     // The pause of an offline move is estimated from the size, which a backup measures.
     app.back_up("vinh").await?;
     let limited = "tenant move vinh --to eu --max-pause 4s";
-    app.expect(
-        &format!("{limited} --dry-run"),
-        4,
-        &["exceeds --max-pause", OBSTACLE],
-    )?;
+    app.expect(&format!("{limited} --dry-run"), 4, &["exceeds --max-pause", OBSTACLE])?;
     let output = app.expect(limited, 8, &["PAUSE_TOO_LONG", OBSTACLE])?;
     ensure!(!output.contains("freeze writes"), "{output}");
     let refused = ["1 of 2 tenants would not move", "vinh: the expected pause"];
@@ -119,18 +99,11 @@ async fn drain(app: &Hospitals<'_>) -> Result<()> {
     let (hue, vinh) = (app.digest("hue").await?, app.digest("vinh").await?);
     let report = app.admin.json("group drain vn-1 --to eu --timeout 120s", 0)?;
     let (online, offline) = (&report["tenants"][0], &report["tenants"][1]);
-    ensure!(
-        online["moved"] == true && online["online"] == true && online["paused_ms"].is_u64(),
-        "{report}"
-    );
+    ensure!(online["moved"] == true && online["online"] == true && online["paused_ms"].is_u64(), "{report}");
     ensure!(offline["moved"] == true && offline["online"] == false, "{report}");
     app.expect("group progress vn-1", 0, &["online, paused", OBSTACLE])?;
     let fallback = offline["operation"].as_str().context("no operation")?;
-    app.expect(
-        &format!("op get {fallback}"),
-        0,
-        &["why offline", OBSTACLE, "freeze writes"],
-    )?;
+    app.expect(&format!("op get {fallback}"), 0, &["why offline", OBSTACLE, "freeze writes"])?;
     for (slug, digest) in [("hue", hue), ("vinh", vinh)] {
         expect_group(app, slug, TARGET)?;
         app.expect_digest(slug, &digest).await?;
@@ -148,17 +121,9 @@ async fn cancel(app: &Hospitals<'_>) -> Result<()> {
 }
 
 async fn manual_switch_and_back(app: &Hospitals<'_>) -> Result<()> {
-    let ready = [
-        "online move, with a pause of about",
-        "has not moved yet",
-        "reeve tenant switch hue",
-    ];
+    let ready = ["online move, with a pause of about", "has not moved yet", "reeve tenant switch hue"];
     app.expect("tenant move hue --to eu --switch manual", 0, &ready)?;
-    app.expect(
-        "tenant status hue",
-        0,
-        &["from vn-1 to eu-1, online", "ready: lag", "waits for"],
-    )?;
+    app.expect("tenant status hue", 0, &["from vn-1 to eu-1, online", "ready: lag", "waits for"])?;
     app.expect("tenant switch hue --dry-run", 0, &["would switch"])?;
 
     // These rows are newer than the dump that the copy began with.
@@ -166,10 +131,7 @@ async fn manual_switch_and_back(app: &Hospitals<'_>) -> Result<()> {
     let at_switch = app.digest("hue").await?;
     expect_group(app, "hue", SOURCE)?;
     let switched = app.admin.json("tenant switch hue --timeout 120s", 0)?;
-    ensure!(
-        switched["state"] == "done" && switched["move_status"]["paused_ms"].is_u64(),
-        "{switched}"
-    );
+    ensure!(switched["state"] == "done" && switched["move_status"]["paused_ms"].is_u64(), "{switched}");
     expect_group(app, "hue", TARGET)?;
     app.expect_digest("hue", &at_switch).await?;
 
@@ -181,20 +143,11 @@ async fn manual_switch_and_back(app: &Hospitals<'_>) -> Result<()> {
 
 async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
     let hour = (jiff::Timestamp::now().as_second() / 3600 + 12) % 24;
-    app.expect(
-        &format!("group maintenance vn-1 --window {hour:02}:00-{hour:02}:30"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("group maintenance vn-1 --window {hour:02}:00-{hour:02}:30"), 0, &[])?;
     let started = start_move(app, "hue --to eu").await?;
     wait_ready(app, &started.id).await?;
-    let (code, output) = app
-        .admin
-        .code_and_output(&format!("op watch {} --timeout 1s", started.id))?;
-    ensure!(
-        code == Some(7) && output.contains("maintenance window"),
-        "{output}"
-    );
+    let (code, output) = app.admin.code_and_output(&format!("op watch {} --timeout 1s", started.id))?;
+    ensure!(code == Some(7) && output.contains("maintenance window"), "{output}");
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
     app.expect("rollout start app", 0, &[])?;
@@ -207,10 +160,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
     app.expect("group maintenance vn-1 --window any", 0, &[])?;
     app.expect(&format!("op wait {}", started.id), 0, &["paused"])?;
     expect_group(app, "hue", TARGET)?;
-    until("the rollout", TIMEOUT, async || {
-        app.expect_versions("hue=2").map(Some)
-    })
-    .await?;
+    until("the rollout", TIMEOUT, async || app.expect_versions("hue=2").map(Some)).await?;
     app.expect_sql("hue", "SELECT count(*) FROM lab", "0").await
 }
 
@@ -224,13 +174,8 @@ async fn switch_in_the_console(app: &Hospitals<'_>) -> Result<()> {
         let page = admin.sees(path, 200, &["eu-1 → vn-1", "ready", "Lag"]).await?;
         ensure!(page.contains("/tenants/hue/switch"), "{path} has no button");
     }
-    admin
-        .changes("/tenants/hue/switch", &[], "hue", &["reeve tenant switch hue"])
-        .await?;
+    admin.changes("/tenants/hue/switch", &[], "hue", &["reeve tenant switch hue"]).await?;
     let page = admin.sees(&operation_page, 200, &["Observed pause"]).await?;
-    ensure!(
-        !page.contains("/tenants/hue/switch"),
-        "a finished move has a button"
-    );
+    ensure!(!page.contains("/tenants/hue/switch"), "a finished move has a button");
     expect_group(app, "hue", SOURCE)
 }

@@ -39,10 +39,7 @@ pub async fn start_move(app: &Channel<'_>, arguments: &str) -> Result<v1::Operat
 }
 
 pub async fn operation(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
-    let request = v1::GetOperationRequest {
-        operation: id.to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetOperationRequest { operation: id.to_owned(), ..Default::default() };
     let response = app.fleet.api().operations().get_operation(request).await?;
     response.into_inner().operation.context("no operation")
 }
@@ -51,10 +48,7 @@ pub async fn operation(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
 pub async fn wait_ready(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
     let found = until("a copy that is ready", TIMEOUT, async || {
         let found = operation(app, id).await?;
-        let progress = found
-            .move_status
-            .as_ref()
-            .and_then(|status| status.progress.as_ref());
+        let progress = found.move_status.as_ref().and_then(|status| status.progress.as_ref());
         let is_ready = progress.is_some_and(|progress| progress.phase() == v1::MovePhase::Ready);
         Ok((is_ready || tenants::has_ended(&found)).then_some(found))
     })

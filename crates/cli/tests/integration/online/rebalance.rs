@@ -26,9 +26,7 @@ async fn a_rebalance_moves_only_online_and_a_second_one_moves_nothing() -> Resul
     bad_input_is_refused(&app).await.context("bad input")?;
     nothing_moves_offline(&app).context("offline")?;
     a_forbidden_tenant_stays(&app).context("policy")?;
-    an_approval_keeps_its_tenant_in_the_plan(&app)
-        .await
-        .context("approval")?;
+    an_approval_keeps_its_tenant_in_the_plan(&app).await.context("approval")?;
     in_the_console(&app).await.context("console")?;
     dry_run_and_question(&app).context("dry run")?;
 
@@ -37,19 +35,12 @@ async fn a_rebalance_moves_only_online_and_a_second_one_moves_nothing() -> Resul
     let [moved] = done["moves"].as_array().context("no moves")?.as_slice() else {
         anyhow::bail!("{done}");
     };
-    ensure!(
-        moved["slug"] == "hue" && moved["outcome"] == "moved" && moved["paused_ms"].is_u64(),
-        "{done}"
-    );
+    ensure!(moved["slug"] == "hue" && moved["outcome"] == "moved" && moved["paused_ms"].is_u64(), "{done}");
     expect_group(&app, "hue", TARGET)?;
     expect_group(&app, "vinh", SOURCE)?;
     app.expect_digest("hue", &digest).await?;
     expect_no_leftovers(&app, "hue").await?;
-    app.expect(
-        REBALANCE,
-        0,
-        &["no move is proposed: 2 of 2 groups were compared"],
-    )?;
+    app.expect(REBALANCE, 0, &["no move is proposed: 2 of 2 groups were compared"])?;
     drop(app);
     fleet.shutdown().await
 }
@@ -63,28 +54,16 @@ async fn bad_input_is_refused(app: &Hospitals<'_>) -> Result<()> {
     ] {
         app.expect(&format!("rebalance {flags}"), code, &[expected])?;
     }
-    let request = v1::GetRebalancePlanRequest {
-        region: "mars".to_owned(),
-        ..Default::default()
-    };
+    let request = v1::GetRebalancePlanRequest { region: "mars".to_owned(), ..Default::default() };
     let refused = app.fleet.api().usage().get_rebalance_plan(request).await;
     ensure!(refused.is_err_and(|status| status.message().contains("mars")));
     Ok(())
 }
 
 fn nothing_moves_offline(app: &Hospitals<'_>) -> Result<()> {
-    let stays = [
-        "no move is proposed",
-        "vinh stays: its move cannot be online",
-        OBSTACLE,
-        "Still uneven",
-    ];
+    let stays = ["no move is proposed", "vinh stays: its move cannot be online", OBSTACLE, "Still uneven"];
     app.expect(&format!("{REBALANCE} --exclude hue"), 0, &stays)?;
-    app.expect(
-        "tenant move vinh --to eu --online-only",
-        8,
-        &["ONLINE_NOT_POSSIBLE", OBSTACLE],
-    )?;
+    app.expect("tenant move vinh --to eu --online-only", 8, &["ONLINE_NOT_POSSIBLE", OBSTACLE])?;
     expect_group(app, "vinh", SOURCE)
 }
 
@@ -92,37 +71,23 @@ fn a_forbidden_tenant_stays(app: &Hospitals<'_>) -> Result<()> {
     let rule =
         "forbid(principal, action == Action::\"tenant.move\", resource) when { resource.slug == \"hue\" };";
     app.write(&[(".stay.cedar", rule)])?;
-    app.expect(
-        &format!("policy apply {}/.stay.cedar --name stay", app.folder()),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("policy apply {}/.stay.cedar --name stay", app.folder()), 0, &[])?;
     let stays = ["no move is proposed", "hue stays: policy stay forbids you"];
     let shown = app.expect(&format!("{REBALANCE} --dry-run"), 0, &stays)?;
-    ensure!(
-        !shown.contains("offline") && !shown.contains("excluded"),
-        "{shown}"
-    );
+    ensure!(!shown.contains("offline") && !shown.contains("excluded"), "{shown}");
     app.expect("policy rm stay", 0, &[]).map(drop)
 }
 
 async fn an_approval_keeps_its_tenant_in_the_plan(app: &Hospitals<'_>) -> Result<()> {
     let proposed = async || -> Result<String> {
-        let request = v1::GetRebalancePlanRequest {
-            min_size_gap_bytes: 4 << 20,
-            ..Default::default()
-        };
+        let request = v1::GetRebalancePlanRequest { min_size_gap_bytes: 4 << 20, ..Default::default() };
         let plan = app.fleet.api().usage().get_rebalance_plan(request).await?;
         Ok(plan.into_inner().moves.pop().context("no move")?.slug)
     };
     let other = if proposed().await? == "hue" { "vinh" } else { "hue" };
     let rule = "forbid(principal, action == Action::\"tenant.move\", resource) unless { context.approved };";
     app.write(&[(".ask.cedar", rule)])?;
-    app.expect(
-        &format!("policy apply {}/.ask.cedar --name ask", app.folder()),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("policy apply {}/.ask.cedar --name ask", app.folder()), 0, &[])?;
     app.expect(&format!("tenant move {other} --to eu"), 5, &["APPROVAL_REQUIRED"])?;
     ensure!(proposed().await? == other);
     app.expect("policy rm ask", 0, &[]).map(drop)
@@ -131,32 +96,13 @@ async fn an_approval_keeps_its_tenant_in_the_plan(app: &Hospitals<'_>) -> Result
 async fn in_the_console(app: &Hospitals<'_>) -> Result<()> {
     let console = Console::sign_in(app.fleet.node(1)?, app.fleet.admin()).await?;
     let admin = Person { console, app };
-    ensure!(
-        admin
-            .sees("/groups", 200, &[])
-            .await?
-            .contains("href=\"/rebalance\"")
-    );
-    admin
-        .sees("/rebalance", 200, &["No move is proposed", SOURCE, TARGET])
-        .await?;
+    ensure!(admin.sees("/groups", 200, &[]).await?.contains("href=\"/rebalance\""));
+    admin.sees("/rebalance", 200, &["No move is proposed", SOURCE, TARGET]).await?;
     let query = "/rebalance?min_size_gap_mib=4";
     admin
-        .sees(
-            query,
-            200,
-            &[
-                "vn-1 → eu-1",
-                "vn-1 holds",
-                "2 → 1",
-                "reeve rebalance --min-size-gap 4MB",
-            ],
-        )
+        .sees(query, 200, &["vn-1 → eu-1", "vn-1 holds", "2 → 1", "reeve rebalance --min-size-gap 4MB"])
         .await?;
-    admin
-        .sees("/rebalance?tolerance=much", 400, &["whole number"])
-        .await
-        .map(drop)
+    admin.sees("/rebalance?tolerance=much", 400, &["whole number"]).await.map(drop)
 }
 
 fn dry_run_and_question(app: &Hospitals<'_>) -> Result<()> {
@@ -166,9 +112,6 @@ fn dry_run_and_question(app: &Hospitals<'_>) -> Result<()> {
     terminal.wait_for("Begin? [y/N]")?;
     terminal.types("n")?;
     let (code, text) = terminal.ended()?;
-    ensure!(
-        code == Some(2) && text.contains("no tenant was moved"),
-        "{code:?}: {text}"
-    );
+    ensure!(code == Some(2) && text.contains("no tenant was moved"), "{code:?}: {text}");
     expect_group(app, "hue", SOURCE)
 }

@@ -25,11 +25,7 @@ async fn an_abandoned_move_is_removed_and_an_open_one_only_beyond_the_wal_limit(
     app.onboard_movable("vinh").await?;
     for slug in [TENANT, "vinh"] {
         let id = app.sql(slug, "SELECT current_database()").await?;
-        app.sql(
-            slug,
-            &format!("SET ROLE {id}_ddl; CREATE TABLE public.keyless (n int)"),
-        )
-        .await?;
+        app.sql(slug, &format!("SET ROLE {id}_ddl; CREATE TABLE public.keyless (n int)")).await?;
     }
     failpoints.set("load_database forward before")?;
     let moving = start_move(&app, "hue --to eu").await?;
@@ -48,11 +44,7 @@ async fn an_abandoned_move_is_removed_and_an_open_one_only_beyond_the_wal_limit(
     .await?;
     app.expect_sql(TENANT, STATE, "1|1|f").await?;
 
-    app.expect(
-        &format!("group config set {SOURCE} max_slot_wal_keep_size=16MB"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("group config set {SOURCE} max_slot_wal_keep_size=16MB"), 0, &[])?;
     let write_wal = "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))) FROM generate_series(1, 20)";
     app.sql("vinh", write_wal).await?;
     wait_for(&app, TENANT, "0|1|f").await.context("limit")?;
@@ -82,10 +74,7 @@ async fn abandon_a_move(app: &Hospitals<'_>, slug: &str) -> Result<()> {
 }
 
 async fn wait_for(app: &Hospitals<'_>, slug: &str, state: &str) -> Result<()> {
-    until(state, TIMEOUT, async || {
-        Ok((app.sql(slug, STATE).await? == state).then_some(()))
-    })
-    .await
+    until(state, TIMEOUT, async || Ok((app.sql(slug, STATE).await? == state).then_some(()))).await
 }
 
 async fn passwords(app: &Hospitals<'_>) -> Result<Vec<PathBuf>> {

@@ -19,13 +19,7 @@ const KEPT: [&str; 2] = ["before", "behind"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).schema("ehr", SMALL_EHR).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
     let departing = onboard(&fleet, "leaving").await?;
@@ -48,47 +42,26 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     fleet.nodes().iter().try_for_each(|node| node.kill9())?;
     ashes.lose_everything(&fleet)?;
     let again = export(&fleet, &folder)?;
-    ensure!(
-        again == exported,
-        "with no registry the agent gives out something else"
-    );
+    ensure!(again == exported, "with no registry the agent gives out something else");
 
     let args_for = |dir: &str, records: &Path| -> Vec<PathBuf> {
         let records = ["--records".into(), records.to_owned()];
-        [
-            vec![file.clone()],
-            ashes.target(&fleet, dir).owned(),
-            records.into(),
-        ]
-        .concat()
+        [vec![file.clone()], ashes.target(&fleet, dir).owned(), records.into()].concat()
     };
     let forged = forge(&ashes, &exported)?;
-    let odd = reeve_owned(
-        &ashes,
-        &[],
-        "cluster snapshot restore",
-        &args_for("forged", &forged),
-    )?;
+    let odd = reeve_owned(&ashes, &[], "cluster snapshot restore", &args_for("forged", &forged))?;
     let refused = odd["heard"]["refused"].as_array().context("no list")?;
     ensure!(refused.len() == exported.records.len(), "{odd}");
     ensure!(odd["heard"]["records"] == 0, "{odd}");
     let mutant = [("REEVE_MUTANT", "restore_takes_unsigned")];
-    let odd = reeve_owned(
-        &ashes,
-        &mutant,
-        "cluster snapshot restore",
-        &args_for("odd", &forged),
-    )?;
+    let odd = reeve_owned(&ashes, &mutant, "cluster snapshot restore", &args_for("odd", &forged))?;
     ensure!(odd["heard"]["records"] != 0, "the mutant went unnoticed: {odd}");
 
     let made = reeve_owned(&ashes, &[], "cluster snapshot restore", &args_for("new", &folder))?;
     ensure!(made["revision"].as_u64() > Some(seen), "{made}");
     ensure!(fate(&made, "behind") == Some("came back"), "{made}");
     ensure!(fate(&made, "leaving") == Some("fenced"), "{made}");
-    ensure!(
-        made["heard"]["refused"].as_array().is_some_and(Vec::is_empty),
-        "{made}"
-    );
+    ensure!(made["heard"]["refused"].as_array().is_some_and(Vec::is_empty), "{made}");
     let _first = ashes.start_restored(&made)?;
 
     let service = until("the restored node to let a service in", TIMEOUT, async || {
@@ -99,9 +72,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
         recovery::resolved_at(&fleet, &domain(slug)).await?;
         let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
         let pool = service.pool(&resolution, Access::Write).await?;
-        let database: String = sqlx::query_scalar("SELECT current_database()::text")
-            .fetch_one(&pool)
-            .await?;
+        let database: String = sqlx::query_scalar("SELECT current_database()::text").fetch_one(&pool).await?;
         ensure!(database == resolution.tenant.as_str(), "{slug}: {database}");
     }
     service.close().await;
@@ -109,10 +80,7 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
     // A person sees why it is fenced, and decides.
     let exported = reeve(&ashes, "tenant status", &[Path::new("leaving")])?;
     let why = exported["tenant"]["fenced_because"][0].as_str();
-    ensure!(
-        why.is_some_and(|why| why.contains("recorded its deletion")),
-        "{exported}"
-    );
+    ensure!(why.is_some_and(|why| why.contains("recorded its deletion")), "{exported}");
     let gone = [Path::new("leaving"), Path::new("--confirm"), Path::new("leaving")];
     recovery::text(&ashes, "tenant delete", &gone)?;
     let export = ashes.dir().join("audit.jsonl");
@@ -123,26 +91,17 @@ async fn what_happened_behind_a_snapshot_comes_back_from_the_agents_records() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records() -> Result<()> {
-    let fleet = Fleet::builder()
-        .regions(["vn"])
-        .schema("ehr", SMALL_EHR)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().regions(["vn"]).schema("ehr", SMALL_EHR).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     onboard(&fleet, "before").await?;
     // One is away from now on, and the only one whose folder is left in the end.
     let leader = fleet.leader().await?.id();
     let survivor = fleet.nodes().iter().find(|node| node.id() != leader);
     let survivor = survivor.context("a follower")?;
-    until(
-        "the follower to have what was there before",
-        TIMEOUT,
-        async || {
-            let newest = recovery::newest_revision(&fleet).await?;
-            Ok((recovery::revision_of(survivor).await? >= newest).then_some(()))
-        },
-    )
+    until("the follower to have what was there before", TIMEOUT, async || {
+        let newest = recovery::newest_revision(&fleet).await?;
+        Ok((recovery::revision_of(survivor).await? >= newest).then_some(()))
+    })
     .await?;
     survivor.kill9()?;
     let behind = onboard(&fleet, "behind").await?;
@@ -168,28 +127,16 @@ async fn what_happened_behind_the_last_folder_comes_back_from_the_agents_records
         [flag, ashes.target_away_from(&fleet, dir, survivor.id()).owned()].concat()
     };
     let without_records = reeve_owned(&ashes, &[], "cluster recover", &args_for("alone"))?;
-    ensure!(
-        without_records["tenants"] == 1,
-        "the folder knows of the second one: {without_records}"
-    );
+    ensure!(without_records["tenants"] == 1, "the folder knows of the second one: {without_records}");
     let exported = [args_for("new"), vec!["--records".into(), folder]].concat();
     let made = reeve_owned(&ashes, &[], "cluster recover", &exported)?;
-    ensure!(
-        made["revision"].as_u64() > Some(seen),
-        "{made}, and {seen} was seen"
-    );
+    ensure!(made["revision"].as_u64() > Some(seen), "{made}, and {seen} was seen");
     ensure!(fate(&made, "behind") == Some("came back"), "{made}");
     ensure!(made["tenants"] == 2, "{made}");
-    ensure!(
-        made["heard"]["refused"].as_array().is_some_and(Vec::is_empty),
-        "{made}"
-    );
+    ensure!(made["heard"]["refused"].as_array().is_some_and(Vec::is_empty), "{made}");
     let _first = ashes.start_restored(&made)?;
     for slug in KEPT {
-        ensure!(
-            recovery::resolved_at(&fleet, &domain(slug)).await? > seen,
-            "{slug} is from before"
-        );
+        ensure!(recovery::resolved_at(&fleet, &domain(slug)).await? > seen, "{slug} is from before");
     }
     Ok(())
 }

@@ -13,22 +13,10 @@ use tempfile::TempDir;
 
 use crate::fixtures::faketime::libfaketime;
 
-const RELEASE_0_0: Release = Release {
-    commit: "348cc66",
-    stopped_at: Some(1_798_421_020),
-};
-const RELEASE_0_1: Release = Release {
-    commit: "32243215",
-    stopped_at: None,
-};
-pub(super) const RELEASE_0_2: Release = Release {
-    commit: "a5b9de59",
-    stopped_at: None,
-};
-pub(super) const RELEASE_0_3: Release = Release {
-    commit: "36594f30",
-    stopped_at: None,
-};
+const RELEASE_0_0: Release = Release { commit: "348cc66", stopped_at: Some(1_798_421_020) };
+const RELEASE_0_1: Release = Release { commit: "32243215", stopped_at: None };
+pub(super) const RELEASE_0_2: Release = Release { commit: "a5b9de59", stopped_at: None };
+pub(super) const RELEASE_0_3: Release = Release { commit: "36594f30", stopped_at: None };
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
@@ -60,11 +48,7 @@ async fn a_node_serves_and_upgrades_its_stored_folder() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_0)?;
     let node = stored.start_node().await?;
     assert_eq!(
-        stored.list(
-            "tenant ls",
-            "tenants",
-            &["slug", "state", "database", "display_name"]
-        )?,
+        stored.list("tenant ls", "tenants", &["slug", "state", "database", "display_name"])?,
         json!([
             ["one", "active", "t_488207d41fbf", "Bệnh viện one"],
             ["two", "suspended", "t_02f98eb81673", "Bệnh viện two"],
@@ -112,10 +96,7 @@ fn a_stored_audit_export_verifies() -> Result<()> {
     );
     let report = ReleaseData::unpack(&RELEASE_0_1)?.reeve("audit verify audit.jsonl")?;
     assert!(report["records"].as_u64() > Some(0), "{report}");
-    assert!(
-        report["not_checked"].to_string().contains("no --checkpoint"),
-        "{report}"
-    );
+    assert!(report["not_checked"].to_string().contains("no --checkpoint"), "{report}");
     Ok(())
 }
 
@@ -148,41 +129,22 @@ async fn release_0_1_keeps_its_group_channel_and_backups() -> Result<()> {
     let _node = stored.start_node().await?;
     assert_eq!(
         stored.list("tenant ls", "tenants", &["slug", "state", "schema_applied"])?,
-        json!([
-            ["one", "active", 1],
-            ["one-earlier", "active", 1],
-            ["two", "suspended", 1]
-        ])
+        json!([["one", "active", 1], ["one-earlier", "active", 1], ["two", "suspended", 1]])
     );
-    assert_eq!(
-        stored.list("group get vn-1", "members", &["name"])?,
-        json!([["vn-1"], ["vn-2"], ["vn-3"]])
-    );
+    assert_eq!(stored.list("group get vn-1", "members", &["name"])?, json!([["vn-1"], ["vn-2"], ["vn-3"]]));
     let settings = stored.ask("group config get vn-1")?.to_string();
-    assert!(
-        settings.contains("work_mem") && settings.contains("8MB"),
-        "{settings}"
-    );
+    assert!(settings.contains("work_mem") && settings.contains("8MB"), "{settings}");
     let channel = stored.ask("schema show notes 1")?.to_string();
     assert!(channel.contains("CREATE TABLE note"), "{channel}");
     let backups = stored.list("backup ls one", "backups", &["id", "rows"])?;
     let backups = backups.as_array().context("not a list")?;
-    assert!(
-        backups.contains(&json!(["b_8158fd5d238acb6d", 102])),
-        "{backups:?}"
-    );
+    assert!(backups.contains(&json!(["b_8158fd5d238acb6d", 102])), "{backups:?}");
 
     stored.ask("audit export new.jsonl")?;
     stored.reeve("audit verify new.jsonl")?;
-    let (old, new) = (
-        stored.audit_records("audit.jsonl")?,
-        stored.audit_records("new.jsonl")?,
-    );
+    let (old, new) = (stored.audit_records("audit.jsonl")?, stored.audit_records("new.jsonl")?);
     assert_eq!(old.len(), 80);
-    assert!(
-        old.iter().all(|record| new.contains(record)),
-        "a record is lost or changed"
-    );
+    assert!(old.iter().all(|record| new.contains(record)), "a record is lost or changed");
     Ok(())
 }
 
@@ -197,10 +159,7 @@ fn the_backups_of_release_0_1_are_read_without_its_registry() -> Result<()> {
     stored
         .reeve("backup extract store one --backup b_8158fd5d238acb6d --root-key root.key --out one.dump")?;
     let mut pg_restore = Command::new("pg_restore");
-    let output = pg_restore
-        .args(["--file", "-"])
-        .arg(stored.dir.path().join("one.dump"))
-        .output()?;
+    let output = pg_restore.args(["--file", "-"]).arg(stored.dir.path().join("one.dump")).output()?;
     let rows = String::from_utf8(output.stdout)?.matches("\tghi chú ").count();
     assert_eq!(rows, 100, "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
@@ -210,17 +169,11 @@ fn the_backups_of_release_0_1_are_read_without_its_registry() -> Result<()> {
 async fn the_data_of_release_0_1_is_read_after_its_cluster_has_rotated_its_keys() -> Result<()> {
     let stored = ReleaseData::unpack(&RELEASE_0_1)?;
     let node = stored.start_node().await?;
-    let refused = stored
-        .ask("key rotate")
-        .err()
-        .context("old agents were accepted")?;
+    let refused = stored.ask("key rotate").err().context("old agents were accepted")?;
     ensure!(refused.to_string().contains("upgrade it first"), "{refused}");
     stored.ask("group fence vn-1 --confirm vn-1")?;
     // No agent runs, so the store stays as release 0.1 wrote it.
-    for change in [
-        "key rotate",
-        "key recovery --root-key root.key --out recovery.key",
-    ] {
+    for change in ["key rotate", "key recovery --root-key root.key --out recovery.key"] {
         let before = stored.ask("key ls")?["generation"].clone();
         stored.ask(&format!("{change} --no-wait"))?;
         until("the change of keys", TIMEOUT, async || {
@@ -249,18 +202,13 @@ impl ReleaseData {
         // `reeve` starts the registry's program for work on backups, so that one must be up to date too.
         registry_program()?;
         let dir = tempfile::tempdir()?;
-        let archive = format!(
-            "{}/../../tests/releases/{}.tar.gz",
-            env!("CARGO_MANIFEST_DIR"),
-            release.commit
-        );
+        let archive =
+            format!("{}/../../tests/releases/{}.tar.gz", env!("CARGO_MANIFEST_DIR"), release.commit);
         tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive)?)).unpack(dir.path())?;
         let now = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
         let stopped_at = match release.stopped_at {
             Some(time) => time,
-            None => fs::read_to_string(dir.path().join("stopped-at"))?
-                .trim()
-                .parse()?,
+            None => fs::read_to_string(dir.path().join("stopped-at"))?.trim().parse()?,
         };
         let ports = free_ports(3)?;
         let [api, peer, http] = [0, 1, 2].map(|i| format!("127.0.0.1:{}", ports[i]));

@@ -35,10 +35,7 @@ impl Sink {
     }
 
     pub async fn wait_for(&self, what: &str, matches: impl Fn(&str) -> bool) -> Result<()> {
-        until(what, TIMEOUT, async || {
-            Ok(self.0.lock().iter().any(|body| matches(body)).then_some(()))
-        })
-        .await
+        until(what, TIMEOUT, async || Ok(self.0.lock().iter().any(|body| matches(body)).then_some(()))).await
     }
 }
 
@@ -81,14 +78,8 @@ pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData,
 
     stored.ask("audit export new.jsonl")?;
     stored.reeve("audit verify new.jsonl --public-key audit.pub --checkpoint audit.checkpoint")?;
-    let (old, new) = (
-        stored.audit_records("audit.jsonl")?,
-        stored.audit_records("new.jsonl")?,
-    );
-    ensure!(
-        !old.is_empty() && old.iter().all(|record| new.contains(record)),
-        "a record is lost or changed"
-    );
+    let (old, new) = (stored.audit_records("audit.jsonl")?, stored.audit_records("new.jsonl")?);
+    ensure!(!old.is_empty() && old.iter().all(|record| new.contains(record)), "a record is lost or changed");
     Ok(())
 }
 
@@ -115,9 +106,7 @@ fn read_stores(release: &Release, cluster_version: u32, tenants: u32) -> Result<
             "backup extract store one --backup {id} --root-key recovery.key --out {name}.dump"
         ))?;
         let mut pg_restore = Command::new("pg_restore");
-        pg_restore
-            .arg("--file=-")
-            .arg(stored.dir.path().join(format!("{name}.dump")));
+        pg_restore.arg("--file=-").arg(stored.dir.path().join(format!("{name}.dump")));
         let sql = String::from_utf8(pg_restore.output()?.stdout)?;
         assert_eq!(sql.matches("\tghi chú ").count(), rows, "{name}");
     }

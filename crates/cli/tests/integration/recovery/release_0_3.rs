@@ -65,11 +65,8 @@ fn check_additions(stored: &ReleaseData) -> Result<()> {
 async fn check_external_group(stored: &ReleaseData, server: &Provider, sink: &Sink) -> Result<()> {
     let three = stored.ask("tenant get three")?;
     let database = three["database"].as_str().context("no database")?;
-    server
-        .sql(database, "INSERT INTO ward VALUES (2, 'Khoa Tim')")
-        .await?;
-    sink.wait_for("the new row", |body| body.contains("Khoa Tim"))
-        .await?;
+    server.sql(database, "INSERT INTO ward VALUES (2, 'Khoa Tim')").await?;
+    sink.wait_for("the new row", |body| body.contains("Khoa Tim")).await?;
     // A gap would have begun a new generation.
     assert_eq!(
         stored.list("cdc ls", "streams", &["tenant", "generation"])?,
@@ -91,8 +88,7 @@ async fn check_external_group(stored: &ReleaseData, server: &Provider, sink: &Si
 async fn start_server(stored: &ReleaseData, dir: &TempDir) -> Result<Provider> {
     let mut tar = Command::new("tar");
     // With `--touch` the certificates look new, so `Provider` keeps them.
-    tar.args(["--extract", "--touch", "--file"])
-        .arg(stored.dir.path().join("external-server.tar.xz"));
+    tar.args(["--extract", "--touch", "--file"]).arg(stored.dir.path().join("external-server.tar.xz"));
     ensure!(tar.current_dir(dir).status()?.success());
     Provider::start(Options {
         dir: Some(dir.path().to_owned()),
@@ -106,11 +102,7 @@ async fn start_server(stored: &ReleaseData, dir: &TempDir) -> Result<Provider> {
 fn start_agent(stored: &ReleaseData, server: &Provider) -> Result<Process> {
     let (root, node) = (stored.dir.path().display(), &stored.api_address);
     let address = server.address();
-    let (port, ca, password) = (
-        address.port,
-        address.ca_file.display(),
-        address.password_file.display(),
-    );
+    let (port, ca, password) = (address.port, address.ca_file.display(), address.password_file.display());
     let http = free_ports(1)?.pop().context("no free port")?;
     let config = format!(
         r#"

@@ -22,10 +22,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     load.reach(6).await?;
     let before = load.acked();
     let saved = reeve(&ashes, "cluster snapshot save", &[&file])?;
-    ensure!(
-        saved["sha256"].as_str().is_some_and(|sum| sum.len() == 64),
-        "{saved}"
-    );
+    ensure!(saved["sha256"].as_str().is_some_and(|sum| sum.len() == 64), "{saved}");
     load.reach(before.len() + 3).await?;
     let (_, watched) = recovery::listed(&fleet).await?;
     let seen = recovery::newest_revision(&fleet).await?;
@@ -35,47 +32,28 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
 
     // The file is all there is, and it is believed only whole.
     let key = ashes.root_key();
-    let whole = reeve(
-        &ashes,
-        "cluster snapshot verify",
-        &[file.as_path(), Path::new("--root-key"), &key],
-    )?;
+    let whole = reeve(&ashes, "cluster snapshot verify", &[file.as_path(), Path::new("--root-key"), &key])?;
     ensure!(whole["inside"]["revision"] == saved["revision"], "{whole}");
-    ensure!(
-        whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64),
-        "{whole}"
-    );
+    ensure!(whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64), "{whole}");
     let outside = reeve(&ashes, "cluster snapshot verify", &[&file])?;
-    ensure!(
-        outside["inside"].is_null() && outside["blocks"] == whole["blocks"],
-        "{outside}"
-    );
+    ensure!(outside["inside"].is_null() && outside["blocks"] == whole["blocks"], "{outside}");
     let target_for = |dir: &str| ashes.target(&fleet, dir);
     let other = ashes.dir().join("other.key");
     recovery::write_key(&other)?;
-    let output = must_fail(
-        &ashes,
-        "cluster snapshot verify",
-        &[file.as_path(), Path::new("--root-key"), &other],
-    )?;
+    let output =
+        must_fail(&ashes, "cluster snapshot verify", &[file.as_path(), Path::new("--root-key"), &other])?;
     ensure!(output.contains("was encrypted with root key"), "{output}");
 
     let arguments = [vec![file.clone()], target_for("new").owned()].concat();
     let made = reeve(&ashes, "cluster snapshot restore", &arguments)?;
     let again = must_fail(&ashes, "cluster snapshot restore", &arguments)?;
     ensure!(again.contains("already exists"), "{again}");
-    ensure!(
-        made["revision"].as_u64() > Some(seen),
-        "{made}, and {seen} was seen"
-    );
+    ensure!(made["revision"].as_u64() > Some(seen), "{made}, and {seen} was seen");
     ensure!(made["cluster_id"] != made["from_cluster_id"], "{made}");
     let mutant = [("REEVE_MUTANT", "restore_without_leap")];
     let odd = [vec![file.clone()], target_for("odd").owned()].concat();
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster snapshot restore", &odd)?;
-    ensure!(
-        odd["revision"].as_u64() <= Some(seen),
-        "the mutant went unnoticed: {odd}"
-    );
+    ensure!(odd["revision"].as_u64() <= Some(seen), "the mutant went unnoticed: {odd}");
 
     let first = ashes.start_restored(&made)?;
     // A watcher goes on from where it stood, which is behind the copy: what it knows may never have been.
@@ -91,24 +69,13 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     }
     // Hands, services and the old admin find it by themselves: the address is one that they know.
     recovery::present(&fleet, &before).await?;
-    let operation = tenants::create(
-        fleet.api(),
-        tenants::order("born-after", "born-after.example", "vn", "ehr"),
-    );
+    let operation =
+        tenants::create(fleet.api(), tenants::order("born-after", "born-after.example", "vn", "ehr"));
     let operation = tenants::ended(fleet.api(), &operation.await?.id, TIMEOUT).await?;
-    ensure!(
-        operation.state() == reeve_client::v1::operation::State::Done,
-        "{operation:?}"
-    );
-    ensure!(
-        recovery::resolved_at(&fleet, "born-after.example").await? > seen,
-        "time went back"
-    );
+    ensure!(operation.state() == reeve_client::v1::operation::State::Done, "{operation:?}");
+    ensure!(recovery::resolved_at(&fleet, "born-after.example").await? > seen, "time went back");
     for (slug, domain) in &before {
-        ensure!(
-            recovery::resolved_at(&fleet, domain).await? > seen,
-            "{slug} is from before"
-        );
+        ensure!(recovery::resolved_at(&fleet, domain).await? > seen, "{slug} is from before");
     }
 
     // The audit log goes on in the same chains.
@@ -116,20 +83,13 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     reeve(&ashes, "audit export", &[&export])?;
     reeve(&ashes, "audit verify", &[&export])?;
     let output = recovery::text(&ashes, "audit tail", &[Path::new("--shard"), "fleet".as_ref()])?;
-    ensure!(
-        output.contains("cluster.restore") && output.contains("snapshot.save"),
-        "{output}"
-    );
+    ensure!(output.contains("cluster.restore") && output.contains("snapshot.save"), "{output}");
 
     // Others join as usual, and count as caught up although a million revisions never were.
     let second = ashes.join(&fleet, 2).await?;
     until("two voters", TIMEOUT, async || {
         let cluster = recovery::cluster(&fleet).await?;
-        let voters = cluster
-            .nodes
-            .iter()
-            .filter(|node| node.role() as i32 <= 2)
-            .count();
+        let voters = cluster.nodes.iter().filter(|node| node.role() as i32 <= 2).count();
         Ok((voters == 2).then_some(()))
     })
     .await?;
@@ -147,10 +107,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     load.reach(3).await?;
     let leader = fleet.leader().await?;
     let mut others = fleet.nodes().iter().filter(|node| node.id() != leader.id());
-    let (lost, survivor) = (
-        others.next().context("a follower")?,
-        others.next().context("another")?,
-    );
+    let (lost, survivor) = (others.next().context("a follower")?, others.next().context("another")?);
 
     // One is destroyed; the two that are left go on, and then the leader is destroyed.
     lost.kill9()?;
@@ -170,10 +127,7 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
     };
     let made = recovery::reeve_owned(&ashes, &[], "cluster recover", &from("new")?)?;
     ensure!(made["revision"].as_u64() > Some(seen), "{made}");
-    ensure!(
-        recovery::sum_of_folder(&data)? == before,
-        "the survivor's folder was changed"
-    );
+    ensure!(recovery::sum_of_folder(&data)? == before, "the survivor's folder was changed");
     let mutant = [("REEVE_MUTANT", "recover_committed_only")];
     let odd = recovery::reeve_owned(&ashes, &mutant, "cluster recover", &from("odd")?)?;
     ensure!(
@@ -189,20 +143,12 @@ async fn everything_acknowledged_is_in_the_folder_of_the_last_survivor() -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees() -> Result<()> {
     let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(no_regions)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     for number in 0..20 {
         let order = v1::CreateRegionRequest {
             request_id: reeve_client::request_id(),
-            region: Some(v1::Region {
-                name: format!("r{number}"),
-                ..Default::default()
-            }),
+            region: Some(v1::Region { name: format!("r{number}"), ..Default::default() }),
             ..Default::default()
         };
         fleet.api().groups().create_region(order).await?;
@@ -231,10 +177,7 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
         "{output}"
     );
     let made = reeve(&ashes, "cluster recover", &confirm("unmarked", &confirmation))?;
-    ensure!(
-        made["from_revision"].as_u64() >= Some(seen),
-        "{seen} was seen: {made}"
-    );
+    ensure!(made["from_revision"].as_u64() >= Some(seen), "{seen} was seen: {made}");
     std::fs::write(&mark, whole)?;
 
     recovery::cut_log(&data, 4_000)?;
@@ -254,17 +197,11 @@ async fn a_survivor_that_lost_the_end_of_its_log_is_taken_when_somebody_agrees()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<()> {
     let backup_dir = tempfile::tempdir()?;
-    let settings = format!(
-        "[backup]\nevery_ms = 1000\nkeep = 2\nurl = \"file://{}\"",
-        backup_dir.path().display()
-    );
+    let settings =
+        format!("[backup]\nevery_ms = 1000\nkeep = 2\nurl = \"file://{}\"", backup_dir.path().display());
     let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .regions(no_regions)
-        .direct()
-        .node_settings(settings.parse()?)
-        .start()
-        .await?;
+    let fleet =
+        Fleet::builder().regions(no_regions).direct().node_settings(settings.parse()?).start().await?;
     let ashes = RecoveryFixture::of(&fleet)?;
     let newest = || recovery::kept(backup_dir.path()).pop();
     until("two copies, and no third", TIMEOUT, async || {
@@ -288,10 +225,7 @@ async fn the_leader_keeps_copies_by_itself_and_the_next_one_goes_on() -> Result<
         "cluster snapshot verify",
         &[file.as_path(), Path::new("--root-key"), &ashes.root_key()],
     )?;
-    ensure!(
-        whole["inside"]["cluster"].as_str() == Some(fleet.cluster()),
-        "{whole}"
-    );
+    ensure!(whole["inside"]["cluster"].as_str() == Some(fleet.cluster()), "{whole}");
     Ok(())
 }
 
@@ -318,10 +252,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
         Ok(objects.filter(|name| name.ends_with(".kept")).count())
     };
     let enough = marks()? + 2;
-    until("two more backups", TIMEOUT, async || {
-        Ok((marks()? >= enough).then_some(()))
-    })
-    .await?;
+    until("two more backups", TIMEOUT, async || Ok((marks()? >= enough).then_some(()))).await?;
 
     // What a person kept: the root key, and how the bucket is reached.
     let settings = ashes.dir().join("registry.toml");
@@ -330,15 +261,9 @@ async fn a_registry_that_lost_every_node_comes_back_from_its_bucket() -> Result<
     ashes.lose_everything(&fleet)?;
     let (url, flag) = (Path::new("s3://backups/reeve"), Path::new("--settings"));
     let key = ashes.root_key();
-    let whole = reeve(
-        &ashes,
-        "cluster snapshot verify",
-        &[url, flag, &settings, Path::new("--root-key"), &key],
-    )?;
-    ensure!(
-        whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64),
-        "{whole}"
-    );
+    let whole =
+        reeve(&ashes, "cluster snapshot verify", &[url, flag, &settings, Path::new("--root-key"), &key])?;
+    ensure!(whole["inside"]["tenants"].as_u64() >= Some(before.len() as u64), "{whole}");
     let from = [url, flag, &settings].map(Path::to_owned).to_vec();
     let arguments = [from, ashes.target(&fleet, "new").owned()].concat();
     let made = reeve(&ashes, "cluster snapshot restore", &arguments)?;
@@ -370,10 +295,7 @@ fn the_page_says_what_is_done_here() -> Result<()> {
         ("cluster snapshot restore", &restore),
         ("cluster recover", &recover),
     ] {
-        ensure!(
-            recovery::documented(verb)? == options,
-            "docs/guides/disaster-recovery.md: {verb}"
-        );
+        ensure!(recovery::documented(verb)? == options, "docs/guides/disaster-recovery.md: {verb}");
     }
     Ok(())
 }

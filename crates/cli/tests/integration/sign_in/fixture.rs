@@ -43,9 +43,7 @@ impl Provider {
     /// Replaces its `Settings`.
     pub async fn set(&self, settings: Value) -> Result<()> {
         let url = format!("{}/test", self.issuer);
-        let page = Browser::new()?
-            .send(Method::POST, &url, &[], &settings.to_string())
-            .await?;
+        let page = Browser::new()?.send(Method::POST, &url, &[], &settings.to_string()).await?;
         ensure!(page.status == 200, "{page:?}");
         Ok(())
     }
@@ -71,10 +69,7 @@ impl Browser {
     pub fn new() -> Result<Browser> {
         let builder =
             reeve_storage::http_client::builder(&Url::parse("http://127.0.0.1")?, Path::new(""), TIMEOUT);
-        Ok(Browser {
-            client: builder.map_err(anyhow::Error::msg)?.build()?,
-            cookies: BTreeMap::new(),
-        })
+        Ok(Browser { client: builder.map_err(anyhow::Error::msg)?.build()?, cookies: BTreeMap::new() })
     }
 
     pub async fn get(&mut self, url: &str) -> Result<Page> {
@@ -88,15 +83,8 @@ impl Browser {
         headers: &[(&str, &str)],
         body: &str,
     ) -> Result<Page> {
-        let cookies: Vec<_> = self
-            .cookies
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        let mut request = self
-            .client
-            .request(method, url)
-            .header(COOKIE, cookies.join("; "));
+        let cookies: Vec<_> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mut request = self.client.request(method, url).header(COOKIE, cookies.join("; "));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -122,12 +110,7 @@ impl Browser {
             Some(location) => response.url().join(location.to_str()?)?.to_string(),
             None => String::new(),
         };
-        Ok(Page {
-            status: response.status().as_u16(),
-            location,
-            set_cookies,
-            body: response.text().await?,
-        })
+        Ok(Page { status: response.status().as_u16(), location, set_cookies, body: response.text().await? })
     }
 
     /// Follows redirects for as long as they stay at the provider.
@@ -150,14 +133,8 @@ impl Browser {
     pub async fn confirm(&mut self, provider: &Provider, user_code: &str) -> Result<()> {
         let url = format!("{}/device", provider.issuer);
         let form = self.get(&url).await?.body;
-        let xsrf = form
-            .split("name=\"xsrf\" value=\"")
-            .nth(1)
-            .and_then(|rest| rest.split('"').next());
-        let body = format!(
-            "xsrf={}&user_code={user_code}&confirm=yes",
-            xsrf.context("no form")?
-        );
+        let xsrf = form.split("name=\"xsrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
+        let body = format!("xsrf={}&user_code={user_code}&confirm=yes", xsrf.context("no form")?);
         let page = self.send(Method::POST, &url, &[], &body).await?;
         ensure!(!page.location.is_empty(), "{page:?}");
         self.follow(provider, page).await.map(drop)

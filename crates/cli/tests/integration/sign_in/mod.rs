@@ -72,15 +72,8 @@ impl World {
         let builder = Fleet::builder().nodes(nodes).regions::<String>([]).direct();
         let fleet = builder.node_settings(settings.parse()?).start().await?;
         let web = fleet.node(1)?.web_url();
-        provider
-            .set(json!({"redirects": [format!("{web}/session/callback")]}))
-            .await?;
-        Ok(World {
-            fleet,
-            provider,
-            home,
-            web,
-        })
+        provider.set(json!({"redirects": [format!("{web}/session/callback")]})).await?;
+        Ok(World { fleet, provider, home, web })
     }
 
     fn admin(&self, words: &str) -> Result<Value> {
@@ -89,14 +82,8 @@ impl World {
 
     fn command(&self, words: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_reeve"));
-        command
-            .args(words.split(' '))
-            .env("REEVE_CONFIG", self.home.path().join("config.toml"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+        command.args(words.split(' ')).env("REEVE_CONFIG", self.home.path().join("config.toml"));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         command
     }
 
@@ -118,10 +105,7 @@ impl World {
         let mut messages = BufReader::new(child.stderr.take().context("no stderr")?);
         let mut said = String::new();
         messages.read_line(&mut said).await?;
-        let code = said
-            .split("confirm the code ")
-            .nth(1)
-            .with_context(|| said.clone())?;
+        let code = said.split("confirm the code ").nth(1).with_context(|| said.clone())?;
         Browser::new()?.confirm(&self.provider, code.trim()).await?;
         messages.read_to_string(&mut said).await?;
         let ran = child.wait_with_output().await?;
@@ -132,32 +116,17 @@ impl World {
     /// Makes the device flow's calls, and then the last one again. Returns the role or the error of each.
     async fn device_flow(&self, settings: Value) -> Result<[String; 2]> {
         self.provider.set(settings).await?;
-        let mut client = self
-            .fleet
-            .node(2)
-            .or_else(|_| self.fleet.node(1))?
-            .api()
-            .identities();
-        let started = client
-            .start_device_sign_in(v1::StartDeviceSignInRequest {})
-            .await?
-            .into_inner();
-        let request = v1::FinishDeviceSignInRequest {
-            token: started.token,
-            csr_pem: KeyRequest::generate()?.csr_pem,
-        };
+        let mut client = self.fleet.node(2).or_else(|_| self.fleet.node(1))?.api().identities();
+        let started = client.start_device_sign_in(v1::StartDeviceSignInRequest {}).await?.into_inner();
+        let request =
+            v1::FinishDeviceSignInRequest { token: started.token, csr_pem: KeyRequest::generate()?.csr_pem };
         let pending = client.finish_device_sign_in(request.clone()).await?.into_inner();
         ensure!(pending.session.is_none() && pending.certificate_chain_pem.is_empty());
-        Browser::new()?
-            .confirm(&self.provider, &started.user_code)
-            .await?;
+        Browser::new()?.confirm(&self.provider, &started.user_code).await?;
         let mut results = [String::new(), String::new()];
         for result in &mut results {
             *result = match client.finish_device_sign_in(request.clone()).await {
-                Ok(answer) => format!(
-                    "{:?}",
-                    answer.into_inner().session.context("still pending")?.role()
-                ),
+                Ok(answer) => format!("{:?}", answer.into_inner().session.context("still pending")?.role()),
                 Err(status) => format!("{:?}: {}", status.code(), status.message()),
             };
         }
@@ -167,19 +136,13 @@ impl World {
     async fn me(&self, web: &str, token: &str) -> Result<u16> {
         let header = format!("Bearer {token}");
         let (url, headers) = (format!("{web}/v1/me"), [("authorization", header.as_str())]);
-        Ok(Browser::new()?
-            .send(Method::GET, &url, &headers, "")
-            .await?
-            .status)
+        Ok(Browser::new()?.send(Method::GET, &url, &headers, "").await?.status)
     }
 
     /// Whether the console shows this browser a page, instead of sending it to sign in.
     async fn is_signed_in(&self, browser: &mut Browser) -> Result<bool> {
         let page = browser.get(&format!("{}/tenants", self.web)).await?;
-        ensure!(
-            page.status == 200 || page.location.contains("/sign-in"),
-            "{page:?}"
-        );
+        ensure!(page.status == 200 || page.location.contains("/sign-in"), "{page:?}");
         Ok(page.status == 200)
     }
 
@@ -193,10 +156,7 @@ impl World {
     /// A node refuses an ended credential once it has applied the change.
     async fn catch_up(&self) -> Result<()> {
         for node in self.fleet.nodes() {
-            node.api()
-                .identities()
-                .list_sessions(v1::ListSessionsRequest::default())
-                .await?;
+            node.api().identities().list_sessions(v1::ListSessionsRequest::default()).await?;
         }
         Ok(())
     }
@@ -209,10 +169,7 @@ impl World {
         for node in self.fleet.nodes() {
             ensure!(self.me(&node.web_url(), token).await? == 200);
             // Two of the three forward the change to the leader.
-            let (url, header) = (
-                format!("{}/v1/regions", node.web_url()),
-                format!("Bearer {token}"),
-            );
+            let (url, header) = (format!("{}/v1/regions", node.web_url()), format!("Bearer {token}"));
             let body = json!({"region": {"name": format!("r{}", node.id())}}).to_string();
             let page = Browser::new()?
                 .send(Method::POST, &url, &[("authorization", header.as_str())], &body)
@@ -241,41 +198,18 @@ impl World {
         let mut browser = Browser::new()?;
         browser.send(Method::HEAD, text(&link["url"]), &[], "").await?;
         let page = browser.get(text(&link["url"])).await?;
-        ensure!(
-            page.set_cookies
-                .iter()
-                .any(|line| line.contains("HttpOnly; SameSite=Strict")),
-            "{page:?}"
-        );
+        ensure!(page.set_cookies.iter().any(|line| line.contains("HttpOnly; SameSite=Strict")), "{page:?}");
         let page = Browser::new()?.get(text(&link["url"])).await?;
-        ensure!(
-            page.location.ends_with("notice=bad-link") && page.set_cookies.is_empty(),
-            "{page:?}"
-        );
+        ensure!(page.location.ends_with("notice=bad-link") && page.set_cookies.is_empty(), "{page:?}");
 
         let (mut thief, url) = (browser.clone(), format!("{}/session/sign-out", self.web));
-        for headers in [
-            &[][..],
-            &[("origin", "http://127.0.0.1:1")],
-            &[("sec-fetch-site", "same-site")],
-        ] {
-            ensure!(
-                browser.send(Method::POST, &url, headers, "").await?.status == 403,
-                "{headers:?}"
-            );
+        for headers in [&[][..], &[("origin", "http://127.0.0.1:1")], &[("sec-fetch-site", "same-site")]] {
+            ensure!(browser.send(Method::POST, &url, headers, "").await?.status == 403, "{headers:?}");
         }
         ensure!(self.is_signed_in(&mut thief).await?);
-        ensure!(
-            thief.get(&format!("{}/v1/me", self.web)).await?.status == 401,
-            "REST takes no cookie"
-        );
-        let page = browser
-            .send(Method::POST, &url, &[("origin", self.web.as_str())], "")
-            .await?;
-        ensure!(
-            page.location.ends_with("notice=signed-out") && browser.cookies.is_empty(),
-            "{page:?}"
-        );
+        ensure!(thief.get(&format!("{}/v1/me", self.web)).await?.status == 401, "REST takes no cookie");
+        let page = browser.send(Method::POST, &url, &[("origin", self.web.as_str())], "").await?;
+        ensure!(page.location.ends_with("notice=signed-out") && browser.cookies.is_empty(), "{page:?}");
         ensure!(!self.is_signed_in(&mut thief).await?);
 
         let mut browser = self.open_link(&self.admin("console")?).await?;
@@ -293,14 +227,9 @@ impl World {
     async fn login(&self) -> Result<()> {
         self.provider.set(vera(json!({}))).await?;
         self.expect("login", 2, "--nodes host:port --ca FILE").await?;
-        self.expect("login --name ../up", 2, "cannot name a context")
-            .await?;
+        self.expect("login --name ../up", 2, "cannot name a context").await?;
         let (nodes, root) = (self.fleet.addresses(), self.fleet.admin_files().ca);
-        let first = format!(
-            "login --nodes {} --ca {} --name work",
-            nodes.join(","),
-            root.display()
-        );
+        let first = format!("login --nodes {} --ca {} --name work", nodes.join(","), root.display());
 
         let [cert, key, ca] = self.context_files();
         std::fs::create_dir_all(self.home.path().join("work"))?;
@@ -310,28 +239,14 @@ impl World {
 
         let session = self.run_login(&first).await?;
         let id = text(&session["principal_id"]);
-        ensure!(
-            id.contains("/sso/vera-") && session["groups"] == json!(["staff", "support"]),
-            "{session}"
-        );
+        ensure!(id.contains("/sso/vera-") && session["groups"] == json!(["staff", "support"]), "{session}");
         self.expect("whoami", 0, "operator").await?;
         self.expect("region create eu", 0, "eu").await?;
         self.expect("token ls", 5, "PERMISSION_DENIED").await?;
         let credentials = Credentials::from_files(&cert, &key, &ca)?;
-        ensure!(
-            credentials
-                .not_after()
-                .duration_since(credentials.issued())?
-                .as_secs()
-                == 12 * 3_600
-        );
-        let renew = v1::RenewCertificateRequest {
-            csr_pem: KeyRequest::generate()?.csr_pem,
-        };
-        let renewed = Api::connect(&nodes, &credentials)?
-            .access()
-            .renew_certificate(renew)
-            .await;
+        ensure!(credentials.not_after().duration_since(credentials.issued())?.as_secs() == 12 * 3_600);
+        let renew = v1::RenewCertificateRequest { csr_pem: KeyRequest::generate()?.csr_pem };
+        let renewed = Api::connect(&nodes, &credentials)?.access().renew_certificate(renew).await;
         ensure!(renewed.is_err_and(|status| status.message().contains("cannot be renewed")));
 
         let link = serde_json::from_str(&self.expect("console -q -o json", 0, "url").await?)?;
@@ -343,10 +258,7 @@ impl World {
 
         let session = self.run_login("login").await?;
         let (_, listed) = Admin::of(&self.fleet)?.code_and_output("session ls")?;
-        ensure!(
-            listed.lines().count() == 2 && listed.contains(text(&session["id"])),
-            "{listed}"
-        );
+        ensure!(listed.lines().count() == 2 && listed.contains(text(&session["id"])), "{listed}");
         self.admin(&format!("session end {} --dry-run", text(&session["id"])))?;
         self.expect("whoami", 0, id).await?;
         self.admin(&format!("session end {}", text(&session["id"])))?;
@@ -365,24 +277,12 @@ impl World {
             (json!({"rotate": true}), "Operator"),
             (json!({"small": true, "groups": ["dba"]}), "Admin"),
             (json!({"claims": {"aud": "other"}}), "is for another audience"),
-            (
-                json!({"claims": {"aud": ["reeve", "other"]}}),
-                "was issued to another client",
-            ),
-            (
-                json!({"claims": {"iss": "https://other.example"}}),
-                "names another issuer",
-            ),
-            (
-                json!({"claims": {"exp": 1_000_000_000}}),
-                "the ID token has expired",
-            ),
+            (json!({"claims": {"aud": ["reeve", "other"]}}), "was issued to another client"),
+            (json!({"claims": {"iss": "https://other.example"}}), "names another issuer"),
+            (json!({"claims": {"exp": 1_000_000_000}}), "the ID token has expired"),
             (json!({"claims": {"nbf": 9_000_000_000_u64}}), "is not valid yet"),
             (json!({"claims": {"sub": ""}}), "names no subject"),
-            (
-                json!({"small": true, "claims": {"sub": "u-2"}}),
-                "not about the ID token's subject",
-            ),
+            (json!({"small": true, "claims": {"sub": "u-2"}}), "not about the ID token's subject"),
             (json!({"signer": "unpublished"}), "does not publish"),
             (json!({"signer": "forged"}), "has an invalid signature"),
             (json!({"signer": "hmac"}), "public-key algorithm"),
@@ -391,10 +291,7 @@ impl World {
         ] {
             let [first, replayed] = self.device_flow(vera(settings.clone())).await?;
             ensure!(first.contains(expected), "{settings}: {first}");
-            ensure!(
-                replayed.starts_with("Unauthenticated"),
-                "{settings}, replayed: {replayed}"
-            );
+            ensure!(replayed.starts_with("Unauthenticated"), "{settings}, replayed: {replayed}");
         }
         Ok(())
     }
@@ -409,32 +306,22 @@ impl World {
             );
             Ok(())
         };
-        let state_of = |url: &str| {
-            url.split("state=")
-                .nth(1)
-                .and_then(|rest| rest.split('&').next())
-                .map(str::to_owned)
-        };
+        let state_of =
+            |url: &str| url.split("state=").nth(1).and_then(|rest| rest.split('&').next()).map(str::to_owned);
         self.provider.set(vera(json!({}))).await?;
         let (mut browser, mut other) = (Browser::new()?, Browser::new()?);
         let callback = browser.callback(&self.provider, &self.web).await?;
-        failed(&mut other, &callback)
-            .await
-            .context("without the cookie")?;
+        failed(&mut other, &callback).await.context("without the cookie")?;
         let others = other.callback(&self.provider, &self.web).await?;
         failed(&mut other, &callback).await.context("another state")?;
         let (own_state, other_state) = state_of(&callback).zip(state_of(&others)).context("no state")?;
-        failed(&mut other, &callback.replace(&own_state, &other_state))
-            .await
-            .context("another verifier")?;
+        failed(&mut other, &callback.replace(&own_state, &other_state)).await.context("another verifier")?;
 
         let callback = browser.callback(&self.provider, &self.web).await?;
         let mut replaying = browser.clone();
         let page = browser.get(&callback).await?;
         ensure!(self.is_signed_in(&mut browser).await?, "{page:?}");
-        failed(&mut replaying, &callback)
-            .await
-            .context("a replayed code")?;
+        failed(&mut replaying, &callback).await.context("a replayed code")?;
 
         for settings in [json!({"claims": {"nonce": "other"}}), json!({"subject": null})] {
             self.provider.set(vera(settings.clone())).await?;
@@ -458,10 +345,7 @@ impl World {
         until("sign-ins in the audit log", TIMEOUT, async || {
             let (_, log) = Admin::of(&self.fleet)?.code_and_output("audit tail --limit 1000 -o jsonl")?;
             let missing: Vec<_> = expected.iter().filter(|part| !log.contains(**part)).collect();
-            ensure!(
-                missing.is_empty() && !log.contains("rvt_"),
-                "{missing:?} in\n{log}"
-            );
+            ensure!(missing.is_empty() && !log.contains("rvt_"), "{missing:?} in\n{log}");
             Ok(Some(()))
         })
         .await
@@ -483,14 +367,8 @@ impl World {
         self.catch_up().await?;
         self.fleet.node(2)?.kill9()?;
         self.fleet.node(3)?.kill9()?;
-        ensure!(
-            self.is_signed_in(&mut browser).await?,
-            "a session needs no quorum"
-        );
-        ensure!(
-            self.me(&self.web, text(&token["token"])).await? == 200,
-            "nor does a token"
-        );
+        ensure!(self.is_signed_in(&mut browser).await?, "a session needs no quorum");
+        ensure!(self.me(&self.web, text(&token["token"])).await? == 200, "nor does a token");
         Ok(())
     }
 }

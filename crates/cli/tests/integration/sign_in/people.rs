@@ -37,8 +37,7 @@ impl World {
     pub(super) async fn names(&self) -> Result<()> {
         self.provider.set(lan(json!(["dba"]))).await?;
         self.run_login("login").await?;
-        self.expect("token create --role auditor --name nightly", 0, "rvt_")
-            .await?;
+        self.expect("token create --role auditor --name nightly", 0, "rvt_").await?;
         self.catch_up().await?;
         for list in ["principal ls", "session ls", "token ls -o wide", "audit tail"] {
             self.admin_sees(list, &[NAME, EMAIL])?;
@@ -49,17 +48,12 @@ impl World {
                 &["api_token.create", "session.sign_in", "actor_email"],
             )?;
         }
-        self.expect("audit search --person lam", 3, "no person or principal is named")
-            .await?;
+        self.expect("audit search --person lam", 3, "no person or principal is named").await?;
         for known in ["ld7 --action drop", "role:backup", "os:root"] {
             self.admin_sees(&format!("audit search --person {known}"), &["No record matches"])?;
         }
         let mut browser = self.signed_in_browser().await?;
-        for path in [
-            "/access",
-            "/access?show=tokens",
-            "/audit?person=lan&action=api_token",
-        ] {
+        for path in ["/access", "/access?show=tokens", "/audit?person=lan&action=api_token"] {
             let page = browser.get(&format!("{}{path}", self.web)).await?;
             ensure!(page.body.contains(EMAIL), "{page:?}");
         }
@@ -97,14 +91,9 @@ impl World {
         ] {
             self.provider.set(vera(settings.clone())).await?;
             let mut provider = Browser::new()?;
-            let token = provider
-                .get(&format!("{}/test/logout-token", self.provider.issuer))
-                .await?
-                .body;
+            let token = provider.get(&format!("{}/test/logout-token", self.provider.issuer)).await?.body;
             let url = format!("{}/session/back-channel-logout", self.web);
-            let page = provider
-                .send(Method::POST, &url, &[], &format!("logout_token={token}"))
-                .await?;
+            let page = provider.send(Method::POST, &url, &[], &format!("logout_token={token}")).await?;
             ensure!(
                 page.status == status && self.is_signed_in(&mut browser).await? == stays,
                 "{settings}: {page:?}"

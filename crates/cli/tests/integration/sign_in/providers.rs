@@ -13,19 +13,11 @@ async fn people_sign_in_with_each_provider_behind_nginx() -> Result<()> {
     let mut world = World::start(1).await?;
     let nginx = Nginx::start(&world.web, world.home.path()).await?;
     world.web.clone_from(&nginx.url);
-    world
-        .fleet
-        .node(1)?
-        .set_env("REEVE_REGISTRY_WEB__URL", &nginx.url);
-    world
-        .provider
-        .set(json!({"redirects": [format!("{}/session/callback", nginx.url)]}))
-        .await?;
+    world.fleet.node(1)?.set_env("REEVE_REGISTRY_WEB__URL", &nginx.url);
+    world.provider.set(json!({"redirects": [format!("{}/session/callback", nginx.url)]})).await?;
     world.configure(&[("RECHECK", "1s")]).await?;
     world.rechecks().await.context("rechecks")?;
-    world
-        .configure(&[("RECHECK", "1h"), ("GROUPS_CLAIM", "realm_access.roles")])
-        .await?;
+    world.configure(&[("RECHECK", "1h"), ("GROUPS_CLAIM", "realm_access.roles")]).await?;
     world.keycloak().await.context("Keycloak")?;
     world.two_tabs().await.context("two tabs")?;
     world.errors().await.context("errors")?;
@@ -61,10 +53,8 @@ impl World {
     async fn next_confirmation(&self) -> Result<()> {
         let confirmed = || anyhow::Ok(self.admin("session ls")?["sessions"][0]["confirm_time"].clone());
         let before = confirmed()?;
-        let after = until("a recheck", TIMEOUT, async || {
-            Ok(Some(confirmed()?).filter(|now| *now != before))
-        })
-        .await?;
+        let after =
+            until("a recheck", TIMEOUT, async || Ok(Some(confirmed()?).filter(|now| *now != before))).await?;
         ensure!(after.is_string(), "the session has ended");
         Ok(())
     }
@@ -80,10 +70,7 @@ impl World {
         for (change, why) in [
             (json!({"like": "okta", "disabled": true}), "invalid_grant"),
             (json!({"like": "okta", "groups": []}), "has a role in Reeve"),
-            (
-                json!({"like": "okta", "groups": ["support"]}),
-                "groups or role have changed",
-            ),
+            (json!({"like": "okta", "groups": ["support"]}), "groups or role have changed"),
         ] {
             self.provider.set(okta.clone()).await?;
             let mut browser = self.signed_in_browser().await?;
@@ -93,17 +80,12 @@ impl World {
                 Ok((!self.is_signed_in(&mut browser).await?).then_some(()))
             })
             .await?;
-            self.admin_sees(
-                "audit search --person vera --action session.withdraw --limit 1",
-                &[why],
-            )?;
+            self.admin_sees("audit search --person vera --action session.withdraw --limit 1", &[why])?;
         }
 
         self.provider.set(okta.clone()).await?;
         self.signed_in_browser().await?;
-        self.provider
-            .set(vera(json!({"like": "okta", "down": true})))
-            .await?;
+        self.provider.set(vera(json!({"like": "okta", "down": true}))).await?;
         until("a failed recheck", TIMEOUT, async || {
             Ok(std::fs::read_to_string(self.fleet.node(1)?.log())?.find("and stays open"))
         })
@@ -123,10 +105,7 @@ impl World {
         for path in ["/approvals", "/audit?since=2h"] {
             let sign_in = browser.get(&format!("{}{path}", self.web)).await?.location;
             let page = browser.get(&sign_in).await?.body;
-            let link = page
-                .split('"')
-                .find(|part| part.starts_with("/session/sso"))
-                .context("no link")?;
+            let link = page.split('"').find(|part| part.starts_with("/session/sso")).context("no link")?;
             tabs.push((path, browser.get(&format!("{}{link}", self.web)).await?));
         }
         let link = self.admin("console")?;
@@ -148,31 +127,19 @@ impl World {
         for (browser, is_shown) in [(&mut Browser::new()?, false), (&mut browser, true)] {
             let sign_in = browser.get(&callback).await?.location;
             let page = browser.get(&sign_in).await?;
-            ensure!(
-                page.body.contains("access_denied: not assigned") == is_shown,
-                "{page:?}"
-            );
+            ensure!(page.body.contains("access_denied: not assigned") == is_shown, "{page:?}");
         }
-        self.expect_device_flow(json!({"like": "entra"}), "the client is public Trace ID: 1")
-            .await
+        self.expect_device_flow(json!({"like": "entra"}), "the client is public Trace ID: 1").await
     }
 
     async fn entra(&self) -> Result<()> {
-        self.configure(&[("CLI_CLIENT_ID", "public"), ("GROUPS_CLAIM", "groups")])
-            .await?;
+        self.configure(&[("CLI_CLIENT_ID", "public"), ("GROUPS_CLAIM", "groups")]).await?;
         let overage = |graph: Value| json!({"like": "entra", "groups": null, "claims": {"_claim_names": {"groups": "src1"}}, "graph": graph});
-        let groups = (0..600)
-            .map(|number| format!("{number:036}"))
-            .chain(["dba".to_owned()]);
-        self.expect_device_flow(overage(groups.collect()), "Admin")
-            .await?;
+        let groups = (0..600).map(|number| format!("{number:036}")).chain(["dba".to_owned()]);
+        self.expect_device_flow(overage(groups.collect()), "Admin").await?;
         let mut browser = self.signed_in_browser().await?;
-        self.expect_device_flow(overage(Value::Null), "Authorization_RequestDenied: no consent")
-            .await?;
-        ensure!(
-            self.is_signed_in(&mut browser).await?,
-            "groups that cannot be read are not lost groups"
-        );
+        self.expect_device_flow(overage(Value::Null), "Authorization_RequestDenied: no consent").await?;
+        ensure!(self.is_signed_in(&mut browser).await?, "groups that cannot be read are not lost groups");
         Ok(())
     }
 
@@ -189,11 +156,8 @@ impl World {
         .await?;
         for (is_verified, expected) in [(false, "has not verified the address"), (true, "Auditor")] {
             let claims = json!({"email": "Vera@clinic.example", "email_verified": is_verified});
-            self.expect_device_flow(
-                json!({"like": "google", "groups": null, "claims": claims}),
-                expected,
-            )
-            .await?;
+            self.expect_device_flow(json!({"like": "google", "groups": null, "claims": claims}), expected)
+                .await?;
         }
         let started = Browser::new()?.get(&format!("{}/session/sso", self.web)).await?;
         ensure!(started.location.contains("&access_type=offline"), "{started:?}");

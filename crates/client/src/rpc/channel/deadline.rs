@@ -21,8 +21,7 @@ impl Deadline {
     pub(crate) const NEVER: Deadline = Deadline(None);
 
     pub(crate) fn left(&self, now: Instant) -> Duration {
-        self.0
-            .map_or(Duration::MAX, |at| at.saturating_duration_since(now))
+        self.0.map_or(Duration::MAX, |at| at.saturating_duration_since(now))
     }
 }
 

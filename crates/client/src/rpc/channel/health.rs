@@ -26,9 +26,7 @@ impl Health {
 
     /// None when the node may be asked now.
     pub(crate) fn rest_left(&self, now: Instant) -> Option<Duration> {
-        self.rests_until
-            .and_then(|until| until.checked_duration_since(now))
-            .filter(|left| !left.is_zero())
+        self.rests_until.and_then(|until| until.checked_duration_since(now)).filter(|left| !left.is_zero())
     }
 }
 

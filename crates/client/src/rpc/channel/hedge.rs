@@ -28,12 +28,7 @@ pub(super) struct Hedge {
 
 impl Default for Hedge {
     fn default() -> Hedge {
-        Hedge {
-            recent: [Duration::ZERO; RECENT],
-            answers: 0,
-            saved: SAVED_FIRST,
-            quiet_until: None,
-        }
+        Hedge { recent: [Duration::ZERO; RECENT], answers: 0, saved: SAVED_FIRST, quiet_until: None }
     }
 }
 

@@ -43,12 +43,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const FRAME_HEAD_BYTES: usize = 5;
 
-static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
-    Signature::ALL
-        .iter()
-        .map(|rpc| (rpc.path, describe(rpc)))
-        .collect()
-});
+static METHODS: LazyLock<HashMap<&str, Method>> =
+    LazyLock::new(|| Signature::ALL.iter().map(|rpc| (rpc.path, describe(rpc))).collect());
 
 impl Method {
     /// An unknown method is passed through once, as it comes.
@@ -126,12 +122,7 @@ fn describe(rpc: &Signature) -> Method {
         false if is_read => Some(READ_TIMEOUT),
         false => Some(WRITE_TIMEOUT),
     };
-    Method {
-        shape,
-        repeat,
-        timeout,
-        is_hedged: name == "Resolve",
-    }
+    Method { shape, repeat, timeout, is_hedged: name == "Resolve" }
 }
 
 /// Whether a gRPC frame holds a message whose text field is not empty.
@@ -175,56 +166,33 @@ mod tests {
         assert!(resolve.may_repeat(&frame(&v1::ResolveRequest::default())));
 
         let create = Method::of("/reeve.v1.TenantService/CreateTenant");
-        let mut order = v1::CreateTenantRequest {
-            slug: "a".into(),
-            ..Default::default()
-        };
+        let mut order = v1::CreateTenantRequest { slug: "a".into(), ..Default::default() };
         assert!(!create.may_repeat(&frame(&order)));
         order.request_id = "r-1".into();
         assert!(create.may_repeat(&frame(&order)));
-        assert!(
-            !create.may_repeat(&frame(&order)[..7]),
-            "a cut message is not trusted"
-        );
+        assert!(!create.may_repeat(&frame(&order)[..7]), "a cut message is not trusted");
     }
 
     #[test]
     fn shapes_follow_the_description() {
-        assert_eq!(
-            Method::of("/reeve.v1.ResolverService/Watch").shape,
-            StreamKind::ServerStream
-        );
-        assert_eq!(
-            Method::of("/reeve.v1.AgentService/Session").shape,
-            StreamKind::ClientStream
-        );
-        assert_eq!(
-            Method::of("/reeve.v1.OperationService/WaitOperation").timeout,
-            None
-        );
+        assert_eq!(Method::of("/reeve.v1.ResolverService/Watch").shape, StreamKind::ServerStream);
+        assert_eq!(Method::of("/reeve.v1.AgentService/Session").shape, StreamKind::ClientStream);
+        assert_eq!(Method::of("/reeve.v1.OperationService/WaitOperation").timeout, None);
         assert_eq!(Method::of("/elsewhere.Service/Call"), Method::UNKNOWN);
         assert!(!Method::of("/reeve.v1.ClusterService/TransferLeader").may_repeat(&[0; 5]));
     }
 
     #[test]
     fn the_question_that_a_request_waits_for_is_the_one_that_may_be_asked_of_two() {
-        let hedged: Vec<&str> = METHODS
-            .iter()
-            .filter(|(_, method)| method.is_hedged)
-            .map(|(path, _)| *path)
-            .collect();
+        let hedged: Vec<&str> =
+            METHODS.iter().filter(|(_, method)| method.is_hedged).map(|(path, _)| *path).collect();
         assert_eq!(hedged, ["/reeve.v1.ResolverService/Resolve"]);
     }
 
     #[test]
     fn every_method_is_described() {
         let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
-        let count: usize = set
-            .file
-            .iter()
-            .flat_map(|f| &f.service)
-            .map(|s| s.method.len())
-            .sum();
+        let count: usize = set.file.iter().flat_map(|f| &f.service).map(|s| s.method.len()).sum();
         assert!(count > 20 && METHODS.len() == count, "{count}");
     }
 }

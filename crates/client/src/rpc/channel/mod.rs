@@ -100,22 +100,12 @@ impl Failover {
     /// Creates a channel to each address. Connections are opened on first use.
     pub fn new(addrs: &[String], connector: &Connector, tuning: &Tuning) -> Result<Failover, Error> {
         if addrs.is_empty() {
-            return Err(Error::Invalid {
-                what: "nodes",
-                why: "name at least one host:port".to_owned(),
-            });
+            return Err(Error::Invalid { what: "nodes", why: "name at least one host:port".to_owned() });
         }
         let node = |addr: &String| {
-            let channel =
-                reeve_pki::channel(addr, connector.clone(), tuning).map_err(|_| Error::Invalid {
-                    what: "nodes",
-                    why: format!("{addr:?} is not host:port"),
-                })?;
-            Ok(Node {
-                addr: addr.clone(),
-                channel,
-                health: Mutex::default(),
-            })
+            let channel = reeve_pki::channel(addr, connector.clone(), tuning)
+                .map_err(|_| Error::Invalid { what: "nodes", why: format!("{addr:?} is not host:port") })?;
+            Ok(Node { addr: addr.clone(), channel, health: Mutex::default() })
         };
         let list = addrs.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
         // Clients that start together spread over the nodes.
@@ -195,19 +185,10 @@ impl Nodes {
             return self.carry_once(request, &method).await;
         }
         let (head, body) = request.into_parts();
-        let body = body
-            .collect()
-            .await
-            .map_err(|e| Status::internal(e.to_string()))?
-            .to_bytes();
+        let body = body.collect().await.map_err(|e| Status::internal(e.to_string()))?.to_bytes();
         let may_repeat = method.may_repeat(&body);
         let deadline = Deadline::of(&head.headers, Instant::now());
-        let mut question = BufferedRequest {
-            head: &head,
-            body: &body,
-            method,
-            deadline,
-        };
+        let mut question = BufferedRequest { head: &head, body: &body, method, deadline };
         if method.is_hedged
             && let [one, two, ..] = self.order()[..]
             && let Ok(response) = self.first_of(one, two, &question).await
@@ -299,9 +280,7 @@ impl Nodes {
                 _ => turned_away(response.headers()).map_or(Ok(response), Err),
             }
         };
-        let result = tokio::time::timeout(attempt_timeout, answered)
-            .await
-            .unwrap_or_else(|_| Err(frozen()));
+        let result = tokio::time::timeout(attempt_timeout, answered).await.unwrap_or_else(|_| Err(frozen()));
         self.check_response(node, result)
     }
 
@@ -314,8 +293,7 @@ impl Nodes {
         let attempt_timeout = method.timeout.unwrap_or(deadline.left(Instant::now()));
         let node = self.order().first().copied().unwrap_or_default();
         let result = tokio::time::timeout(attempt_timeout, self.ask(node, request)).await;
-        self.check_response(node, result.unwrap_or_else(|_| Err(frozen())))
-            .map_err(|failed| failed.status)
+        self.check_response(node, result.unwrap_or_else(|_| Err(frozen()))).map_err(|failed| failed.status)
     }
 
     async fn ask(&self, node: usize, request: Request<Body>) -> Result<Response<Body>, FailedAttempt> {
@@ -378,10 +356,7 @@ async fn whole(response: Response<Body>) -> Result<Response<Body>, FailedAttempt
     let body = Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await
-        .map_err(|error| FailedAttempt {
-            status: Status::from_error(error),
-            unsent: false,
-        })?;
+        .map_err(|error| FailedAttempt { status: Status::from_error(error), unsent: false })?;
     let refused = turned_away(&head.headers).or_else(|| body.trailers().and_then(turned_away));
     let status = Status::from_header_map(&head.headers)
         .or_else(|| Status::from_header_map(body.trailers()?))
@@ -399,10 +374,7 @@ fn is_good(answer: &Response<Body>) -> bool {
 /// The node's own word that another should be asked.
 fn turned_away(headers: &tonic::codegen::http::HeaderMap) -> Option<FailedAttempt> {
     let status = Status::from_header_map(headers)?;
-    (status.code() == Code::Unavailable).then_some(FailedAttempt {
-        status,
-        unsent: false,
-    })
+    (status.code() == Code::Unavailable).then_some(FailedAttempt { status, unsent: false })
 }
 
 fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
@@ -418,15 +390,9 @@ fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
         }
         source = cause.source();
     }
-    FailedAttempt {
-        status: Status::unavailable(story),
-        unsent,
-    }
+    FailedAttempt { status: Status::unavailable(story), unsent }
 }
 
 fn frozen() -> FailedAttempt {
-    FailedAttempt {
-        status: Status::deadline_exceeded("the node did not answer in time"),
-        unsent: false,
-    }
+    FailedAttempt { status: Status::deadline_exceeded("the node did not answer in time"), unsent: false }
 }

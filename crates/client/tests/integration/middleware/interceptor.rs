@@ -41,10 +41,7 @@ impl BenchService for Clinic {
         let metadata = response.metadata_mut();
         metadata.insert("tenant", db.tenant().tenant.as_str().parse().unwrap());
         if let Some(verified) = request.extensions().get::<Verified>() {
-            metadata.insert(
-                "doctor",
-                verified.claims["sub"].as_str().unwrap().parse().unwrap(),
-            );
+            metadata.insert("doctor", verified.claims["sub"].as_str().unwrap().parse().unwrap());
         }
         Ok(response)
     }
@@ -83,11 +80,7 @@ impl TestServer {
             };
             served.unwrap();
         });
-        TestServer {
-            address,
-            clinic,
-            task,
-        }
+        TestServer { address, clinic, task }
     }
 
     /// Tenant and doctor, or code and reason.
@@ -104,10 +97,7 @@ impl TestServer {
             value.unwrap_or_default()
         };
         match BenchServiceClient::new(node.connect_lazy()).empty(request).await {
-            Ok(response) => Ok((
-                text(response.metadata(), "tenant"),
-                text(response.metadata(), "doctor"),
-            )),
+            Ok(response) => Ok((text(response.metadata(), "tenant"), text(response.metadata(), "doctor"))),
             Err(refused) => Err((refused.code(), text(refused.metadata(), "reeve-reason"))),
         }
     }
@@ -167,25 +157,15 @@ async fn what_an_outer_door_has_found_counts_only_once_the_inner_one_agrees() {
     let mut outer = TenantInterceptor::new(house.fleet.clone(), by_header);
     let mut inner = TenantInterceptor::new(house.fleet.clone(), Select::token(SlugVerifier));
     // In the first round neither is in memory, in the second one the outer door's tenant alone, and in the last both are.
-    for tokens in [
-        ["charite", "cho-ray"],
-        ["nobody", "cho-ray"],
-        ["charite", "cho-ray"],
-    ] {
+    for tokens in [["charite", "cho-ray"], ["nobody", "cho-ray"], ["charite", "cho-ray"]] {
         for token in tokens {
-            let passed = outer
-                .call(named("cho-ray", token))
-                .and_then(|request| inner.call(request));
+            let passed = outer.call(named("cho-ray", token)).and_then(|request| inner.call(request));
             let found = match passed {
                 Ok(request) => grpc::tenant(request.extensions()).await.map_err(Status::from),
                 Err(refused) => Err(refused),
             };
             let found = found.map(|db| db.tenant().tenant.to_string());
-            assert_eq!(
-                found.ok(),
-                (token == "cho-ray").then(|| CHO_RAY.to_owned()),
-                "{token}"
-            );
+            assert_eq!(found.ok(), (token == "cho-ray").then(|| CHO_RAY.to_owned()), "{token}");
         }
     }
 }
@@ -209,12 +189,7 @@ async fn who_is_refused_hears_why() {
         ("nobody.example", None, Code::NotFound, "TENANT_NOT_FOUND"),
         ("asleep.example", None, Code::Unavailable, "TENANT_NOT_SERVING"),
         ("10.0.0.1", None, Code::InvalidArgument, "HOST_IS_ADDRESS"),
-        (
-            "cho-ray.example",
-            Some("???"),
-            Code::Unauthenticated,
-            "TOKEN_INVALID",
-        ),
+        ("cho-ray.example", Some("???"), Code::Unauthenticated, "TOKEN_INVALID"),
     ] {
         let refused = clinic.ask(host, token).await;
         assert_eq!(refused, Err((code, reason.to_owned())), "{host}");
@@ -237,10 +212,7 @@ async fn a_server_that_hides_the_host_lets_nobody_in_by_it() {
 #[tokio::test]
 async fn a_method_with_nothing_in_front_of_it_gets_no_tenant() {
     let bare = grpc::tenant(Request::new(()).extensions()).await;
-    assert_eq!(
-        bare.map(drop).map_err(|refused| refused.reason()),
-        Err("INTERNAL")
-    );
+    assert_eq!(bare.map(drop).map_err(|refused| refused.reason()), Err("INTERNAL"));
     let refused = Status::from(Refused::Unnamed);
     assert_eq!(refused.code(), Code::InvalidArgument);
 }

@@ -28,23 +28,16 @@ const TENANT: HeaderName = HeaderName::from_static("x-tenant");
 impl TwoTenants {
     /// By host, header or token; its only route says who was let in, and by whom.
     fn web(&self) -> Router {
-        let select = Select::domain()
-            .or(Select::header(TENANT))
-            .or(Select::token(SlugVerifier));
+        let select = Select::domain().or(Select::header(TENANT)).or(Select::token(SlugVerifier));
         self.web_by(select)
     }
 
     fn web_by(&self, select: Select) -> Router {
         let route = get(async |db: TenantDb, request: Request<Body>| {
-            let doctor = request
-                .extensions()
-                .get::<Verified>()
-                .map(|v| v.claims["sub"].clone());
+            let doctor = request.extensions().get::<Verified>().map(|v| v.claims["sub"].clone());
             format!("{} {}", db.tenant().tenant, doctor.unwrap_or(Value::Null))
         });
-        Router::new()
-            .route("/", route)
-            .layer(TenantLayer::new(self.fleet.clone(), select))
+        Router::new().route("/", route).layer(TenantLayer::new(self.fleet.clone(), select))
     }
 }
 
@@ -88,10 +81,7 @@ async fn each_request_meets_its_own_tenant() {
         assert_eq!(text(response).await, format!("{tenant} null"), "{headers:?}");
     }
     let signed = [host("cho-ray.example"), ("authorization", "Bearer cho-ray")];
-    assert_eq!(
-        text(ask(&web, &signed).await).await,
-        format!("{CHO_RAY} \"dr-lan\"")
-    );
+    assert_eq!(text(ask(&web, &signed).await).await, format!("{CHO_RAY} \"dr-lan\""));
     assert_eq!(house.fleet.mismatches(), 0);
 }
 
@@ -138,43 +128,26 @@ async fn a_token_of_several_tenants_needs_the_request_to_select_one_of_them() {
         format!("{} {}", db.tenant().tenant, token.tenant)
     });
     let select = Select::token(SlugListVerifier).beside(Select::domain());
-    let web = Router::new()
-        .route("/", route)
-        .layer(TenantLayer::new(house.fleet.clone(), select));
+    let web = Router::new().route("/", route).layer(TenantLayer::new(house.fleet.clone(), select));
     let host = ("host", "cho-ray.example");
     let both = ("authorization", "Bearer charite,nobody,cho-ray");
-    assert_eq!(
-        text(ask(&web, &[host, both]).await).await,
-        format!("{CHO_RAY} slug cho-ray")
-    );
-    assert_eq!(
-        problem(ask(&web, &[both]).await).await,
-        (401, "TOKEN_INVALID".to_owned())
-    );
+    assert_eq!(text(ask(&web, &[host, both]).await).await, format!("{CHO_RAY} slug cho-ray"));
+    assert_eq!(problem(ask(&web, &[both]).await).await, (401, "TOKEN_INVALID".to_owned()));
     let others = ("authorization", "Bearer charite,nobody");
-    assert_eq!(
-        problem(ask(&web, &[host, others]).await).await,
-        (403, "TENANT_MISMATCH".to_owned())
-    );
+    assert_eq!(problem(ask(&web, &[host, others]).await).await, (403, "TENANT_MISMATCH".to_owned()));
 }
 
 #[tokio::test]
 async fn doors_behind_one_another_find_the_same_tenant() {
     let house = TwoTenants::open().await;
-    let outer = TenantLayer::new(
-        house.fleet.clone(),
-        Select::domain().or(Select::token(SlugVerifier)),
-    );
+    let outer = TenantLayer::new(house.fleet.clone(), Select::domain().or(Select::token(SlugVerifier)));
     let web = house.web_by(Select::header(TENANT)).layer(outer);
     let host = ("host", "cho-ray.example");
     let token = ("authorization", "Bearer cho-ray");
     let let_in = ask(&web, &[host, token, ("x-tenant", "cho-ray")]).await;
     assert_eq!(text(let_in).await, format!("{CHO_RAY} \"dr-lan\""));
     let refused = problem(ask(&web, &[host, token, ("x-tenant", "charite")]).await).await;
-    assert_eq!(
-        (refused, house.fleet.mismatches()),
-        ((403, "TENANT_MISMATCH".to_owned()), 1)
-    );
+    assert_eq!((refused, house.fleet.mismatches()), ((403, "TENANT_MISMATCH".to_owned()), 1));
 }
 
 #[tokio::test]
@@ -187,27 +160,14 @@ async fn only_who_speaks_grpc_is_answered_in_it() {
         ("POST", "application/grpc-web"),
         ("POST", "application/json"),
     ] {
-        let request = Request::builder()
-            .method(method)
-            .uri("/")
-            .header("content-type", kind);
-        let request = request
-            .header("host", "nobody.example")
-            .body(Body::empty())
-            .unwrap();
+        let request = Request::builder().method(method).uri("/").header("content-type", kind);
+        let request = request.header("host", "nobody.example").body(Body::empty()).unwrap();
         let refused = problem(web.clone().oneshot(request).await.unwrap()).await;
         assert_eq!(refused, (404, "TENANT_NOT_FOUND".to_owned()), "{method} {kind}");
     }
-    for kind in [
-        "application/grpc",
-        "application/grpc+proto",
-        "application/grpc;x=y",
-    ] {
+    for kind in ["application/grpc", "application/grpc+proto", "application/grpc;x=y"] {
         let request = Request::post("/").header("content-type", kind);
-        let request = request
-            .header("host", "nobody.example")
-            .body(Body::empty())
-            .unwrap();
+        let request = request.header("host", "nobody.example").body(Body::empty()).unwrap();
         let response = web.clone().oneshot(request).await.unwrap();
         assert_eq!(
             (response.status().as_u16(), &response.headers()["grpc-status"]),
@@ -232,18 +192,9 @@ async fn what_is_refused_says_why_and_when_to_come_back() {
         (vec![], 401, "TOKEN_MISSING"),
     ] {
         let response = ask(&web, &headers).await;
-        let has = |name: &str| {
-            response
-                .headers()
-                .get(name)
-                .map(|v| v.to_str().unwrap().to_owned())
-        };
+        let has = |name: &str| response.headers().get(name).map(|v| v.to_str().unwrap().to_owned());
         let (pause, challenge) = (has("retry-after"), has("www-authenticate"));
-        assert_eq!(
-            problem(response).await,
-            (status, reason.to_owned()),
-            "{headers:?}"
-        );
+        assert_eq!(problem(response).await, (status, reason.to_owned()), "{headers:?}");
         assert_eq!(pause.is_some(), status == 503, "{headers:?}: {pause:?}");
         let expected = match reason {
             "TOKEN_INVALID" => Some(r#"Bearer error="invalid_token""#),
@@ -262,9 +213,8 @@ async fn who_sent_it_is_found_where_the_server_said_it() {
     let web = house.web_by(Select::domain_of(hosts));
     let proxy: SocketAddr = "10.0.0.1:999".parse().unwrap();
     let request = || {
-        let request = Request::get("/")
-            .header("host", "proxy.example")
-            .header("x-forwarded-host", "cho-ray.example");
+        let request =
+            Request::get("/").header("host", "proxy.example").header("x-forwarded-host", "cho-ray.example");
         request.body(Body::empty()).unwrap()
     };
     let mut by_axum = request();
@@ -321,10 +271,7 @@ impl Service<Request<tonic::body::Body>> for TenantEcho {
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let tenant = request.extensions().get::<TenantDb>().unwrap().tenant();
         let name = tenant.tenant.to_string();
-        let response = v1::WhoAmIResponse {
-            actions: vec![name],
-            ..Default::default()
-        };
+        let response = v1::WhoAmIResponse { actions: vec![name], ..Default::default() };
         Box::pin(async move { Ok(grpc_answer(one(frame(&response)))) })
     }
 }

@@ -90,9 +90,7 @@ async fn session_state(session: &mut PgConnection) -> Result<SessionState> {
 async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     let mut all = Vec::new();
     for hospital in HOSPITALS {
-        let pool = pool(service, hospital)
-            .await
-            .with_context(|| hospital.to_owned())?;
+        let pool = pool(service, hospital).await.with_context(|| hospital.to_owned())?;
         let mut session = pool.acquire().await.context("no session is left")?;
         all.push(session_state(&mut session).await?);
     }
@@ -171,10 +169,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     let fleet = reeve_local::Fleet::builder()
         .nodes(1)
         .regions(["vn"])
-        .schema(
-            "ehr",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"),
-        )
+        .schema("ehr", concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/interop/small-ehr"))
         .start()
         .await?;
     try_join_all(HOSPITALS.map(|hospital| onboard(&fleet, hospital))).await?;
@@ -190,11 +185,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
         .bind(hospital)
         .execute(&pool)
         .await?;
-        let database = pool
-            .connect_options()
-            .get_database()
-            .unwrap_or_default()
-            .to_owned();
+        let database = pool.connect_options().get_database().unwrap_or_default().to_owned();
         let agent = fleet.agents().first().context("no agent")?;
         let proof = short_proof(&service, hospital).await?;
         for sql in [
@@ -212,21 +203,9 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
 /// The same login with the same password, and fewer rounds to prove it.
 async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
     let tenant = service.resolve(&Selector::domain(&domain(hospital))?).await?;
-    let request = GetCredentialRequest {
-        tenant_id: tenant.tenant.to_string(),
-        ..Default::default()
-    };
-    let held = service
-        .api()
-        .resolver()
-        .get_credential(request)
-        .await?
-        .into_inner();
-    Ok(format!(
-        "ALTER ROLE {} PASSWORD '{}'",
-        held.role,
-        verifier(&held.password)
-    ))
+    let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
+    let held = service.api().resolver().get_credential(request).await?.into_inner();
+    Ok(format!("ALTER ROLE {} PASSWORD '{}'", held.role, verifier(&held.password)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -240,11 +219,8 @@ async fn whoever_is_cancelled_leaves_nothing_behind_and_takes_nothing_along() ->
 
 /// One connection for each tenant: the next caller gets the very one that was left.
 async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> {
-    let limits = Limits {
-        connections_max: HOSPITALS.len() as u32,
-        connections_per_pool_max: 1,
-        ..Limits::default()
-    };
+    let limits =
+        Limits { connections_max: HOSPITALS.len() as u32, connections_per_pool_max: 1, ..Limits::default() };
     let service = service(fleet, limits, true).await?;
     service.ready().await?;
     let as_new = session_states(&service).await?;
@@ -263,14 +239,9 @@ async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> 
                     Some(outcome) => outcome.map(|()| true).with_context(|| what.to_owned())?,
                     None => false,
                 };
-                let now = session_states(&service)
-                    .await
-                    .with_context(|| format!("{what}, {polls} polls"))?;
+                let now = session_states(&service).await.with_context(|| format!("{what}, {polls} polls"))?;
                 for (now, as_new) in now.iter().zip(&as_new) {
-                    ensure!(
-                        now == as_new,
-                        "{what}, {polls} polls at {hospital}:\n{now:#?}\n{as_new:#?}"
-                    );
+                    ensure!(now == as_new, "{what}, {polls} polls at {hospital}:\n{now:#?}\n{as_new:#?}");
                 }
             }
             polls += 1;
@@ -285,11 +256,7 @@ async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> 
 
 /// Room for two pools, and three tenants that take turns: each finds the room that another has left.
 async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()> {
-    let limits = Limits {
-        connections_max: 2,
-        connections_per_pool_max: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
     let service = service(fleet, limits, true).await?;
     service.ready().await?;
     let coming_in = async |hospital: &str| {
@@ -320,18 +287,10 @@ async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()>
             let _both = (one.acquire().await?, two.acquire().await?);
             anyhow::Ok(())
         };
-        whole
-            .await
-            .with_context(|| format!("the budget is not whole after {polls} polls"))?;
+        whole.await.with_context(|| format!("the budget is not whole after {polls} polls"))?;
     }
-    eprintln!(
-        "coming in: {least} to {most} awaits, cancelled at {} of them",
-        left.len() - 1
-    );
-    ensure!(
-        (0..least).all(|polls| left.contains(&polls)),
-        "{least} awaits: {left:?}"
-    );
+    eprintln!("coming in: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
+    ensure!((0..least).all(|polls| left.contains(&polls)), "{least} awaits: {left:?}");
     // `least` depends on scheduling: on a busy machine more responses have arrived before they are awaited.
     ensure!(most > 10, "a connection was opened with only {most} awaits");
     service.close().await;

@@ -39,19 +39,11 @@ async fn write_pool(fleet: &Fleet) -> Result<PgPool, Error> {
 
 /// The tenant at this server. The revision must grow with each change.
 fn at(server: &Server, epoch: u64, mod_revision: u64) -> v1::Resolution {
-    v1::Resolution {
-        epoch,
-        mod_revision,
-        ..server.tenant(0, 1)
-    }
+    v1::Resolution { epoch, mod_revision, ..server.tenant(0, 1) }
 }
 
 fn without_primary(tenant: v1::Resolution, changing_primary: bool) -> v1::Resolution {
-    v1::Resolution {
-        write: None,
-        changing_primary,
-        ..tenant
-    }
+    v1::Resolution { write: None, changing_primary, ..tenant }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,10 +61,7 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
 
     let (hasty, feed) = stand::with_pools(limits(Duration::from_secs(1)), PASSWORD.to_owned());
     feed.list([at(&new, 1, 5)], 9);
-    ensure!(
-        write_pool(&hasty).await?.acquire().await.is_err(),
-        "a write pool connected to a standby"
-    );
+    ensure!(write_pool(&hasty).await?.acquire().await.is_err(), "a write pool connected to a standby");
     feed.change(without_primary(at(&new, 2, 10), true), 10);
     let endless = write_pool(&hasty).await;
     ensure!(matches!(endless, Err(Error::NotServing { .. })), "{endless:?}");
@@ -87,10 +76,7 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
         sessions.push(session);
     }
     sessions.truncate(2);
-    until("two idle connections", TIMEOUT, async || {
-        Ok((pool.num_idle() == 2).then_some(()))
-    })
-    .await?;
+    until("two idle connections", TIMEOUT, async || Ok((pool.num_idle() == 2).then_some(()))).await?;
     let frozen: Vec<Frozen> = pids.into_iter().map(Frozen::new).collect::<Result<_>>()?;
     // One connection stays in use, one hangs in its reset, one in its ping, and one is idle.
     sessions.truncate(1);
@@ -100,15 +86,10 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     feed.change(without_primary(at(&old, 2, 10), true), 10);
     let refused = pinging.await;
     ensure!(matches!(refused, Err(sqlx::Error::PoolClosed)), "{refused:?}");
-    until("the unused connections to close", TIMEOUT, async || {
-        Ok((old.open_sessions()? == 1).then_some(()))
-    })
-    .await?;
+    until("the unused connections to close", TIMEOUT, async || Ok((old.open_sessions()? == 1).then_some(())))
+        .await?;
     let mut waiting = Box::pin(write_pool(&fleet));
-    ensure!(
-        futures::poll!(&mut waiting).is_pending(),
-        "a call failed during the election"
-    );
+    ensure!(futures::poll!(&mut waiting).is_pending(), "a call failed during the election");
     new.superuser().await?.execute("SELECT pg_promote()").await?;
     feed.change(at(&new, 2, 11), 11);
     let pool = waiting.await?;
@@ -120,23 +101,13 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     old.kill();
     new.kill();
     let mut connecting = Box::pin(pool.acquire());
-    ensure!(
-        timeout(Duration::from_millis(200), &mut connecting)
-            .await
-            .is_err()
-    );
+    ensure!(timeout(Duration::from_millis(200), &mut connecting).await.is_err());
     feed.change(without_primary(at(&new, 3, 12), true), 12);
-    let refused = connecting
-        .await
-        .err()
-        .context("a dead server accepted a connection")?;
+    let refused = connecting.await.err().context("a dead server accepted a connection")?;
     ensure!(!matches!(refused, sqlx::Error::PoolTimedOut));
 
     feed.change(without_primary(at(&new, 4, 13), false), 13);
     let fenced = futures::poll!(Box::pin(write_pool(&fleet)));
-    ensure!(
-        matches!(fenced, std::task::Poll::Ready(Err(Error::NotServing { .. }))),
-        "{fenced:?}"
-    );
+    ensure!(matches!(fenced, std::task::Poll::Ready(Err(Error::NotServing { .. }))), "{fenced:?}");
     Ok(timeout(TIMEOUT, fleet.close()).await?)
 }

@@ -9,11 +9,7 @@ use crate::support::Cluster;
 use crate::support::load::{LoadGenerator, LoadSize};
 use crate::support::postgres::{PASSWORD, Server, slug};
 
-const SIZE: LoadSize = LoadSize {
-    tenants: 200,
-    databases: 10,
-    callers: 40,
-};
+const SIZE: LoadSize = LoadSize { tenants: 200, databases: 10, callers: 40 };
 const CONNECTIONS: usize = 20;
 const CALLS: usize = 15;
 
@@ -21,11 +17,8 @@ const CALLS: usize = 15;
 async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own() -> Result<()> {
     let server = Server::start(&Cluster::new(), 2 * CONNECTIONS as u32 + 10).await?;
     server.populate(SIZE.tenants, SIZE.databases).await?;
-    let limits = Limits {
-        connections_max: CONNECTIONS as u32,
-        connections_per_pool_max: 2,
-        ..Limits::default()
-    };
+    let limits =
+        Limits { connections_max: CONNECTIONS as u32, connections_per_pool_max: 2, ..Limits::default() };
     let crowd = LoadGenerator::new(&server, SIZE, limits);
     let mut registry = prometheus_client::registry::Registry::default();
     crowd.fleet.register_metrics(&mut registry);
@@ -38,11 +31,7 @@ async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own()
     let pools_max = CONNECTIONS / 2;
     ensure!(seen.tenants > 2 * pools_max, "{} tenants", seen.tenants);
     let shown = metrics(&registry)?;
-    let of = |name: &str| {
-        shown
-            .iter()
-            .find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
-    };
+    let of = |name: &str| shown.iter().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
     ensure!(of("reeve_client_pools") == Some(pools_max as f64), "{shown:#?}");
     let waits = of("reeve_client_pool_waits_total{wanted=\"room\"}");
     let opened = of("reeve_client_pool_open_duration_seconds_count");
@@ -62,11 +51,7 @@ async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own()
 async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_have_left() -> Result<()> {
     let server = Server::start(&Cluster::new(), 20).await?;
     server.populate(3, 1).await?;
-    let limits = Limits {
-        connections_max: 2,
-        connections_per_pool_max: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list((0..3).map(|number| server.tenant(number, 1)), 9);
     let pool = async |number| {

@@ -26,10 +26,7 @@ async fn pool(fleet: &Fleet, access: Access) -> Result<PgPool> {
 fn with_standby(primary: &Server, standby: &Server) -> v1::Resolution {
     let primary_only = primary.tenant(0, 1);
     v1::Resolution {
-        read: vec![v1::Endpoint {
-            port: standby.port.into(),
-            ..primary_only.write.clone().unwrap()
-        }],
+        read: vec![v1::Endpoint { port: standby.port.into(), ..primary_only.write.clone().unwrap() }],
         ..primary_only
     }
 }
@@ -57,30 +54,16 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
     let primary = Server::start(&cluster, CONNECTIONS_MAX).await?;
     let mut standby = primary.standby().await?;
     // It does not hear of the tenant, and lets nobody in.
-    standby
-        .superuser()
-        .await?
-        .execute("SELECT pg_wal_replay_pause()")
-        .await?;
+    standby.superuser().await?.execute("SELECT pg_wal_replay_pause()").await?;
     primary.populate(1, 1).await?;
 
-    let limits = Limits {
-        patience: Duration::from_secs(1),
-        ..Limits::default()
-    };
+    let limits = Limits { patience: Duration::from_secs(1), ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([with_standby(&primary, &standby)], 9);
     let late = port(&fleet, Access::Read).await?;
-    ensure!(
-        late == primary.port,
-        "a standby that knows no such tenant was lent"
-    );
+    ensure!(late == primary.port, "a standby that knows no such tenant was lent");
 
-    standby
-        .superuser()
-        .await?
-        .execute("SELECT pg_wal_replay_resume()")
-        .await?;
+    standby.superuser().await?.execute("SELECT pg_wal_replay_resume()").await?;
     reads_lead_to(&fleet, standby.port, primary.port, "reads at the standby").await?;
     let change = "SELECT pg_current_xact_id()";
     pool(&fleet, Access::Write).await?.execute(change).await?;
@@ -104,11 +87,7 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
 /// Gives a read up after so many polls, and looks whether the next ones are served. Whether it had ended by then.
 async fn has_ended(polls: usize, tenant: v1::Resolution, [standby, primary]: [u16; 2]) -> Result<bool> {
     // Room for one session at each.
-    let limits = Limits {
-        connections_max: 2,
-        connections_per_pool_max: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
     // A new one each time: it has to knock, and to log in.
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([tenant], 9);

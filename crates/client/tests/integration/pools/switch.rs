@@ -19,46 +19,29 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const A_WHILE: Duration = Duration::from_millis(300);
 
 fn at(server: &Server, placement_number: u64, mod_revision: u64) -> v1::Resolution {
-    v1::Resolution {
-        placement_number,
-        mod_revision,
-        ..server.tenant(0, 1)
-    }
+    v1::Resolution { placement_number, mod_revision, ..server.tenant(0, 1) }
 }
 
 fn held(tenant: v1::Resolution) -> v1::Resolution {
-    v1::Resolution {
-        write: None,
-        changing_primary: true,
-        switching: true,
-        ..tenant
-    }
+    v1::Resolution { write: None, changing_primary: true, switching: true, ..tenant }
 }
 
 async fn port(executor: impl Executor<'_, Database = Postgres>) -> Result<u16> {
-    let port: i32 = executor
-        .fetch_one("SELECT inet_server_port()")
-        .await?
-        .try_get(0)?;
+    let port: i32 = executor.fetch_one("SELECT inet_server_port()").await?.try_get(0)?;
     Ok(port.try_into()?)
 }
 
 /// As the source of a move is closed.
 async fn close(server: &Server) -> Result<()> {
     let mut admin = server.superuser().await?;
-    admin
-        .execute("REVOKE CONNECT ON DATABASE d_0 FROM tenant_0")
-        .await?;
+    admin.execute("REVOKE CONNECT ON DATABASE d_0 FROM tenant_0").await?;
     let end = "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = 'd_0'";
     admin.execute(end).await?;
     Ok(())
 }
 
 async fn wait_idle(pool: &PgPool, count: usize) -> Result<()> {
-    until("idle connections", TIMEOUT, async || {
-        Ok((pool.num_idle() == count).then_some(()))
-    })
-    .await
+    until("idle connections", TIMEOUT, async || Ok((pool.num_idle() == count).then_some(()))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,10 +55,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
         read: standby.tenant(0, 1).write.into_iter().collect(),
         ..at(&source, 1, revision)
     };
-    let limits = Limits {
-        patience: TIMEOUT,
-        ..Limits::default()
-    };
+    let limits = Limits { patience: TIMEOUT, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([at_source(5)], 9);
     let tenant = fleet.resolve(&Selector::slug(&slug(0))?).await?;
@@ -106,10 +86,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     ensure!(port(&mut *open).await? == source.port);
     feed.change(at_source(11), 11);
     let ports = waiting.await?;
-    ensure!(
-        ports[0] == standby.port && ports[1..] == [source.port; 5],
-        "{ports:?}"
-    );
+    ensure!(ports[0] == standby.port && ports[1..] == [source.port; 5], "{ports:?}");
     open.commit().await?;
 
     // The switch. Only one connection stays in the pool.
@@ -121,10 +98,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     let mut waiting = callers();
     close(&source).await?;
     ensure!(timeout(A_WHILE, &mut waiting).await.is_err());
-    let not_admitted = v1::Resolution {
-        switching: false,
-        ..held(at(&target, 2, 13))
-    };
+    let not_admitted = v1::Resolution { switching: false, ..held(at(&target, 2, 13)) };
     feed.change(not_admitted, 13);
     ensure!(timeout(A_WHILE, &mut waiting).await.is_err());
     feed.change(at(&target, 2, 14), 14);
@@ -145,20 +119,13 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     feed.change(held(at(&source, 3, 17)), 17);
     let suspend = async {
         sleep(A_WHILE).await;
-        let suspended = v1::Resolution {
-            state: v1::tenant::State::Suspended.into(),
-            ..at(&source, 3, 18)
-        };
+        let suspended = v1::Resolution { state: v1::tenant::State::Suspended.into(), ..at(&source, 3, 18) };
         feed.change(suspended, 18);
     };
     let all = async { tokio::join!(port(&pool), port(&pool), fleet.begin(&tenant), suspend) };
     let (first, second, begun, ()) = timeout(TIMEOUT / 2, all).await?;
     ensure!(first.is_err() && second.is_err());
-    ensure!(
-        matches!(begun, Err(Error::NotServing { .. })),
-        "{:?}",
-        begun.err()
-    );
+    ensure!(matches!(begun, Err(Error::NotServing { .. })), "{:?}", begun.err());
     Ok(timeout(TIMEOUT, fleet.close()).await?)
 }
 
@@ -166,10 +133,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
 async fn a_pause_may_outlast_the_default_timeout() -> Result<()> {
     let server = Server::start(&Cluster::new(), 20).await?;
     server.populate(1, 1).await?;
-    let limits = Limits {
-        connections_per_pool_max: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { connections_per_pool_max: 1, ..Limits::default() };
     let pause = limits.patience + A_WHILE;
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([at(&server, 1, 5)], 9);

@@ -17,13 +17,7 @@ use tonic::{Request, Status};
 use crate::support::*;
 
 fn whoami() -> Handler {
-    table([(
-        "WhoAmI",
-        v1::WhoAmIResponse {
-            actions: vec!["tenant.get".into()],
-            ..Default::default()
-        },
-    )])
+    table([("WhoAmI", v1::WhoAmIResponse { actions: vec!["tenant.get".into()], ..Default::default() })])
 }
 
 fn api(cluster: &Cluster, nodes: &[String]) -> Api {
@@ -92,20 +86,13 @@ async fn a_node_that_is_slower_than_the_connect_timeout_is_reached() {
     });
     let mut request = Request::new(v1::WhoAmIRequest {});
     request.set_timeout(Duration::from_secs(30));
-    api(&cluster, &[distant])
-        .access()
-        .who_am_i(request)
-        .await
-        .unwrap();
+    api(&cluster, &[distant]).access().who_am_i(request).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_answer_that_breaks_off_is_fetched_elsewhere() {
     let cluster = Cluster::new();
-    let (alive, dying) = (
-        cluster.node(1, whoami()).await,
-        cluster.node(2, dies_half_way()).await,
-    );
+    let (alive, dying) = (cluster.node(1, whoami()).await, cluster.node(2, dies_half_way()).await);
     while dying.calls() == 0 {
         let api = api(&cluster, &[alive.addr(), dying.addr()]);
         api.access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
@@ -130,19 +117,13 @@ async fn a_change_is_sent_again_only_under_its_request_id() {
     let two = unwilling(&cluster, 2, &received).await;
     let api = api(&cluster, &[one.addr(), two.addr()]);
 
-    let anonymous = v1::CreateTenantRequest {
-        slug: "cho-ray".into(),
-        ..Default::default()
-    };
+    let anonymous = v1::CreateTenantRequest { slug: "cho-ray".into(), ..Default::default() };
     let error = api.tenants().create_tenant(anonymous.clone()).await.unwrap_err();
     assert_eq!(error.code(), tonic::Code::Unavailable);
     assert_eq!(received.lock().unwrap().len(), 1, "it may have been done");
 
     received.lock().unwrap().clear();
-    let named = v1::CreateTenantRequest {
-        request_id: "r-1".into(),
-        ..anonymous
-    };
+    let named = v1::CreateTenantRequest { request_id: "r-1".into(), ..anonymous };
     let mut request = Request::new(named.clone());
     request.set_timeout(Duration::from_millis(500));
     assert!(api.tenants().create_tenant(request).await.is_err());
@@ -158,10 +139,7 @@ async fn a_change_that_reached_nobody_is_sent_to_the_next() {
     let alive = cluster.node(1, table([("TransferLeader", answer)])).await;
     for _ in 0..6 {
         let api = api(&cluster, &[dead().await, dead().await, alive.addr()]);
-        api.cluster()
-            .transfer_leader(v1::TransferLeaderRequest::default())
-            .await
-            .unwrap();
+        api.cluster().transfer_leader(v1::TransferLeaderRequest::default()).await.unwrap();
     }
     assert_eq!(alive.calls(), 6);
 }
@@ -180,9 +158,7 @@ async fn the_callers_deadline_ends_the_search() {
 #[tokio::test]
 async fn a_refusal_is_final() {
     let cluster = Cluster::new();
-    let refusing = cluster
-        .node(1, fails(|| Status::permission_denied("not you")))
-        .await;
+    let refusing = cluster.node(1, fails(|| Status::permission_denied("not you"))).await;
     let api = api(&cluster, &[refusing.addr()]);
     let error = Error::from(api.access().who_am_i(v1::WhoAmIRequest {}).await.unwrap_err());
     assert!(matches!(error, Error::Denied(_)), "{error:?}");

@@ -21,19 +21,12 @@ fn answer(tenant: &str, revision: u64) -> v1::ResolveResponse {
             tenant_id: tenant.into(),
             slug: "cho-ray".into(),
             state: v1::tenant::State::Active.into(),
-            write: Some(v1::Endpoint {
-                host: "db".into(),
-                port: 5432,
-                ..Default::default()
-            }),
+            write: Some(v1::Endpoint { host: "db".into(), port: 5432, ..Default::default() }),
             mod_revision: revision,
             ..Default::default()
         }),
         // Of unknown age: asked for again each time.
-        freshness: Some(v1::Freshness {
-            revision,
-            ..Default::default()
-        }),
+        freshness: Some(v1::Freshness { revision, ..Default::default() }),
         ..Default::default()
     }
 }
@@ -93,13 +86,7 @@ impl HangingNode {
             }
             Box::pin(async move { Ok(one(frame(&says))) })
         });
-        HangingNode {
-            node: cluster.node(number, handler).await,
-            hangs,
-            go_on,
-            requests,
-            ended,
-        }
+        HangingNode { node: cluster.node(number, handler).await, hangs, go_on, requests, ended }
     }
 
     fn hang(&self, hangs: bool) {
@@ -181,10 +168,7 @@ async fn an_older_answer_of_the_second_is_nobodys_answer() {
     let cluster = Cluster::new();
     // The name was another hospital's once, and one of the nodes has not heard that it is not any more.
     let (new, old) = (answer("t_00000000000b", 100), answer("t_00000000000a", 90));
-    let (one, two) = (
-        HangingNode::new(&cluster, 1, new).await,
-        HangingNode::new(&cluster, 2, old).await,
-    );
+    let (one, two) = (HangingNode::new(&cluster, 1, new).await, HangingNode::new(&cluster, 2, old).await);
     // Each fleet draws the node it begins with; sooner or later one draws the newer.
     loop {
         let fleet = fleet(&cluster, &[&one.node, &two.node]);
@@ -207,17 +191,12 @@ async fn an_older_answer_of_the_second_is_nobodys_answer() {
 async fn a_change_is_never_asked_of_two() {
     let cluster = Cluster::new();
     let says = answer("t_00000000000a", 5);
-    let (one, two) = (
-        HangingNode::new(&cluster, 1, says.clone()).await,
-        HangingNode::new(&cluster, 2, says).await,
-    );
+    let (one, two) =
+        (HangingNode::new(&cluster, 1, says.clone()).await, HangingNode::new(&cluster, 2, says).await);
     one.hang(true);
     two.hang(true);
     let api = Api::connect(&[one.node.addr(), two.node.addr()], &cluster.client()).unwrap();
-    let order = v1::CreateTenantRequest {
-        request_id: "r-1".into(),
-        ..Default::default()
-    };
+    let order = v1::CreateTenantRequest { request_id: "r-1".into(), ..Default::default() };
     let mut request = tonic::Request::new(order);
     // Longer than any hedge waits, and shorter than a node is waited for.
     request.set_timeout(Duration::from_secs(2));

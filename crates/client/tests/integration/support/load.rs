@@ -50,11 +50,7 @@ impl LoadGenerator {
         let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
         let all = (0..size.tenants).map(|number| server.tenant(number, size.databases));
         feed.list(all, 9);
-        LoadGenerator {
-            fleet,
-            _feed: feed,
-            size,
-        }
+        LoadGenerator { fleet, _feed: feed, size }
     }
 
     /// Lets every caller work `calls` times; the n-th busiest tenant is called 1/n as often as the busiest.

@@ -61,10 +61,7 @@ impl Cluster {
     pub fn issue_for(&self, life: Duration, csr_pem: &str, who: &str, usage: &Usage) -> String {
         let issuer = Issuer::new(&self.issuing.cert_pem, &self.issuing.key_pem, &self.root.cert_pem).unwrap();
         let who = SpiffeId::parse(&format!("spiffe://hospital/{who}")).unwrap();
-        issuer
-            .issue(csr_pem, &who, usage, life, SystemTime::now())
-            .unwrap()
-            .chain_pem
+        issuer.issue(csr_pem, &who, usage, life, SystemTime::now()).unwrap().chain_pem
     }
 
     pub fn credentials(&self, who: &str, usage: &Usage) -> Credentials {
@@ -85,16 +82,10 @@ impl Cluster {
         let credentials = self.credentials(&format!("node/{number}"), &Usage::Node { hosts });
         let config = server_config(&credentials, ClientAuth::Optional).unwrap();
         let calls = Arc::new(AtomicUsize::new(0));
-        let service = ScriptedService {
-            handler,
-            calls: calls.clone(),
-        };
+        let service = ScriptedService { handler, calls: calls.clone() };
         let connections = incoming(listener, config, &credentials, ConnectionLimits::default());
         let task = tokio::spawn(async move {
-            Server::builder()
-                .serve_with_incoming(service, connections)
-                .await
-                .unwrap();
+            Server::builder().serve_with_incoming(service, connections).await.unwrap();
         });
         Node { addr, calls, task }
     }
@@ -130,16 +121,11 @@ pub async fn dead() -> String {
 
 /// Answers every call of these paths with one message, and UNIMPLEMENTED to the rest.
 pub fn table<M: Message>(answers: impl IntoIterator<Item = (&'static str, M)>) -> Handler {
-    let answers: BTreeMap<&str, Bytes> = answers
-        .into_iter()
-        .map(|(method, message)| (method, frame(&message)))
-        .collect();
+    let answers: BTreeMap<&str, Bytes> =
+        answers.into_iter().map(|(method, message)| (method, frame(&message))).collect();
     Arc::new(move |path, _| {
         let method = path.rsplit('/').next().unwrap();
-        let answer = answers
-            .get(method)
-            .cloned()
-            .ok_or_else(|| Status::unimplemented(method));
+        let answer = answers.get(method).cloned().ok_or_else(|| Status::unimplemented(method));
         Box::pin(async move { answer.map(one) })
     })
 }
@@ -211,12 +197,8 @@ pub fn grpc_answer(messages: BoxStream) -> Response<Body> {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", "0".parse().unwrap());
     let end = stream::iter([Ok(http_body::Frame::trailers(trailers))]);
-    let frames = messages
-        .map(|message| message.map(http_body::Frame::data))
-        .chain(end);
+    let frames = messages.map(|message| message.map(http_body::Frame::data)).chain(end);
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
-    response
-        .headers_mut()
-        .insert("content-type", "application/grpc".parse().unwrap());
+    response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
     response
 }

@@ -40,15 +40,7 @@ impl Server {
         let hosts = vec!["127.0.0.1".to_owned()];
         let chain = cluster.issue(&own.csr_pem, "agent/stand", &Usage::Postgres { hosts });
         let mut initdb = as_owner("initdb")?;
-        initdb.args([
-            "-A",
-            "scram-sha-256",
-            "--auth-local=trust",
-            "-N",
-            "-U",
-            OWNER,
-            "-D",
-        ]);
+        initdb.args(["-A", "scram-sha-256", "--auth-local=trust", "-N", "-U", OWNER, "-D"]);
         let made = initdb.arg(&data).output()?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let settings = format!(
@@ -57,21 +49,15 @@ impl Server {
              full_page_writes = off\nautovacuum = off\nmax_wal_size = 2GB\n",
             data.display()
         );
-        for (name, text) in [
-            ("postgresql.conf", settings.as_str()),
-            ("server.crt", &chain),
-            ("server.key", &own.key_pem),
-        ] {
+        for (name, text) in
+            [("postgresql.conf", settings.as_str()), ("server.crt", &chain), ("server.key", &own.key_pem)]
+        {
             let file = folder.path().join(name);
             fs::write(&file, text)?;
             give(&["-m", "600"], &[&file, &data.join(name)])?;
         }
-        let server = Server {
-            child: run(&data, port)?,
-            folder,
-            port,
-            root_pem: cluster.root.cert_pem.clone(),
-        };
+        let server =
+            Server { child: run(&data, port)?, folder, port, root_pem: cluster.root.cert_pem.clone() };
         server.answers().await?;
         Ok(server)
     }
@@ -81,34 +67,18 @@ impl Server {
         let (folder, data) = folder()?;
         let port = reeve_local::free_ports(1)?[0];
         let mut backup = as_owner("pg_basebackup")?;
-        backup.args([
-            "-U",
-            OWNER,
-            "-c",
-            "fast",
-            "-R",
-            "-p",
-            &self.port.to_string(),
-            "-h",
-        ]);
+        backup.args(["-U", OWNER, "-c", "fast", "-R", "-p", &self.port.to_string(), "-h"]);
         backup.arg(self.folder.path().join("data")).arg("-D").arg(&data);
         let made = backup.output()?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let standby = Server {
-            child: run(&data, port)?,
-            folder,
-            port,
-            root_pem: self.root_pem.clone(),
-        };
+        let standby = Server { child: run(&data, port)?, folder, port, root_pem: self.root_pem.clone() };
         standby.answers().await?;
         Ok(standby)
     }
 
     /// Ends it at once, with all of its children, whatever they do.
     pub fn kill(&mut self) {
-        let _ = Command::new("kill")
-            .args(["-QUIT", &self.child.id().to_string()])
-            .status();
+        let _ = Command::new("kill").args(["-QUIT", &self.child.id().to_string()]).status();
         let _ = self.child.wait();
     }
 
@@ -119,11 +89,9 @@ impl Server {
     }
 
     async fn answers(&self) -> Result<()> {
-        reeve_local::until("PostgreSQL to answer", TIMEOUT, async || {
-            Ok(Some(self.superuser().await?))
-        })
-        .await
-        .map(drop)
+        reeve_local::until("PostgreSQL to answer", TIMEOUT, async || Ok(Some(self.superuser().await?)))
+            .await
+            .map(drop)
     }
 
     /// A session of the owner's, over the socket: it counts as nobody's connection.
@@ -184,10 +152,7 @@ impl Server {
                 port: self.port.into(),
             }),
             server_ca_pem: self.root_pem.clone(),
-            claims: vec![v1::Claim {
-                kind: v1::claim::Kind::Slug.into(),
-                key: slug(number),
-            }],
+            claims: vec![v1::Claim { kind: v1::claim::Kind::Slug.into(), key: slug(number) }],
             mod_revision: 5,
             ..Default::default()
         }
@@ -260,10 +225,7 @@ fn run(data: &Path, port: u16) -> Result<Child> {
     let mut postgres = as_owner("postgres")?;
     postgres.arg("-D").arg(data);
     postgres.args(["-c", &socket, "-c", &format!("port={port}")]);
-    let log = fs::File::options()
-        .create(true)
-        .append(true)
-        .open(data.with_file_name("log"))?;
+    let log = fs::File::options().create(true).append(true).open(data.with_file_name("log"))?;
     Ok(postgres.stderr(log).spawn()?)
 }
 

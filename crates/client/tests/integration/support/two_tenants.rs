@@ -32,11 +32,7 @@ fn registry() -> Handler {
                 "charite.example" | "x-tenant: charite" | "charite" => active(CHARITE),
                 "asleep.example" => Ok(one(frame(&answer("t_000000000003", State::Suspended)))),
                 "down.example" => Err(Status::unavailable("no node is there")),
-                _ => Err(error::status(
-                    v1::ErrorReason::TenantNotFound,
-                    "no such tenant",
-                    &[],
-                )),
+                _ => Err(error::status(v1::ErrorReason::TenantNotFound, "no such tenant", &[])),
             }
         })
     })
@@ -47,23 +43,12 @@ fn answer(tenant: &str, state: State) -> v1::ResolveResponse {
         tenant_id: tenant.into(),
         state: state.into(),
         database: tenant.into(),
-        write: Some(v1::Endpoint {
-            network: "default".into(),
-            host: "db".into(),
-            port: 5432,
-        }),
+        write: Some(v1::Endpoint { network: "default".into(), host: "db".into(), port: 5432 }),
         ..Default::default()
     };
-    let freshness = v1::Freshness {
-        revision: 9,
-        staleness: Duration::ZERO.try_into().ok(),
-        ..Default::default()
-    };
-    v1::ResolveResponse {
-        resolution: Some(resolution),
-        freshness: Some(freshness),
-        explanation: Vec::new(),
-    }
+    let freshness =
+        v1::Freshness { revision: 9, staleness: Duration::ZERO.try_into().ok(), ..Default::default() };
+    v1::ResolveResponse { resolution: Some(resolution), freshness: Some(freshness), explanation: Vec::new() }
 }
 
 /// Believes the slug that a token spells.
@@ -88,12 +73,8 @@ impl TwoTenants {
     pub async fn open() -> TwoTenants {
         let cluster = Cluster::new();
         let node = cluster.node(1, registry()).await;
-        let fleet = Fleet::builder()
-            .nodes([node.addr()])
-            .credentials(cluster.client())
-            .watch(false)
-            .build()
-            .unwrap();
+        let fleet =
+            Fleet::builder().nodes([node.addr()]).credentials(cluster.client()).watch(false).build().unwrap();
         TwoTenants { fleet, _node: node }
     }
 }

@@ -18,10 +18,7 @@ const TONIC_IMPLS: [&str; 3] = [
     "impl<S: NamedService> NamedService for TenantService<S>",
 ];
 /// Crates whose types are let out here, and where those are written.
-const LENDERS: [(&str, &str); 2] = [
-    ("reeve_types", "../types/src"),
-    ("reeve_pki", "../../crates/pki/src"),
-];
+const LENDERS: [(&str, &str); 2] = [("reeve_types", "../types/src"), ("reeve_pki", "../../crates/pki/src")];
 
 fn folder() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -71,9 +68,7 @@ fn lines(one: &PublicItem) -> Vec<String> {
 /// The old and the new name, if the item is a deprecated alias.
 fn alias(one: &PublicItem) -> Option<(&str, &str)> {
     let (attributes, names) = one.text.split_once("pub type ")?;
-    names
-        .split_once(" = ")
-        .filter(|_| attributes.contains("#[deprecated"))
+    names.split_once(" = ").filter(|_| attributes.contains("#[deprecated"))
 }
 
 /// Lists a renamed type under its old name for as long as the alias exists, so that a rename only adds a line.
@@ -96,12 +91,8 @@ fn with_old_names(line: String, aliases: &[(&str, &str)]) -> String {
 fn what_callers_stand_on_changes_only_on_purpose() {
     let all = all();
     let aliases: Vec<_> = all.iter().filter_map(alias).collect();
-    let now: BTreeSet<String> = all
-        .iter()
-        .chain(&lent(&all))
-        .flat_map(lines)
-        .map(|line| with_old_names(line, &aliases))
-        .collect();
+    let now: BTreeSet<String> =
+        all.iter().chain(&lent(&all)).flat_map(lines).map(|line| with_old_names(line, &aliases)).collect();
     assert!(now.len() > 150, "only {} things were seen", now.len());
     if env::var_os("UPDATE").is_some() {
         let lines: Vec<&str> = now.iter().map(String::as_str).collect();
@@ -184,9 +175,8 @@ fn no_client_and_no_server_comes_with_the_messages() {
         });
         name.skip(1).collect::<String>()
     });
-    let made: BTreeSet<String> = services
-        .flat_map(|service| [format!("{service}_client"), format!("{service}_server")])
-        .collect();
+    let made: BTreeSet<String> =
+        services.flat_map(|service| [format!("{service}_client"), format!("{service}_server")]).collect();
     let hidden = all().into_iter().find(|one| one.of == "hidden!").unwrap();
     let hidden: BTreeSet<String> = words(&hidden.text).map(str::to_owned).collect();
     assert_eq!(hidden, made);
@@ -195,11 +185,8 @@ fn no_client_and_no_server_comes_with_the_messages() {
 #[test]
 fn public_data_can_grow() {
     let all = all();
-    let is_data = |one: &&PublicItem| {
-        ["pub enum ", "{ pub ", "(pub "]
-            .iter()
-            .any(|sign| one.text.contains(sign))
-    };
+    let is_data =
+        |one: &&PublicItem| ["pub enum ", "{ pub ", "(pub "].iter().any(|sign| one.text.contains(sign));
     let is_open =
         |one: &&PublicItem| one.text.contains("#[non_exhaustive]") || CLOSED.contains(&one.of.as_str());
     let (open, closed): (Vec<_>, Vec<_>) = all.iter().filter(is_data).partition(is_open);

@@ -65,11 +65,7 @@ pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Ve
     for (file, text) in sources {
         for item in items(text) {
             let found = of_item(&item, names, &hidden).into_iter();
-            all.extend(found.map(|(of, text)| PublicItem {
-                of,
-                text,
-                file: file.clone(),
-            }));
+            all.extend(found.map(|(of, text)| PublicItem { of, text, file: file.clone() }));
         }
     }
     all
@@ -116,11 +112,7 @@ fn modules(
         }
         all.push(PublicItem {
             of: path.to_owned(),
-            text: format!(
-                "{}{}",
-                item.attributes,
-                item.head.replace("{ ", "{").replace(", }", "}")
-            ),
+            text: format!("{}{}", item.attributes, item.head.replace("{ ", "{").replace(", }", "}")),
             file: file.to_owned(),
         });
     }
@@ -207,8 +199,7 @@ fn name(head: &str) -> Option<String> {
 
 /// Names of all kinds, in their order.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
-        .filter(|word| !word.is_empty())
+    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty())
 }
 
 /// The items of a file, a trait or an `impl`.
@@ -224,10 +215,7 @@ fn items(text: &str) -> Vec<Item> {
             rest = rest[end..].trim_start();
             continue;
         }
-        let is_use = words(rest)
-            .take_while(|word| *word != "fn")
-            .take(3)
-            .any(|word| word == "use");
+        let is_use = words(rest).take_while(|word| *word != "fn").take(3).any(|word| word == "use");
         let mut depth = 0;
         let end = rest.char_indices().find(|(_, letter)| {
             match letter {
@@ -245,23 +233,13 @@ fn items(text: &str) -> Vec<Item> {
             Some((at, _)) => (&rest[..at], "", &rest[at + 1..]),
             None => (rest, "", ""),
         };
-        let is_value = ["pub const ", "pub static "]
-            .iter()
-            .any(|kind| head.starts_with(kind));
+        let is_value = ["pub const ", "pub static "].iter().any(|kind| head.starts_with(kind));
         // What a constant is belongs to the crate.
-        let head = if is_value {
-            head.split(" = ").next().unwrap_or_default()
-        } else {
-            head
-        };
+        let head = if is_value { head.split(" = ").next().unwrap_or_default() } else { head };
         let head = tidy(head);
         let attributes = std::mem::take(&mut attributes);
         if !head.is_empty() && !attributes.contains("cfg(test)") && !head.starts_with("macro_rules") {
-            found.push(Item {
-                attributes,
-                head,
-                body: body.to_owned(),
-            });
+            found.push(Item { attributes, head, body: body.to_owned() });
         }
         rest = after.trim_start();
     }

@@ -92,12 +92,7 @@ async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
         assert_eq!(store.is_owed(), !is_error, "{message}");
         if let Ok(nothing) = built {
             assert_eq!(nothing.meta.last_log_id, None, "openraft passes over it");
-            machine
-                .get_snapshot_builder()
-                .await
-                .build_snapshot()
-                .await
-                .unwrap();
+            machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
             assert!(!store.is_owed(), "it is made when it is tried again");
         }
     }
@@ -180,10 +175,7 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
     first.await;
     let why = receiver.recv_timeout(Duration::from_secs(20));
     let why = why.expect("the node lives on, and flushes nothing any more");
-    assert!(
-        why.contains("the log writer has stopped") && why.contains("No such file"),
-        "{why}"
-    );
+    assert!(why.contains("the log writer has stopped") && why.contains("No such file"), "{why}");
     let later = log.save_vote(&vote_from_wal(((2, 1), 0))).await;
     assert!(later.is_err(), "whoever comes later is not kept waiting");
 }
@@ -202,16 +194,10 @@ fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
     }
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, 9)),
-        ..Default::default()
-    };
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
     let draft = store.writer(&meta).unwrap().finish().unwrap();
     let before = getrlimit(Resource::Nofile);
-    let none = Rlimit {
-        current: Some(0),
-        ..before
-    };
+    let none = Rlimit { current: Some(0), ..before };
     setrlimit(Resource::Nofile, none).unwrap();
     let refused = store.take_in(&draft, &meta);
     setrlimit(Resource::Nofile, before).unwrap();
@@ -261,13 +247,9 @@ async fn a_folder_that_was_put_back_as_a_whole_is_told_from_one_that_is_behind()
     // It was away, and has all that it ever acknowledged.
     cluster.start(away).await;
     let last = cluster.nodes[&leader].consensus.published().applied_index;
-    cluster
-        .wait_until(away, |node| node.published().applied_index >= last)
-        .await;
+    cluster.wait_until(away, |node| node.published().applied_index >= last).await;
     for other in cluster.nodes.keys().filter(|id| **id != away) {
-        cluster
-            .wait_until(*other, |node| node.others().held_by(away) >= last)
-            .await;
+        cluster.wait_until(*other, |node| node.others().held_by(away) >= last).await;
     }
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 

@@ -41,10 +41,7 @@ pub(super) struct PlaintextDialer;
 impl Dialer for PlaintextDialer {
     fn channel(&self, _node: u64, address: &str) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-        endpoint
-            .connect_timeout(Duration::from_millis(300))
-            .tcp_nodelay(true)
-            .connect_lazy()
+        endpoint.connect_timeout(Duration::from_millis(300)).tcp_nodelay(true).connect_lazy()
     }
 }
 
@@ -124,9 +121,7 @@ impl BlockingSink {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll)
-            .await
-            .expect("no snapshot came");
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("no snapshot came");
     }
 
     fn pass(&self, is_closed: impl Fn(&BlockingState) -> bool) {
@@ -161,21 +156,12 @@ pub(super) fn name(text: &str) -> Name {
 }
 
 fn sealed() -> Sealed {
-    let parts = Parts {
-        kid: "k",
-        version: 1,
-        nonce: &[],
-        aad: "",
-        ciphertext: &[],
-    };
+    let parts = Parts { kid: "k", version: 1, nonce: &[], aad: "", ciphertext: &[] };
     Sealed::new(parts).unwrap()
 }
 
 pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> ForwardedProposal {
-    let request = request.map(|id| Key {
-        id: RequestId::parse(id).unwrap(),
-        hash: [0; 32],
-    });
+    let request = request.map(|id| Key { id: RequestId::parse(id).unwrap(), hash: [0; 32] });
     let policy_rev = u64::from(actor != Actor::Founder);
     let entry = Entry {
         format: FORMAT,
@@ -187,10 +173,7 @@ pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> Fo
         seed: Seed::default(),
         command,
     };
-    ForwardedProposal {
-        entry,
-        caller: Vec::new(),
-    }
+    ForwardedProposal { entry, caller: Vec::new() }
 }
 
 /// The command that founds a cluster of one node.
@@ -278,10 +261,7 @@ impl Cluster {
             former: None,
             external: false,
         });
-        self.say(1, entry(Actor::Pilot, None, mint))
-            .await
-            .outcome
-            .unwrap();
+        self.say(1, entry(Actor::Pilot, None, mint)).await.outcome.unwrap();
         let redeem = Command::RedeemToken(RedeemToken {
             id: token,
             secret_hash: [1; 32],
@@ -294,25 +274,15 @@ impl Cluster {
             expect: JoinKind::Node,
             external: false,
         });
-        self.say(1, entry(Actor::Joiner, None, redeem))
-            .await
-            .outcome
-            .unwrap();
+        self.say(1, entry(Actor::Joiner, None, redeem)).await.outcome.unwrap();
     }
 
     /// Opens a node on its folder and address, which stay the same over restarts.
     pub(super) async fn start(&mut self, id: u64) {
-        let bind = self
-            .addresses
-            .get(&id)
-            .copied()
-            .unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
+        let bind = self.addresses.get(&id).copied().unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let listener = TcpListener::bind(bind).await.unwrap();
         self.addresses.insert(id, listener.local_addr().unwrap());
-        let folder = self
-            .folders
-            .entry(id)
-            .or_insert_with(|| tempfile::tempdir().unwrap());
+        let folder = self.folders.entry(id).or_insert_with(|| tempfile::tempdir().unwrap());
         Consensus::make_folder(folder.path(), "test", id).unwrap();
         let settings = Settings {
             node_id: id,
@@ -328,11 +298,8 @@ impl Cluster {
                 slow_flush: Duration::from_secs(10),
             },
         };
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = listener.into_std().unwrap();
         let (gate, ended) = (self.gate.clone(), self.ended.clone());
         let opened = runtime.spawn(async move {
@@ -353,13 +320,7 @@ impl Cluster {
             tokio::spawn(serve.serve_with_incoming(incoming));
             consensus
         });
-        self.nodes.insert(
-            id,
-            Node {
-                consensus: opened.await.unwrap(),
-                runtime,
-            },
-        );
+        self.nodes.insert(id, Node { consensus: opened.await.unwrap(), runtime });
     }
 
     pub(super) fn address(&self, id: u64) -> SocketAddr {
@@ -394,11 +355,7 @@ impl Cluster {
     /// Takes a node away after its own goodbye.
     pub(super) async fn stop(&mut self, id: u64) {
         let node = self.nodes[&id].consensus.clone();
-        self.nodes[&id]
-            .runtime
-            .spawn(async move { node.shutdown().await })
-            .await
-            .unwrap();
+        self.nodes[&id].runtime.spawn(async move { node.shutdown().await }).await.unwrap();
         self.kill(id).await;
     }
 
@@ -407,12 +364,8 @@ impl Cluster {
     }
 
     pub(super) async fn region(&self, via: u64, text: &str, request: Option<&str>) -> Committed {
-        let region = Region {
-            name: name(text),
-            display_name: String::new(),
-        };
-        self.say(via, entry(Actor::Pilot, request, Command::CreateRegion(region)))
-            .await
+        let region = Region { name: name(text), display_name: String::new() };
+        self.say(via, entry(Actor::Pilot, request, Command::CreateRegion(region))).await
     }
 
     pub(super) async fn wait_until(&self, id: u64, holds: impl Fn(&Consensus) -> bool) {
@@ -422,9 +375,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll)
-            .await
-            .expect("it never became true");
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("it never became true");
     }
 
     /// Why a node cannot go on, once it says so.
@@ -438,19 +389,14 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll)
-            .await
-            .expect("it goes on")
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("it goes on")
     }
 
     /// The leader, once everyone here agrees on one that lives.
     pub(super) async fn leader(&self) -> u64 {
         let agreed = || {
-            let leaders: Vec<_> = self
-                .nodes
-                .values()
-                .map(|n| n.consensus.leadership().borrow().leader)
-                .collect();
+            let leaders: Vec<_> =
+                self.nodes.values().map(|n| n.consensus.leadership().borrow().leader).collect();
             let first = leaders.first().copied().flatten()?;
             let alive = self.nodes.contains_key(&first);
             (alive && leaders.iter().all(|l| *l == Some(first))).then_some(first)
@@ -463,9 +409,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll)
-            .await
-            .expect("no leader")
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("no leader")
     }
 }
 

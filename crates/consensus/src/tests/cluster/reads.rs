@@ -15,9 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
     let mut cluster = Cluster::of_three(1000).await;
     let written = cluster.region(1, "vn", None).await;
-    cluster
-        .wait_until(3, |own| own.published().state.revision >= written.revision)
-        .await;
+    cluster.wait_until(3, |own| own.published().state.revision >= written.revision).await;
     // It is told its age while it hears the leader.
     cluster.wait_until(3, |own| own.staleness().is_some()).await;
     for id in [1, 2, 3] {
@@ -26,44 +24,23 @@ async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
     cluster.start(3).await;
     let isolated = &cluster.nodes[&3].consensus;
     let has = isolated.published().state.revision;
-    for level in [
-        ReadConsistency::Stale,
-        ReadConsistency::Bounded(HOUR),
-        ReadConsistency::AtLeast(has),
-    ] {
+    for level in [ReadConsistency::Stale, ReadConsistency::Bounded(HOUR), ReadConsistency::AtLeast(has)] {
         let view = isolated.read(level, soon()).await.unwrap();
         assert_eq!((view.staleness, view.stale), (None, true), "{level:?}");
     }
     let shortly = tokio::time::Instant::now() + Duration::from_millis(300);
-    let refused = isolated
-        .read(ReadConsistency::Linearizable, shortly)
-        .await
-        .unwrap_err();
+    let refused = isolated.read(ReadConsistency::Linearizable, shortly).await.unwrap_err();
     assert_eq!(refused, Unavailable::NoLeader);
-    let refused = isolated
-        .read(ReadConsistency::AtLeast(has.next()), shortly)
-        .await
-        .unwrap_err();
-    assert_eq!(
-        refused,
-        Unavailable::NotCaughtUp {
-            requested: has.next()
-        }
-    );
+    let refused = isolated.read(ReadConsistency::AtLeast(has.next()), shortly).await.unwrap_err();
+    assert_eq!(refused, Unavailable::NotCaughtUp { requested: has.next() });
 
     // With one more it is a majority: it recovers, knows its age, and has what was acknowledged.
     cluster.start(1).await;
     cluster.wait_until(3, |own| own.staleness().is_some()).await;
     let isolated = &cluster.nodes[&3].consensus;
-    let view = isolated
-        .read(ReadConsistency::Bounded(HOUR), soon())
-        .await
-        .unwrap();
+    let view = isolated.read(ReadConsistency::Bounded(HOUR), soon()).await.unwrap();
     assert!(!view.stale);
-    let view = isolated
-        .read(ReadConsistency::Linearizable, soon())
-        .await
-        .unwrap();
+    let view = isolated.read(ReadConsistency::Linearizable, soon()).await.unwrap();
     assert!(view.state().regions.contains_key(&name("vn")));
 }
 
@@ -81,10 +58,7 @@ async fn a_thousand_readers_ask_the_leader_a_few_times() {
             assert!(!view.unwrap().stale);
         }
         let rounds = node.read_rounds() - before;
-        assert!(
-            (1..=READERS / 20).contains(&rounds),
-            "node {id} asked {rounds} times"
-        );
+        assert!((1..=READERS / 20).contains(&rounds), "node {id} asked {rounds} times");
     }
     assert!(cluster.nodes[&leader].consensus.read_rounds() <= READERS / 10);
 }
@@ -99,10 +73,7 @@ async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does()
     let before = leader.read_rounds();
     for number in 0..READS {
         let written = cluster.region(id, &format!("r{number}"), None).await;
-        let view = follower
-            .read(ReadConsistency::Linearizable, soon())
-            .await
-            .unwrap();
+        let view = follower.read(ReadConsistency::Linearizable, soon()).await.unwrap();
         assert!(view.state().revision >= written.revision);
     }
     assert_eq!(leader.read_rounds(), before);
@@ -110,11 +81,7 @@ async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does()
     let vote = follower.vote().await.unwrap();
     let turned = Vote::new(vote.leader_id.term + 1, other);
     for (node, vote) in [(other, turned), (4, vote), (id, vote)] {
-        assert_eq!(
-            leader.index_witnessed(FollowerConfirmation { node, vote }).await,
-            None,
-            "{node} {vote}"
-        );
+        assert_eq!(leader.index_witnessed(FollowerConfirmation { node, vote }).await, None, "{node} {vote}");
     }
     let witness = FollowerConfirmation { node: id, vote };
     assert_eq!(follower.index_witnessed(witness).await, None, "it does not lead");
@@ -126,23 +93,15 @@ async fn a_follower_that_was_once_further_than_its_folder_is_no_witness() {
     let id = cluster.leader().await;
     let other = if id == 1 { 2 } else { 1 };
     let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
-    follower
-        .read(ReadConsistency::Linearizable, soon())
-        .await
-        .unwrap();
+    follower.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
     // It has all that is committed, and the leader's vote: only what the leader remembers speaks against it.
     let once = follower.published().applied_index + 1_000;
     leader.others().record_held(other, once, once);
     let shortly = tokio::time::Instant::now() + Duration::from_secs(1);
-    let refused = follower
-        .read(ReadConsistency::Linearizable, shortly)
-        .await
-        .unwrap_err();
+    let refused = follower.read(ReadConsistency::Linearizable, shortly).await.unwrap_err();
     assert_eq!(refused, Unavailable::NoLeader);
     let ended = &cluster.ended;
     let is_rolled_back = |(node, why): &(u64, String)| *node == other && why.contains("was rolled back");
-    cluster
-        .wait_until(other, |_| ended.lock().iter().any(is_rolled_back))
-        .await;
+    cluster.wait_until(other, |_| ended.lock().iter().any(is_rolled_back)).await;
 }

@@ -20,12 +20,7 @@ const LEADER: u64 = 3;
 const REMOVED: u64 = 2;
 
 fn envelope<T: Serialize>(from: u64, message: &T) -> Option<wire::Envelope> {
-    Some(wire::Envelope {
-        cluster: "test".into(),
-        from,
-        body: pack(message).unwrap(),
-        ..Default::default()
-    })
+    Some(wire::Envelope { cluster: "test".into(), from, body: pack(message).unwrap(), ..Default::default() })
 }
 
 async fn asks_for_a_vote(client: &mut Client) -> Result<(), Status> {
@@ -47,9 +42,7 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
         }
     };
     cluster.wait_until(1, is_of(2)).await;
-    let removal = Command::RemoveNode {
-        node: NodeId(REMOVED),
-    };
+    let removal = Command::RemoveNode { node: NodeId(REMOVED) };
     let struck = cluster.say(1, entry(Actor::Pilot, None, removal)).await;
     struck.outcome.unwrap();
     cluster.wait_until(1, is_of(1)).await;
@@ -61,10 +54,7 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     let mut leader = links(LEADER).client(1, &address, ChannelKind::Append);
     let mut removed = links(REMOVED).client(1, &address, ChannelKind::Beat);
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
-    assert_eq!(
-        (denied.code(), denied.message()),
-        (Code::PermissionDenied, "this node was removed")
-    );
+    assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, "this node was removed"));
 
     // Of a group of three it is let go in two steps, of which the second is not committed.
     let last = node.raft().metrics().borrow_watched().last_applied.unwrap();
@@ -84,36 +74,19 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     };
     let steps = vec![step(1, joint), step(2, uniform)];
     let message = envelope(LEADER, &tell(steps.clone(), 1));
-    leader
-        .append(wire::AppendRequest { envelope: message })
-        .await
-        .unwrap();
+    leader.append(wire::AppendRequest { envelope: message }).await.unwrap();
     let is_gone = |node: &crate::Consensus| node.status().nodes.iter().all(|one| one.id != REMOVED);
     let committed = |by| move |node: &crate::Consensus| node.status().commit_index == last.index + by;
     cluster.wait_until(1, committed(1)).await;
-    assert!(
-        node.voters().iter().all(|id| *id != REMOVED),
-        "its log has the second step"
-    );
+    assert!(node.voters().iter().all(|id| *id != REMOVED), "its log has the second step");
     assert!(!is_gone(&node), "it may be needed yet");
-    asks_for_a_vote(&mut removed)
-        .await
-        .expect("its vote may be needed");
-    let wish = wire::ReadIndexRequest {
-        envelope: envelope(REMOVED, &()),
-    };
+    asks_for_a_vote(&mut removed).await.expect("its vote may be needed");
+    let wish = wire::ReadIndexRequest { envelope: envelope(REMOVED, &()) };
     let denied = removed.read_index(wish).await.unwrap_err();
-    assert_eq!(
-        denied.code(),
-        Code::PermissionDenied,
-        "it speaks for nobody any more"
-    );
+    assert_eq!(denied.code(), Code::PermissionDenied, "it speaks for nobody any more");
 
     let message = envelope(LEADER, &tell(steps, 2));
-    leader
-        .append(wire::AppendRequest { envelope: message })
-        .await
-        .unwrap();
+    leader.append(wire::AppendRequest { envelope: message }).await.unwrap();
     cluster.wait_until(1, committed(2)).await;
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "nothing takes it back");
@@ -125,21 +98,13 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     let mut farewell = tell(vec![sole_member], 3);
     farewell.prev_log_id = Some(log_id(TERM, LEADER, last.index + 2));
     let message = envelope(LEADER, &farewell);
-    leader
-        .append(wire::AppendRequest { envelope: message })
-        .await
-        .unwrap();
+    leader.append(wire::AppendRequest { envelope: message }).await.unwrap();
     cluster.wait_until(1, committed(3)).await;
     assert!(!node.is_member(LEADER));
     let vote = Vote::new_committed(TERM, LEADER);
     let transfer: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, farewell.leader_commit);
-    let hand_over = |from| wire::TransferLeaderRequest {
-        envelope: envelope(from, &transfer),
-    };
+    let hand_over = |from| wire::TransferLeaderRequest { envelope: envelope(from, &transfer) };
     let denied = removed.transfer_leader(hand_over(REMOVED)).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied, "it leads nobody");
-    leader
-        .transfer_leader(hand_over(LEADER))
-        .await
-        .expect("it is followed");
+    leader.transfer_leader(hand_over(LEADER)).await.expect("it is followed");
 }

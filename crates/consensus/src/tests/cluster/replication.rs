@@ -15,57 +15,29 @@ async fn any_node_takes_a_write_and_reads_it_back() {
         let response = cluster.region(via, region, None).await;
         assert_eq!(response.outcome, Ok(Answer::Region(name(region))));
         let own = &cluster.nodes[&via].consensus;
-        assert!(
-            own.published().state.regions.contains_key(&name(region)),
-            "it cannot read its own write"
-        );
+        assert!(own.published().state.regions.contains_key(&name(region)), "it cannot read its own write");
         for node in cluster.nodes.values() {
-            let view = node
-                .consensus
-                .read(ReadConsistency::Linearizable, soon())
-                .await
-                .unwrap();
-            assert!(
-                view.state().regions.contains_key(&name(region)),
-                "a linearizable read missed a write"
-            );
+            let view = node.consensus.read(ReadConsistency::Linearizable, soon()).await.unwrap();
+            assert!(view.state().regions.contains_key(&name(region)), "a linearizable read missed a write");
         }
     }
-    let hashes: Vec<_> = cluster
-        .nodes
-        .values()
-        .map(|n| n.consensus.published().state.hash())
-        .collect();
-    assert!(
-        hashes.windows(2).all(|pair| pair[0] == pair[1]),
-        "replicas differ"
-    );
+    let hashes: Vec<_> = cluster.nodes.values().map(|n| n.consensus.published().state.hash()).collect();
+    assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "replicas differ");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_decides_policy_again() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
-    let region = reeve_domain::group::Region {
-        name: name("vn"),
-        display_name: String::new(),
-    };
+    let region = reeve_domain::group::Region { name: name("vn"), display_name: String::new() };
     let mut proposal = entry(Actor::Pilot, None, Command::CreateRegion(region));
     proposal.caller = b"nobody".to_vec();
     let response = cluster.say(follower, proposal).await;
     assert_eq!(response.outcome, Err(Refusal::Unauthenticated("nobody".into())));
     assert!(cluster.nodes[&1].consensus.published().state.regions.is_empty());
-    let received = cluster.nodes[&follower]
-        .consensus
-        .ask(b"you".as_slice().into())
-        .await
-        .unwrap();
+    let received = cluster.nodes[&follower].consensus.ask(b"you".as_slice().into()).await.unwrap();
     assert_eq!(received.as_ref(), b"heard you");
-    let pieces = cluster.nodes[&follower]
-        .consensus
-        .fetch_archive(3, b"r".as_slice().into())
-        .await
-        .unwrap();
+    let pieces = cluster.nodes[&follower].consensus.fetch_archive(3, b"r".as_slice().into()).await.unwrap();
     assert_eq!(pieces.len(), 2);
 }
 
@@ -78,29 +50,14 @@ async fn a_lost_leader_costs_no_acknowledged_write_and_no_request_is_done_twice(
 
     cluster.kill(first).await;
     let again = cluster.region(other, "vn", Some("r-1")).await;
-    assert_eq!(
-        (again.revision, again.outcome),
-        (before.revision, before.outcome),
-        "done twice"
-    );
+    assert_eq!((again.revision, again.outcome), (before.revision, before.outcome), "done twice");
     let fresh = cluster.region(other, "vn", Some("r-2")).await;
     assert!(matches!(fresh.outcome, Err(Refusal::AlreadyExists(_))));
-    assert_eq!(
-        cluster.region(other, "eu", None).await.outcome,
-        Ok(Answer::Region(name("eu")))
-    );
+    assert_eq!(cluster.region(other, "eu", None).await.outcome, Ok(Answer::Region(name("eu"))));
 
     cluster.start(first).await;
-    cluster
-        .wait_until(first, |node| {
-            node.published().state.regions.contains_key(&name("eu"))
-        })
-        .await;
-    let view = cluster.nodes[&first]
-        .consensus
-        .read(ReadConsistency::Linearizable, soon())
-        .await
-        .unwrap();
+    cluster.wait_until(first, |node| node.published().state.regions.contains_key(&name("eu"))).await;
+    let view = cluster.nodes[&first].consensus.read(ReadConsistency::Linearizable, soon()).await.unwrap();
     assert!(view.state().regions.contains_key(&name("vn")));
 }
 
@@ -123,31 +80,14 @@ async fn without_a_quorum_reads_go_on_flagged_and_writes_say_so() {
     cluster.kill(2).await;
     let node = &cluster.nodes[&3].consensus;
     let deadline = tokio::time::Instant::now() + Duration::from_millis(700);
-    let region = reeve_domain::group::Region {
-        name: name("eu"),
-        display_name: String::new(),
-    };
-    let refused = node
-        .propose(entry(Actor::Pilot, None, Command::CreateRegion(region)), deadline)
-        .await;
+    let region = reeve_domain::group::Region { name: name("eu"), display_name: String::new() };
+    let refused = node.propose(entry(Actor::Pilot, None, Command::CreateRegion(region)), deadline).await;
     assert_eq!(refused, Err(Unavailable::NoLeader));
-    let linear = node
-        .read(
-            ReadConsistency::Linearizable,
-            deadline + Duration::from_millis(100),
-        )
-        .await;
+    let linear = node.read(ReadConsistency::Linearizable, deadline + Duration::from_millis(100)).await;
     assert_eq!(linear.err(), Some(Unavailable::NoLeader));
-    let view = node
-        .read(ReadConsistency::Bounded(Duration::from_millis(1)), soon())
-        .await
-        .unwrap();
+    let view = node.read(ReadConsistency::Bounded(Duration::from_millis(1)), soon()).await.unwrap();
     assert!(view.stale && view.state().regions.contains_key(&name("vn")));
-    assert!(
-        view.staleness.is_none_or(|age| age >= Duration::from_millis(700)),
-        "{:?}",
-        view.staleness
-    );
+    assert!(view.staleness.is_none_or(|age| age >= Duration::from_millis(700)), "{:?}", view.staleness);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -160,18 +100,14 @@ async fn one_who_was_away_longer_than_the_log_comes_back_by_a_snapshot() {
         cluster.region(leader, &format!("r{n}"), None).await;
     }
     cluster.start(away).await;
-    cluster
-        .wait_until(away, |node| node.published().state.regions.len() == 60)
-        .await;
+    cluster.wait_until(away, |node| node.published().state.regions.len() == 60).await;
     let hash = |id: u64| cluster.nodes[&id].consensus.published().state.hash();
     assert_eq!(hash(away), hash(leader));
 
     // What came by a snapshot is there after a restart, too.
     cluster.kill(away).await;
     cluster.start(away).await;
-    cluster
-        .wait_until(away, |node| node.published().state.regions.len() == 60)
-        .await;
+    cluster.wait_until(away, |node| node.published().state.regions.len() == 60).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,9 +161,7 @@ async fn the_next_one_leaves_when_the_group_has_let_the_one_before_go() {
     let node = &cluster.nodes[&leader].consensus;
     let gone = [1, 2].into_iter().find(|id| *id != leader).unwrap();
     let permit = node.removal_permit(soon()).await.unwrap();
-    let order = Command::RemoveNode {
-        node: reeve_domain::NodeId(gone),
-    };
+    let order = Command::RemoveNode { node: reeve_domain::NodeId(gone) };
     let struck = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
     struck.await.unwrap().outcome.unwrap();
     drop(permit);
@@ -243,19 +177,13 @@ async fn a_turn_to_leave_ends_with_its_leader() {
     let first = cluster.leader().await;
     let node = &cluster.nodes[&first].consensus;
     let permit = node.removal_permit(soon()).await.unwrap();
-    node.transfer_leader(node.transfer_target().unwrap())
-        .await
-        .unwrap();
+    node.transfer_leader(node.transfer_target().unwrap()).await.unwrap();
     cluster.wait_until(first, |node| !node.is_leader()).await;
-    let order = Command::RemoveNode {
-        node: reeve_domain::NodeId(first),
-    };
+    let order = Command::RemoveNode { node: reeve_domain::NodeId(first) };
     let refused = node.propose_with_permit(&permit, entry(Actor::Pilot, None, order), soon());
     assert_eq!(refused.await, Err(Unavailable::NoLeader));
     assert_eq!(
-        node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500))
-            .await
-            .err(),
+        node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500)).await.err(),
         Some(Unavailable::NoLeader),
         "there is one turn at a time, and this node gives none"
     );
@@ -272,64 +200,32 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
     let node = cluster.nodes[&hearer].consensus.clone();
     let term = node.term();
     let heartbeat = |from: u64, term: u64, clock_ms: u64| wire::LeadRequest {
-        envelope: Some(wire::Envelope {
-            cluster: "test".into(),
-            from,
-            ..Default::default()
-        }),
+        envelope: Some(wire::Envelope { cluster: "test".into(), from, ..Default::default() }),
         term,
         clock_ms,
-        known: vec![wire::Known {
-            node: other,
-            program: "another".into(),
-            ..Default::default()
-        }],
+        known: vec![wire::Known { node: other, program: "another".into(), ..Default::default() }],
         ..Default::default()
     };
     let mut client = wire::peer_service_client::PeerServiceClient::new(
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
-    let clock = client
-        .lead(heartbeat(other, 0, 0))
-        .await
-        .unwrap()
-        .into_inner()
-        .clock_ms;
+    let clock = client.lead(heartbeat(other, 0, 0)).await.unwrap().into_inner().clock_ms;
     // The leader's own words come in between: only what is refused is heard of none of them.
     let mut is_accepted = async |heartbeat: wire::LeadRequest| {
         for _ in 0..20 {
             client.lead(heartbeat.clone()).await.unwrap();
-            if node
-                .versions()
-                .get(&other)
-                .is_some_and(|one| one.version == "another")
-            {
+            if node.versions().get(&other).is_some_and(|one| one.version == "another") {
                 return true;
             }
         }
         false
     };
-    assert!(
-        !is_accepted(heartbeat(other, term, clock)).await,
-        "it does not lead"
-    );
-    assert!(
-        !is_accepted(heartbeat(leader, term - 1, clock)).await,
-        "of a term before"
-    );
-    assert!(
-        !is_accepted(heartbeat(leader, term, 0)).await,
-        "nobody knows when"
-    );
-    assert!(
-        !is_accepted(heartbeat(leader, term, u64::MAX)).await,
-        "of another life"
-    );
+    assert!(!is_accepted(heartbeat(other, term, clock)).await, "it does not lead");
+    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "of a term before");
+    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "nobody knows when");
+    assert!(!is_accepted(heartbeat(leader, term, u64::MAX)).await, "of another life");
     let now = node.freshness().clock_ms();
-    assert!(
-        is_accepted(heartbeat(leader, term, now)).await,
-        "it is heard of the leader"
-    );
+    assert!(is_accepted(heartbeat(leader, term, now)).await, "it is heard of the leader");
 }
 
 /// Words that can end a node for good, from one that does not lead, and with a number that nobody can have said.
@@ -343,11 +239,7 @@ async fn one_wrong_word_ends_no_node() {
     };
     let node = &cluster.nodes[&hearer].consensus;
     let heartbeat = |from: u64, index: u64, odd_index: u64| wire::LeadRequest {
-        envelope: Some(wire::Envelope {
-            cluster: "test".into(),
-            from,
-            ..Default::default()
-        }),
+        envelope: Some(wire::Envelope { cluster: "test".into(), from, ..Default::default() }),
         term: node.term(),
         clock_ms: node.freshness().clock_ms(),
         committed_index: 1_000,
@@ -363,10 +255,7 @@ async fn one_wrong_word_ends_no_node() {
     assert!(node.others().held_by(other) < 900, "it does not lead");
     assert_eq!(node.differed(), None, "nor is it believed that nodes differed");
     client.lead(heartbeat(leader, u64::MAX, 0)).await.unwrap();
-    assert!(
-        node.others().held_by(other) < 900,
-        "nobody holds more than is committed"
-    );
+    assert!(node.others().held_by(other) < 900, "nobody holds more than is committed");
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
     client.lead(heartbeat(leader, 900, 0)).await.unwrap();
     assert_eq!(node.others().held_by(other), 900, "it is heard of the leader");
@@ -395,13 +284,9 @@ async fn nobody_hands_over_to_the_dead() {
     // Both have all of the log, and of equals the last one would be taken.
     let dead = others.pop().unwrap();
     cluster.kill(dead).await;
-    cluster
-        .wait_until(leader, |node| node.transfer_target() == Some(others[0]))
-        .await;
+    cluster.wait_until(leader, |node| node.transfer_target() == Some(others[0])).await;
     cluster.kill(others[0]).await;
-    cluster
-        .wait_until(leader, |node| node.transfer_target().is_none())
-        .await;
+    cluster.wait_until(leader, |node| node.transfer_target().is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -418,30 +303,20 @@ async fn what_is_too_large_is_refused_and_much_at_once_is_not() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = |text: &str, bytes: usize| {
-        let region = reeve_domain::group::Region {
-            name: name(text),
-            display_name: "x".repeat(bytes),
-        };
+        let region = reeve_domain::group::Region { name: name(text), display_name: "x".repeat(bytes) };
         entry(Actor::Pilot, None, Command::CreateRegion(region))
     };
     let refused = cluster.say(follower, region("huge", 2 << 20)).await;
-    assert!(
-        matches!(refused.outcome, Err(Refusal::BadField { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused.outcome, Err(Refusal::BadField { .. })), "{refused:?}");
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
-    let all = names
-        .iter()
-        .map(|text| cluster.say(follower, region(text, 900 << 10)));
+    let all = names.iter().map(|text| cluster.say(follower, region(text, 900 << 10)));
     for response in futures::future::join_all(all).await {
         // What the domain makes of it is its own business; it was decided, on every node.
         assert!(!matches!(response.outcome, Err(Refusal::Unauthenticated(_))));
     }
     let revision = cluster.nodes[&follower].consensus.published().state.revision;
     for id in 1..=3 {
-        cluster
-            .wait_until(id, |node| node.published().state.revision >= revision)
-            .await;
+        cluster.wait_until(id, |node| node.published().state.revision >= revision).await;
     }
 }
 
@@ -467,11 +342,7 @@ async fn a_frozen_leader_holds_nobody_up() {
     assert_eq!(queried, Err(Unavailable::NoLeader));
 
     // What it comes back to is what the others decided.
-    cluster
-        .wait_until(frozen, |node| {
-            node.published().state.regions.contains_key(&name("eu"))
-        })
-        .await;
+    cluster.wait_until(frozen, |node| node.published().state.regions.contains_key(&name("eu"))).await;
     let old = &cluster.nodes[&frozen].consensus;
     let view = old.read(ReadConsistency::Linearizable, soon()).await.unwrap();
     assert_eq!(view.state().hash(), node.published().state.hash());
@@ -483,9 +354,7 @@ async fn a_dead_node_is_not_dialled_without_a_pause() {
     let leader = cluster.leader().await;
     let dead = if leader == 3 { 2 } else { 3 };
     cluster.kill(dead).await;
-    let listener = tokio::net::TcpListener::bind(cluster.address(dead))
-        .await
-        .unwrap();
+    let listener = tokio::net::TcpListener::bind(cluster.address(dead)).await.unwrap();
     let begun = std::time::Instant::now();
     let (mut dials, mut writes) = (0, 0);
     while writes < 150 {

@@ -114,11 +114,7 @@ impl Fixture {
         let folder = tempfile::tempdir().unwrap();
         let store =
             SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-        Fixture {
-            cluster,
-            folder,
-            store,
-        }
+        Fixture { cluster, folder, store }
     }
 
     fn snapshot(&self, index: u64) -> (State, SnapshotMeta, SnapshotFile) {
@@ -150,22 +146,15 @@ impl Fixture {
             links: PeerChannels::new(1, "test", Arc::new(PlaintextDialer)),
             store: self.store.clone(),
         };
-        factory
-            .new_snapshot_client(2, &BasicNode::new(to.to_string()))
-            .await
+        factory.new_snapshot_client(2, &BasicNode::new(to.to_string())).await
     }
 
     /// Sends it as a leader does.
     async fn send(&self, to: SocketAddr, meta: &SnapshotMeta, file: &SnapshotFile) -> Result<(), String> {
         let mut peer = self.peer(to).await;
-        let snapshot = openraft::Snapshot {
-            meta: meta.clone(),
-            snapshot: file.clone(),
-        };
+        let snapshot = openraft::Snapshot { meta: meta.clone(), snapshot: file.clone() };
         let option = RPCOption::new(Duration::from_secs(60));
-        let sent = peer
-            .full_snapshot(vote(), snapshot, std::future::pending(), option)
-            .await;
+        let sent = peer.full_snapshot(vote(), snapshot, std::future::pending(), option).await;
         sent.map(drop).map_err(|error| error.to_string())
     }
 
@@ -174,15 +163,10 @@ impl Fixture {
         let files = |folder: &Path| {
             let entries = std::fs::read_dir(folder).unwrap();
             let paths = entries.map(|entry| entry.unwrap().path());
-            paths
-                .filter(|path| path.extension().is_some_and(|end| end == "tmp"))
-                .collect::<Vec<PathBuf>>()
+            paths.filter(|path| path.extension().is_some_and(|end| end == "tmp")).collect::<Vec<PathBuf>>()
         };
         let found = files(&self.cluster.folder(2).join("snapshots"));
-        found
-            .iter()
-            .filter_map(|path| Some(std::fs::metadata(path).ok()?.len()))
-            .collect()
+        found.iter().filter_map(|path| Some(std::fs::metadata(path).ok()?.len())).collect()
     }
 
     async fn until(&self, holds: impl Fn(&Fixture) -> bool) {
@@ -191,9 +175,7 @@ impl Fixture {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), poll)
-            .await
-            .expect("it never became true");
+        tokio::time::timeout(Duration::from_secs(30), poll).await.expect("it never became true");
     }
 
     fn received(&self) -> reeve_domain::digest::Hash {
@@ -220,10 +202,7 @@ fn envelope(meta: &SnapshotMeta) -> Option<wire::Envelope> {
 }
 
 async fn offset(client: &mut PeerServiceClient<Channel>, meta: &SnapshotMeta, id: &[u8]) -> u64 {
-    let request = wire::SnapshotOffsetRequest {
-        envelope: envelope(meta),
-        snapshot_id: id.to_vec().into(),
-    };
+    let request = wire::SnapshotOffsetRequest { envelope: envelope(meta), snapshot_id: id.to_vec().into() };
     client.snapshot_offset(request).await.unwrap().into_inner().offset
 }
 
@@ -239,11 +218,7 @@ fn messages(world: &Fixture, meta: &SnapshotMeta, file: &SnapshotFile) -> Vec<wi
     while let Some(block) = reader.next_block().unwrap() {
         sum.update(&block);
         let len = block.len() as u64;
-        all.push(wire::InstallSnapshotRequest {
-            offset,
-            block: block.into(),
-            ..Default::default()
-        });
+        all.push(wire::InstallSnapshotRequest { offset, block: block.into(), ..Default::default() });
         offset += len;
     }
     all.push(wire::InstallSnapshotRequest {
@@ -262,9 +237,7 @@ async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
     let way = FaultProxy::to(world.cluster.address(2)).await;
     way.limit.send_replace(all / 2);
     let cut = async {
-        world
-            .until(|world| world.drafts().first().is_some_and(|bytes| *bytes > all / 3))
-            .await;
+        world.until(|world| world.drafts().first().is_some_and(|bytes| *bytes > all / 3)).await;
         way.cut();
     };
     let (sent, ()) = tokio::join!(world.send(way.address, &meta, &file), cut);
@@ -279,10 +252,7 @@ async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
     world.send(way.address, &meta, &file).await.unwrap();
     let again = way.forwarded.load(Ordering::SeqCst) - before;
     // What frames and headers take is far less than what was kept.
-    assert!(
-        again < all - kept + all / 10,
-        "{again} bytes of {all} went, and {kept} were there"
-    );
+    assert!(again < all - kept + all / 10, "{again} bytes of {all} went, and {kept} were there");
     assert_eq!(world.received(), state.hash());
     assert_eq!(world.drafts().len(), 0, "a draft is left over");
 }
@@ -297,30 +267,18 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     block[100] ^= 1;
     changed[7].block = block.into();
     let id = changed[0].snapshot_id.clone();
-    let refused = client
-        .install_snapshot(futures::stream::iter(changed))
-        .await
-        .unwrap_err();
+    let refused = client.install_snapshot(futures::stream::iter(changed)).await.unwrap_err();
     assert_eq!(refused.code(), Code::DataLoss, "{refused}");
     assert_eq!(offset(&mut client, &meta, &id).await, 0);
     assert_eq!(world.drafts().len(), 0);
 
     let mut short = messages(&world, &meta, &file);
     short.remove(9);
-    let refused = client
-        .install_snapshot(futures::stream::iter(short))
-        .await
-        .unwrap_err();
-    assert!(
-        refused.message().contains("a block of the snapshot is missing"),
-        "{refused}"
-    );
+    let refused = client.install_snapshot(futures::stream::iter(short)).await.unwrap_err();
+    assert!(refused.message().contains("a block of the snapshot is missing"), "{refused}");
     assert_ne!(world.received(), state.hash());
     let whole = messages(&world, &meta, &file);
-    client
-        .install_snapshot(futures::stream::iter(whole))
-        .await
-        .unwrap();
+    client.install_snapshot(futures::stream::iter(whole)).await.unwrap();
     assert_eq!(world.received(), state.hash());
 
     // One that its own disk changed is read for somebody who is there, and not sent.
@@ -335,18 +293,12 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     let found = || world.store.damages().locations().len();
     world.send(nobody, &meta, &file).await.unwrap_err();
     assert_eq!(found(), 0, "all of it was read for nobody");
-    world
-        .send(world.cluster.address(2), &meta, &file)
-        .await
-        .unwrap_err();
+    world.send(world.cluster.address(2), &meta, &file).await.unwrap_err();
     assert_eq!((found(), world.store.is_owed()), (1, true));
     assert_eq!((world.received(), world.drafts().len()), (state.hash(), 0));
     let pauses: Vec<_> = world.peer(nobody).await.backoff().unwrap().take(9).collect();
     assert!(pauses.is_sorted() && pauses[0] < pauses[2], "{pauses:?}");
-    assert!(
-        pauses[8] < Duration::from_secs(5),
-        "who comes back waits: {pauses:?}"
-    );
+    assert!(pauses[8] < Duration::from_secs(5), "who comes back waits: {pauses:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -362,17 +314,13 @@ async fn two_snapshots_never_meet_and_the_last_comer_has_the_turn() {
     let (blocks, waiting) = mpsc::channel(64);
     let mut first = world.client().await;
     let stalled = tokio::spawn(async move {
-        first
-            .install_snapshot(tokio_stream::wrappers::ReceiverStream::new(waiting))
-            .await
+        first.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(waiting)).await
     });
     for message in &all[..60] {
         blocks.send(message.clone()).await.unwrap();
     }
     // Most of it is on the disk; what is not is in the writer's hands.
-    world
-        .until(|world| world.drafts().first().is_some_and(|bytes| *bytes > kept / 2))
-        .await;
+    world.until(|world| world.drafts().first().is_some_and(|bytes| *bytes > kept / 2)).await;
     let here = offset(&mut client, &meta, &id).await;
     assert!(here > kept / 3, "{here} of {kept}");
     let overtaken = stalled.await.unwrap().unwrap_err();
@@ -385,15 +333,9 @@ async fn two_snapshots_never_meet_and_the_last_comer_has_the_turn() {
     assert_eq!(offset(&mut client, &meta, &twins[0].snapshot_id).await, 0);
     let mut mixed = twins.clone();
     mixed[0].offset = here;
-    let refused = client
-        .install_snapshot(futures::stream::iter(mixed))
-        .await
-        .unwrap_err();
+    let refused = client.install_snapshot(futures::stream::iter(mixed)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-    client
-        .install_snapshot(futures::stream::iter(twins))
-        .await
-        .unwrap();
+    client.install_snapshot(futures::stream::iter(twins)).await.unwrap();
     assert_eq!(world.received(), state.hash());
     assert_eq!(world.drafts().len(), 0, "only one draft is ever kept");
     drop(world.folder);
@@ -414,18 +356,9 @@ async fn a_write_waits_for_no_snapshot() {
     building.snapshot_now().await.unwrap();
     gate.is_waited_at().await;
     for n in 0..10 {
-        assert!(
-            cluster
-                .region(leader, &format!("while-{n}"), None)
-                .await
-                .outcome
-                .is_ok()
-        );
+        assert!(cluster.region(leader, &format!("while-{n}"), None).await.outcome.is_ok());
     }
-    let view = building
-        .read(ReadConsistency::Linearizable, soon())
-        .await
-        .unwrap();
+    let view = building.read(ReadConsistency::Linearizable, soon()).await.unwrap();
     assert!(view.state().regions.contains_key(&name("while-9")));
     gate.open();
     let has_one = |node: &Consensus| node.raft().metrics().borrow_watched().snapshot.is_some();
@@ -449,17 +382,9 @@ async fn a_write_waits_for_no_snapshot() {
     newest.set_len(HOLE_BYTES).unwrap();
     gate.close_installing();
     cluster.start(away).await;
-    cluster
-        .wait_until(leader, |node| node.snapshots().is_read())
-        .await;
+    cluster.wait_until(leader, |node| node.snapshots().is_read()).await;
     for n in 0..10 {
-        assert!(
-            cluster
-                .region(leader, &format!("read-{n}"), None)
-                .await
-                .outcome
-                .is_ok()
-        );
+        assert!(cluster.region(leader, &format!("read-{n}"), None).await.outcome.is_ok());
     }
     assert!(building.snapshots().is_read(), "nothing was read meanwhile");
     newest.set_len(size).unwrap();
@@ -467,18 +392,8 @@ async fn a_write_waits_for_no_snapshot() {
     // That one counts as damaged now. The next one is taken in, and stands still in the other's hands.
     gate.is_waited_at().await;
     for n in 0..10 {
-        assert!(
-            cluster
-                .region(leader, &format!("sent-{n}"), None)
-                .await
-                .outcome
-                .is_ok()
-        );
+        assert!(cluster.region(leader, &format!("sent-{n}"), None).await.outcome.is_ok());
     }
     gate.open();
-    cluster
-        .wait_until(away, |node| {
-            node.published().state.regions.contains_key(&name("sent-9"))
-        })
-        .await;
+    cluster.wait_until(away, |node| node.published().state.regions.contains_key(&name("sent-9"))).await;
 }

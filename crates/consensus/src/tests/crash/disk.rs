@@ -123,8 +123,7 @@ impl<'a> TraceInterpreter<'a> {
         if number == 1 {
             let text = String::from_utf8_lossy(&data).into_owned();
             let acked = text.lines().filter_map(|line| line.strip_prefix("acked "));
-            self.events
-                .extend(acked.map(|step| Event::Ack(step.parse().unwrap())));
+            self.events.extend(acked.map(|step| Event::Ack(step.parse().unwrap())));
             return;
         }
         if self.inside(&path).is_none() {
@@ -142,12 +141,7 @@ impl<'a> TraceInterpreter<'a> {
         *position = offset + data.len();
         *size = (*size).max(offset + data.len());
         let (inode, ended) = (*inode, call.ended);
-        self.events.push(Event::Wrote {
-            inode,
-            offset,
-            data,
-            ended,
-        });
+        self.events.push(Event::Wrote { inode, offset, data, ended });
     }
 
     fn sync(&mut self, call: &Syscall) {
@@ -199,11 +193,7 @@ impl<'a> Disk<'a> {
                 _ => {}
             }
         }
-        Disk {
-            events,
-            named,
-            synced,
-        }
+        Disk { events, named, synced }
     }
 
     /// The last step that was acknowledged.
@@ -260,15 +250,12 @@ impl<'a> Disk<'a> {
         let (mut bytes, mut unsynced) = (Vec::new(), Vec::new());
         for event in self.events {
             match event {
-                Event::Wrote {
-                    inode: of,
-                    offset,
-                    data,
-                    ended,
-                } if *of == inode => match *ended < durable_before {
-                    true => put(&mut bytes, *offset, data),
-                    false => unsynced.push((*offset, data.as_slice())),
-                },
+                Event::Wrote { inode: of, offset, data, ended } if *of == inode => {
+                    match *ended < durable_before {
+                        true => put(&mut bytes, *offset, data),
+                        false => unsynced.push((*offset, data.as_slice())),
+                    }
+                }
                 _ => {}
             }
         }

@@ -36,17 +36,10 @@ async fn the_script_keeps_what_it_promises() {
 #[tokio::test]
 async fn what_was_acknowledged_survives_a_power_cut_at_any_moment() {
     let events = traced();
-    let acks = events
-        .iter()
-        .filter(|event| matches!(event, Event::Ack(_)))
-        .count();
+    let acks = events.iter().filter(|event| matches!(event, Event::Ack(_))).count();
     assert_eq!(acks, script::promises().len() - 1, "the trace is not whole");
     let (failures, torn) = power_cuts(&events, POINTS).await;
-    assert!(
-        failures.is_empty(),
-        "{} of {POINTS}: {failures:#?}",
-        failures.len()
-    );
+    assert!(failures.is_empty(), "{} of {POINTS}: {failures:#?}", failures.len());
     assert!(torn > POINTS / 4, "only {torn} images had lost anything");
 }
 
@@ -98,10 +91,7 @@ async fn power_cuts(events: &[Event], points: usize) -> (Vec<String>, usize) {
         let image = tempfile::tempdir().unwrap();
         torn += usize::from(disk.write_image(image.path(), &mut chance));
         if let Err(why) = script::verify(image.path(), disk.acked()).await {
-            failures.push(format!(
-                "seed {seed}, event {moment}, step {}: {why}",
-                disk.acked()
-            ));
+            failures.push(format!("seed {seed}, event {moment}, step {}: {why}", disk.acked()));
         }
     }
     (failures, torn)

@@ -129,10 +129,7 @@ pub(super) async fn run(folder: &Path) {
         match after.step {
             Step::Nothing => {}
             Step::Append => append_all(&mut log, after.entries[before.entries.len()..].to_vec()).await,
-            Step::Cut => log
-                .truncate_after(after.entries.last().map(|entry| entry.log_id))
-                .await
-                .unwrap(),
+            Step::Cut => log.truncate_after(after.entries.last().map(|entry| entry.log_id)).await.unwrap(),
             Step::Vote => log.save_vote(&vote_from_wal(((after.term, 1), 0))).await.unwrap(),
             // As openraft does it: what comes next is given to the log while the append is still under way.
             Step::AppendVote => {
@@ -149,18 +146,14 @@ pub(super) async fn run(folder: &Path) {
             Step::Mark => log.save_mark().unwrap(),
             Step::Snapshot => {
                 let upto = after.entries[after.purged - 1].log_id;
-                let meta = SnapshotMeta {
-                    last_log_id: Some(upto),
-                    ..SnapshotMeta::default()
-                };
+                let meta = SnapshotMeta { last_log_id: Some(upto), ..SnapshotMeta::default() };
                 snapshots.write(&meta, &State::default(), || Ok(())).unwrap();
                 log.purge(upto).await.unwrap();
             }
         }
         // One call of its own: the trace shows when it left.
         let mut out = std::io::stdout();
-        out.write_all(format!("acked {}\n", number + 1).as_bytes())
-            .unwrap();
+        out.write_all(format!("acked {}\n", number + 1).as_bytes()).unwrap();
         out.flush().unwrap();
     }
 }
@@ -181,9 +174,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
         snapshots.load(file).map_err(|error| error.to_string())?;
     }
     let state = log.get_log_state().await.unwrap();
-    let covered = newest
-        .and_then(|(meta, _)| meta.last_log_id)
-        .map_or(0, |id| id.index as usize + 1);
+    let covered = newest.and_then(|(meta, _)| meta.last_log_id).map_or(0, |id| id.index as usize + 1);
     let purged = state.last_purged_log_id.map_or(0, |id| id.index as usize + 1);
     if covered < before.purged || covered < purged {
         return Err(format!(
@@ -197,15 +188,10 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let appended = before.entries.len() + after.behind.len();
     let most = appended.max(after.entries.len());
     if !(least..=most).contains(&there) {
-        return Err(format!(
-            "{there} entries, {least} to {most} were promised ({:?})",
-            after.step
-        ));
+        return Err(format!("{there} entries, {least} to {most} were promised ({:?})", after.step));
     }
-    let found = log
-        .try_get_log_entries(purged as u64..there as u64)
-        .await
-        .map_err(|error| error.to_string())?;
+    let found =
+        log.try_get_log_entries(purged as u64..there as u64).await.map_err(|error| error.to_string())?;
     for (entry, index) in found.iter().zip(purged..) {
         let under_way = index.checked_sub(before.entries.len());
         let promised = [
@@ -221,18 +207,12 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
         return Err(format!("{} of {} entries are there", found.len(), there - purged));
     }
 
-    let term = log
-        .read_vote()
-        .await
-        .unwrap()
-        .map_or(0, |vote| vote_to_wal(&vote).0.0);
+    let term = log.read_vote().await.unwrap().map_or(0, |vote| vote_to_wal(&vote).0.0);
     if ![before.voted, after.voted].contains(&term) {
         return Err(format!("the vote is for term {term}"));
     }
     if after.step == Step::AppendVote && term == after.voted && there < appended {
-        return Err(format!(
-            "the vote came before the entries: {there} of {appended} are there"
-        ));
+        return Err(format!("the vote came before the entries: {there} of {appended} are there"));
     }
     Ok(())
 }

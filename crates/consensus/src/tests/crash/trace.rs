@@ -103,8 +103,5 @@ fn quoted(args: &str) -> Vec<Vec<u8>> {
 
 fn unescaped(text: &str) -> Vec<u8> {
     let hex = |part: &str| u8::from_str_radix(part, 16).unwrap();
-    text.split("\\x")
-        .filter(|part| !part.is_empty())
-        .map(hex)
-        .collect()
+    text.split("\\x").filter(|part| !part.is_empty()).map(hex).collect()
 }

@@ -34,10 +34,7 @@ pub async fn play(world: SimCluster, number: u64) {
 }
 
 pub fn region(text: &str) -> Command {
-    Command::CreateRegion(Region {
-        name: name(text),
-        display_name: String::new(),
-    })
+    Command::CreateRegion(Region { name: name(text), display_name: String::new() })
 }
 
 async fn write(world: &SimCluster, number: u64, sequence: u64) {
@@ -100,9 +97,10 @@ async fn read(world: &SimCluster, number: u64) {
     let floor = world.oracle().floor();
     let limit = Duration::from_millis(drawn(300..3_000));
     let read = world
-        .at(node, |consensus| async move {
-            consensus.read(ReadConsistency::Linearizable, now() + limit).await
-        })
+        .at(
+            node,
+            |consensus| async move { consensus.read(ReadConsistency::Linearizable, now() + limit).await },
+        )
         .await;
     if let Some(Ok(view)) = read {
         let revision = view.state().revision;
@@ -132,9 +130,7 @@ async fn read_locally(world: &SimCluster) {
     if let ReadConsistency::Bounded(max) = level
         && view.staleness.is_none_or(|age| age > max) != view.stale
     {
-        world
-            .oracle()
-            .fail(format!("node {node} flags a view wrongly: {:?}", view.staleness));
+        world.oracle().fail(format!("node {node} flags a view wrongly: {:?}", view.staleness));
     }
     match view.staleness {
         Some(age) => world.oracle().aged(node, view.state(), age, started_ns),
@@ -149,17 +145,14 @@ async fn at_least(world: &SimCluster) {
     let floor = Revision(world.oracle().floor());
     let limit = Duration::from_millis(drawn(10..1_000));
     let read = world
-        .at(node, |consensus| async move {
-            consensus
-                .read(ReadConsistency::AtLeast(floor), now() + limit)
-                .await
-        })
+        .at(
+            node,
+            |consensus| async move { consensus.read(ReadConsistency::AtLeast(floor), now() + limit).await },
+        )
         .await;
     if let Some(Ok(view)) = read {
         if view.state().revision < floor {
-            world
-                .oracle()
-                .fail(format!("node {node} gave less than {floor:?}"));
+            world.oracle().fail(format!("node {node} gave less than {floor:?}"));
         }
         world.oracle().holds(node, view.state());
     }

@@ -197,10 +197,7 @@ impl SimCluster {
             Ok(Err(error)) => return self.0.oracle.fail(format!("node {id} does not start: {error}")),
         };
         let mut nodes = self.0.nodes.lock();
-        let Some(node) = nodes
-            .get_mut(&id)
-            .filter(|node| node.life == owner.life && node.is_starting)
-        else {
+        let Some(node) = nodes.get_mut(&id).filter(|node| node.life == owner.life && node.is_starting) else {
             // It died on the last metres; what it left must go without the lock.
             drop(nodes);
             return drop(consensus);
@@ -246,10 +243,7 @@ impl SimCluster {
         });
         let (node, oracle) = (owner.node, self.0.oracle.clone());
         let fatal = Fatal::new(move |why| oracle.fail(format!("node {node} cannot go on: {why}")));
-        let dialer = Arc::new(MemoryDialer {
-            net: self.0.net.clone(),
-            node,
-        });
+        let dialer = Arc::new(MemoryDialer { net: self.0.net.clone(), node });
         let folder = data_dir::DataDirLock::take(&data_dir, CLUSTER, owner.node)?;
         let sealer = EnvelopeKey::new(&[node as u8; 32]);
         let snapshots = SnapshotStore::open(data_dir.join("snapshots"), CLUSTER, sealer)?;
@@ -264,15 +258,7 @@ impl SimCluster {
             flushed: Arc::new(move || flushed.durable_end()),
             disk: monitor,
         };
-        Consensus::begin(
-            settings,
-            opened,
-            dialer,
-            ear,
-            Arc::new(SimHandlers(sim_archive)),
-            fatal,
-        )
-        .await
+        Consensus::begin(settings, opened, dialer, ear, Arc::new(SimHandlers(sim_archive)), fatal).await
     }
 
     /// Takes a node away as a crash does: in the middle of everything, and its disk forgets what was not flushed.
@@ -287,9 +273,7 @@ impl SimCluster {
         here().inspect(|core| core.kill(id));
         drop(consensus);
         let (kept, all) = disk.crash();
-        tell(format!(
-            "node {id} crashes; {kept} of {all} unflushed writes are kept"
-        ));
+        tell(format!("node {id} crashes; {kept} of {all} unflushed writes are kept"));
     }
 
     /// Lets a node say goodbye, then takes it away.
@@ -333,10 +317,7 @@ impl SimCluster {
     /// Whether a node may go and enough are left; it is not counted any more from then on.
     pub fn may_remove(&self, id: u64, least: usize) -> bool {
         let mut nodes = self.0.nodes.lock();
-        let left = nodes
-            .values()
-            .filter(|node| !node.is_gone && !node.is_being_removed)
-            .count();
+        let left = nodes.values().filter(|node| !node.is_gone && !node.is_being_removed).count();
         match nodes.get_mut(&id) {
             Some(node) if !node.is_gone && !node.is_being_removed && left > least => {
                 node.is_being_removed = true;
@@ -388,11 +369,7 @@ impl SimCluster {
 }
 
 fn owner(node: u64, life: u64) -> TaskOwner {
-    TaskOwner {
-        node,
-        life,
-        is_disk: false,
-    }
+    TaskOwner { node, life, is_disk: false }
 }
 
 /// Tells in which terms a node leads, and whether its State runs backwards.
@@ -412,10 +389,7 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
             oracle.fail(format!("the State of node {} ran backwards", consensus.node_id()));
         }
         if state.clock.millis_since(reeve_domain::Stamp(runtime::true_ms())) > AHEAD_MAX_MS {
-            oracle.fail(format!(
-                "log time ran ahead of every clock but one's: {:?}",
-                state.clock
-            ));
+            oracle.fail(format!("log time ran ahead of every clock but one's: {:?}", state.clock));
         }
         (index, revision, clock) = (published.applied_index, state.revision, state.clock);
         let is_over = tokio::select! {
@@ -447,10 +421,7 @@ impl AppliedSink for OracleSink {
     fn installed(&self, state: &State) {
         self.sim_archive.installed(state.revision);
         self.oracle.holds(self.node, state);
-        tell(format!(
-            "node {} takes a snapshot of {:?}",
-            self.node, state.revision
-        ));
+        tell(format!("node {} takes a snapshot of {:?}", self.node, state.revision));
     }
 
     fn make_durable(&self, _: Revision) -> Result<(), NotDurable> {
@@ -493,11 +464,7 @@ impl Dialer for MemoryDialer {
     }
 
     fn line(&self, node: u64) -> Option<MemoryChannel> {
-        Some(MemoryChannel {
-            net: self.net.clone(),
-            from: self.node,
-            to: node,
-        })
+        Some(MemoryChannel { net: self.net.clone(), from: self.node, to: node })
     }
 }
 

@@ -170,25 +170,16 @@ async fn play(world: SimCluster, kind: Fault) {
                 return;
             };
             let hears = chance(50);
-            tell(format!(
-                "node {node} {} nobody",
-                if hears { "reaches" } else { "hears" }
-            ));
+            tell(format!("node {node} {} nobody", if hears { "reaches" } else { "hears" }));
             let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != node).collect();
-            let ways = others
-                .into_iter()
-                .map(|other| if hears { (node, other) } else { (other, node) });
+            let ways = others.into_iter().map(|other| if hears { (node, other) } else { (other, node) });
             cut(&world, ways.collect(), long).await;
         }
         Bridge => {
             // All reach one node, and nobody reaches anybody else.
             let Some(bridge) = any else { return };
             tell(format!("node {bridge} is the only bridge"));
-            let others: Vec<u64> = world
-                .nodes()
-                .into_iter()
-                .filter(|other| *other != bridge)
-                .collect();
+            let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != bridge).collect();
             let ways = others.iter().flat_map(|a| others.iter().map(move |b| (*a, *b)));
             cut(&world, ways.filter(|(a, b)| a != b).collect(), long).await;
         }
@@ -196,12 +187,7 @@ async fn play(world: SimCluster, kind: Fault) {
             let Some((a, b)) = two(&world) else { return };
             tell(format!("the link of {a} and {b} flaps"));
             for _ in 0..drawn(3..15) {
-                cut(
-                    &world,
-                    vec![(a, b), (b, a)],
-                    Duration::from_millis(drawn(20..150)),
-                )
-                .await;
+                cut(&world, vec![(a, b), (b, a)], Duration::from_millis(drawn(20..150))).await;
                 sleep(Duration::from_millis(drawn(20..150))).await;
             }
         }
@@ -277,9 +263,7 @@ async fn play(world: SimCluster, kind: Fault) {
                 return;
             };
             tell(format!("node {node} is to make a snapshot"));
-            let _ = world
-                .at(node, |consensus| async move { consensus.snapshot_now().await })
-                .await;
+            let _ = world.at(node, |consensus| async move { consensus.snapshot_now().await }).await;
         }
         Behind => behind(&world, long).await,
         Transfer => {
@@ -287,21 +271,14 @@ async fn play(world: SimCluster, kind: Fault) {
                 return;
             };
             tell(format!("node {from} is to hand over to node {to}"));
-            let _ = world
-                .at(from, move |consensus| async move {
-                    consensus.transfer_leader(to).await
-                })
-                .await;
+            let _ = world.at(from, move |consensus| async move { consensus.transfer_leader(to).await }).await;
         }
         Join => membership::join(&world).await,
         Remove => membership::remove(&world, any).await,
         RemoveLeader => membership::remove(&world, leader).await,
         LoseArchives => {
             tell("every archive has a hole that nobody can fill");
-            let archives = world
-                .nodes()
-                .into_iter()
-                .filter_map(|node| world.sim_archive(node));
+            let archives = world.nodes().into_iter().filter_map(|node| world.sim_archive(node));
             archives.for_each(|sim_archive| sim_archive.lose());
         }
     }
@@ -361,9 +338,7 @@ async fn pause(node: Option<u64>, long: Duration) {
 
 async fn apart(world: &SimCluster, some: &[u64], others: &[u64], long: Duration) {
     tell(format!("{some:?} and {others:?} are apart"));
-    let ways = some
-        .iter()
-        .flat_map(|a| others.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
+    let ways = some.iter().flat_map(|a| others.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
     cut(world, ways.collect(), long).await;
 }
 
@@ -376,25 +351,16 @@ async fn cut(world: &SimCluster, ways: Vec<(u64, u64)>, long: Duration) {
 /// A follower is away, and meanwhile the others make snapshots and cut their logs.
 async fn behind(world: &SimCluster, long: Duration) {
     let leader = world.leader();
-    let followers: Vec<u64> = world
-        .nodes()
-        .into_iter()
-        .filter(|node| Some(*node) != leader)
-        .collect();
+    let followers: Vec<u64> = world.nodes().into_iter().filter(|node| Some(*node) != leader).collect();
     let Some(away) = pick(&followers) else { return };
     tell(format!("node {away} falls behind"));
     let others: Vec<u64> = world.nodes().into_iter().filter(|node| *node != away).collect();
-    let ways: Vec<_> = others
-        .iter()
-        .flat_map(|other| [(away, *other), (*other, away)])
-        .collect();
+    let ways: Vec<_> = others.iter().flat_map(|other| [(away, *other), (*other, away)]).collect();
     ways.iter().for_each(|(a, b)| world.net().cut(*a, *b));
     for _ in 0..2 {
         sleep(long.mul_f64(0.5)).await;
         for other in &others {
-            let _ = world
-                .at(*other, |consensus| async move { consensus.snapshot_now().await })
-                .await;
+            let _ = world.at(*other, |consensus| async move { consensus.snapshot_now().await }).await;
         }
     }
     ways.iter().for_each(|(a, b)| world.net().mend(*a, *b));
@@ -406,9 +372,7 @@ async fn behind(world: &SimCluster, long: Duration) {
     if chance(60) && world.until_often(Duration::from_secs(4), receives).await {
         sleep(Duration::from_millis(drawn(0..30))).await;
         tell(format!("the way of a snapshot to node {away} breaks"));
-        others
-            .iter()
-            .for_each(|other| world.net().break_streams(*other, away));
+        others.iter().for_each(|other| world.net().break_streams(*other, away));
     }
 }
 

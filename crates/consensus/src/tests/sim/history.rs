@@ -8,12 +8,7 @@ use super::environment::executor;
 #[derive(Clone, Debug, Hash)]
 pub enum Event {
     /// A message between two nodes, and what became of it.
-    Message {
-        from: u64,
-        to: u64,
-        call: &'static str,
-        fate: &'static str,
-    },
+    Message { from: u64, to: u64, call: &'static str, fate: &'static str },
     /// A fault, or what a client did and was told.
     Told(String),
 }

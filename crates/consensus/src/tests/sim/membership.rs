@@ -30,11 +30,7 @@ pub async fn found(world: &SimCluster) -> bool {
     let founded = world
         .at(1, |consensus| async move {
             let initialized = consensus.initialize("simulated:1").await;
-            let order = entry(
-                reeve_domain::Actor::Founder,
-                Some("found"),
-                founding("simulated:1"),
-            );
+            let order = entry(reeve_domain::Actor::Founder, Some("found"), founding("simulated:1"));
             initialized.is_ok() && consensus.propose(order, now() + FOUNDING).await.is_ok()
         })
         .await;
@@ -122,13 +118,8 @@ pub async fn enter_joint(world: &SimCluster) {
         let Ok(joint) = Membership::new(vec![former, voters.clone()], nodes) else {
             return;
         };
-        let unchanged = Precondition::LastMembershipLogId {
-            last_membership_log_id: *stored.log_id(),
-        };
-        let written = leader
-            .raft()
-            .append_membership(joint, EntryPayload::Blank, [unchanged])
-            .await;
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() };
+        let written = leader.raft().append_membership(joint, EntryPayload::Blank, [unchanged]).await;
         tell(format!("a joint configuration is written: {}", written.is_ok()));
     };
     world.at(leader, write).await;
@@ -141,9 +132,7 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     };
     if remove_node(world, node).await {
         sleep(Duration::from_millis(drawn(0..6_000))).await;
-        world
-            .until(Duration::from_secs(100), || is_spare(world, node))
-            .await;
+        world.until(Duration::from_secs(100), || is_spare(world, node)).await;
         world.bury(node);
     }
 }
@@ -191,9 +180,7 @@ pub async fn must_let_go(world: &SimCluster, gone: u64, dead: u64) {
         })
     };
     if !world.until(TAKING_OVER, has_let_go).await && world.oracle().wrong().is_none() {
-        world.oracle().fail(format!(
-            "node {gone} was removed, and without node {dead} nobody lets it go"
-        ));
+        world.oracle().fail(format!("node {gone} was removed, and without node {dead} nobody lets it go"));
     }
 }
 
@@ -207,9 +194,7 @@ async fn surely(world: &SimCluster, command: Command, request: &str) -> Option<C
         sleep(Duration::from_millis(drawn(20..300))).await;
     }
     if world.oracle().wrong().is_none() {
-        world
-            .oracle()
-            .fail(format!("{request} was not answered in two minutes"));
+        world.oracle().fail(format!("{request} was not answered in two minutes"));
     }
     None
 }

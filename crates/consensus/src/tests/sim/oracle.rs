@@ -45,19 +45,12 @@ impl Oracle {
 
     /// The newest revision that anybody was told of so far.
     pub fn floor(&self) -> u64 {
-        self.0
-            .lock()
-            .acked_revisions
-            .last()
-            .map_or(0, |(_, revision)| *revision)
+        self.0.lock().acked_revisions.last().map_or(0, |(_, revision)| *revision)
     }
 
     fn raise(&self, revision: u64) {
         let floor = self.floor();
-        self.0
-            .lock()
-            .acked_revisions
-            .push((now_ns(), revision.max(floor)));
+        self.0.lock().acked_revisions.push((now_ns(), revision.max(floor)));
     }
 
     /// A node leads in one of its lives. (Two nodes may, one after the other, lead in one term: a vote's order is
@@ -77,17 +70,9 @@ impl Oracle {
             return;
         }
         let revision = applied.revision.0;
-        let known = self
-            .0
-            .lock()
-            .applied
-            .entry(revision)
-            .or_insert(applied.clone())
-            .clone();
+        let known = self.0.lock().applied.entry(revision).or_insert(applied.clone()).clone();
         if known != *applied {
-            self.fail(format!(
-                "node {node} applied another change at revision {revision} than the others"
-            ));
+            self.fail(format!("node {node} applied another change at revision {revision} than the others"));
         }
     }
 
@@ -96,23 +81,16 @@ impl Oracle {
         let known = self.0.lock().answers.get(request).cloned();
         if let Some(known) = known {
             if known != *committed {
-                self.fail(format!(
-                    "{request} was answered twice: {known:?}, then {committed:?}"
-                ));
+                self.fail(format!("{request} was answered twice: {known:?}, then {committed:?}"));
             }
             return;
         }
-        self.0
-            .lock()
-            .answers
-            .insert(request.to_owned(), committed.clone());
+        self.0.lock().answers.insert(request.to_owned(), committed.clone());
         let revision = committed.revision.0;
         match &committed.outcome {
             Ok(Answer::Region(name)) => {
                 if revision <= floor {
-                    self.fail(format!(
-                        "{request} came after revision {floor}, and got {revision}"
-                    ));
+                    self.fail(format!("{request} came after revision {floor}, and got {revision}"));
                 }
                 let twin = {
                     let mut book = self.0.lock();

@@ -79,21 +79,14 @@ where
     drop(folder);
     let history = std::mem::take(&mut *core.history.lock());
     let (wrong, acknowledged) = ran.unwrap_or_else(|panic| (Some(format!("a panic: {panic}")), 0));
-    RunReport {
-        wrong,
-        hash: history.hash() ^ core.polls().rotate_left(32),
-        history,
-        acknowledged,
-    }
+    RunReport { wrong, hash: history.hash() ^ core.polls().rotate_left(32), history, acknowledged }
 }
 
 /// In memory when there is such a place: a folder for snapshots, of which no flush must be waited for.
 fn scratch() -> tempfile::TempDir {
     let mut make = tempfile::Builder::new();
     let make = make.prefix("reeve-sim-");
-    make.tempdir_in("/dev/shm")
-        .or_else(|_| make.tempdir())
-        .expect("a folder for snapshots")
+    make.tempdir_in("/dev/shm").or_else(|_| make.tempdir()).expect("a folder for snapshots")
 }
 
 fn size() -> ClusterSize {
@@ -125,9 +118,7 @@ async fn whole(world: &SimCluster, kinds: &[Fault]) {
     sleep(Duration::from_millis(drawn(0..2_000))).await;
     heal(world).await;
     if !world.until(2 * HEALING, || under_way.is_over()).await {
-        return world
-            .oracle()
-            .fail("what was begun in the storm does not end".to_owned());
+        return world.oracle().fail("what was begun in the storm does not end".to_owned());
     }
     heal(world).await;
     serves(world).await;
@@ -170,10 +161,7 @@ async fn serves(world: &SimCluster) {
     while let Some(node) = target.filter(|_| written.is_some() && !is_read && now() < end) {
         let deadline = end.min(now() + ANSWERING);
         let read = world.at(node, move |consensus| async move {
-            consensus
-                .read(ReadConsistency::Linearizable, deadline)
-                .await
-                .is_ok()
+            consensus.read(ReadConsistency::Linearizable, deadline).await.is_ok()
         });
         is_read = read.await == Some(true);
         let running = world.running();
@@ -182,10 +170,7 @@ async fn serves(world: &SimCluster) {
     tell(format!("served again after {:?}", now() - began));
     if !is_read && world.oracle().wrong().is_none() {
         let what = if written.is_some() { "read" } else { "written" };
-        let why = format!(
-            "nothing is {what} {SERVING:?} after all is healed:{}",
-            status_report(world)
-        );
+        let why = format!("nothing is {what} {SERVING:?} after all is healed:{}", status_report(world));
         world.oracle().fail(why);
     }
 }
@@ -194,16 +179,11 @@ async fn serves(world: &SimCluster) {
 async fn verify(world: &SimCluster) {
     // Somebody may have asked to join in the storm, and come only now.
     let settled = world
-        .until(HEALING, || {
-            !world.is_anybody_coming() && membership::is_settled(world, world.nodes().len())
-        })
+        .until(HEALING, || !world.is_anybody_coming() && membership::is_settled(world, world.nodes().len()))
         .await;
     let nodes = world.nodes();
     if !settled {
-        let why = format!(
-            "the group of {nodes:?} does not come to rest:{}",
-            status_report(world)
-        );
+        let why = format!("the group of {nodes:?} does not come to rest:{}", status_report(world));
         if world.oracle().wrong().is_none() {
             world.oracle().fail(why);
         }
@@ -221,10 +201,9 @@ async fn verify(world: &SimCluster) {
             Some(Ok(view)) => world.oracle().read(node, view.state(), floor),
             other => {
                 let why = other.map(|read| read.err());
-                world.oracle().fail(format!(
-                    "node {node} cannot be read ({why:?}): {}",
-                    status_report(world)
-                ));
+                world
+                    .oracle()
+                    .fail(format!("node {node} cannot be read ({why:?}): {}", status_report(world)));
                 return;
             }
         }
@@ -234,9 +213,7 @@ async fn verify(world: &SimCluster) {
         revisions.windows(2).all(|pair| pair[0] == pair[1])
     };
     if !world.until(HEALING, same).await {
-        return world
-            .oracle()
-            .fail("the nodes do not come to the same entry".to_owned());
+        return world.oracle().fail("the nodes do not come to the same entry".to_owned());
     }
     let states = states(world);
     for (node, index, hash) in &states {
@@ -244,16 +221,12 @@ async fn verify(world: &SimCluster) {
             world.oracle().holds(*node, &consensus.published().state);
         }
         if *hash != states[0].2 {
-            world.oracle().fail(format!(
-                "node {node}'s State at entry {index} is not node {}'s",
-                states[0].0
-            ));
+            world
+                .oracle()
+                .fail(format!("node {node}'s State at entry {index} is not node {}'s", states[0].0));
         }
     }
-    tell(format!(
-        "all nodes hold the same: {}",
-        states.first().map(|s| s.2.clone()).unwrap_or_default()
-    ));
+    tell(format!("all nodes hold the same: {}", states.first().map(|s| s.2.clone()).unwrap_or_default()));
 }
 
 /// How each node sees the group.

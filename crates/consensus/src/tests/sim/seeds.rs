@@ -51,9 +51,7 @@ fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_ag
                     eprintln!("the history of seed {seed}: {}", kept(seed, &report).display());
                 }
                 if let Some(wrong) = &report.wrong {
-                    failed.push(format!(
-                        "seed {seed}: {wrong}\n  again: make sim SEED={seed} SEEDS=1"
-                    ));
+                    failed.push(format!("seed {seed}: {wrong}\n  again: make sim SEED={seed} SEEDS=1"));
                 }
             }
         };
@@ -65,10 +63,7 @@ fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_ag
             "{count} days from seed {first}: {acknowledged} writes acknowledged, {took:?}, {:.1} days a second",
             count as f64 / took.as_secs_f64()
         );
-        played
-            .into_iter()
-            .flat_map(|(failed, _)| failed)
-            .collect::<Vec<_>>()
+        played.into_iter().flat_map(|(failed, _)| failed).collect::<Vec<_>>()
     });
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
@@ -120,20 +115,12 @@ fn is_found(mutant: Mutant, node: Option<u64>, faults: &[Fault]) {
 
 #[test]
 fn an_answer_before_its_flush_is_found() {
-    is_found(
-        Mutant::AnswerBeforeFlush,
-        None,
-        &[CrashAll, DiskStall, CrashMajority],
-    );
+    is_found(Mutant::AnswerBeforeFlush, None, &[CrashAll, DiskStall, CrashMajority]);
 }
 
 #[test]
 fn a_vote_that_a_crash_takes_back_is_found() {
-    is_found(
-        Mutant::ForgetVote,
-        None,
-        &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall],
-    );
+    is_found(Mutant::ForgetVote, None, &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall]);
 }
 
 #[test]

@@ -76,11 +76,7 @@ async fn each_byte_of_each_file_of_the_log_is_missed_by_name() {
                 Err(error) => {
                     let message = error.to_string();
                     let named = message.contains(&name.display().to_string()) && message.contains("at byte");
-                    assert!(
-                        named && message.contains("rejoin"),
-                        "{} byte {at}: {message}",
-                        name.display()
-                    );
+                    assert!(named && message.contains("rejoin"), "{} byte {at}: {message}", name.display());
                 }
             }
         }
@@ -180,10 +176,7 @@ async fn a_flip_that_no_mark_tells_from_a_crash_costs_the_last_record_alone() {
             Err(error) => assert!(error.to_string().contains("at byte"), "byte {at}: {error}"),
         }
     }
-    assert!(
-        torn > 0,
-        "each was found: docs/contributing/decisions/0008 says less"
-    );
+    assert!(torn > 0, "each was found: docs/contributing/decisions/0008 says less");
 }
 
 /// Every bit of a small file. `open` says whether what it reads is what was written.
@@ -197,10 +190,7 @@ fn each_bit(path: &Path, open: impl Fn() -> std::io::Result<bool>) {
             Ok(same) => assert!(same, "{name} byte {at} bit {bit}: it was believed"),
             Err(error) => {
                 let message = error.to_string();
-                assert!(
-                    message.contains(name.as_ref()),
-                    "{name} byte {at} bit {bit}: {message}"
-                );
+                assert!(message.contains(name.as_ref()), "{name} byte {at} bit {bit}: {message}");
             }
         }
         fs::write(path, &whole).unwrap();
@@ -221,33 +211,23 @@ fn each_bit_of_the_small_files_is_missed_by_name() {
         let less = mark.check(Some(&log_id(12, 3, 4_566)), Some(&vote)).is_err();
         enough && less && mark.check(Some(&last), Some(&((13, 1), 1))).is_err()
     };
-    each_bit(&path.join("durable.json"), || {
-        Ok(is_held(&DurableWatermark::open(path)?))
-    });
+    each_bit(&path.join("durable.json"), || Ok(is_held(&DurableWatermark::open(path)?)));
 
     data_dir::make(path, "hospital", 2).unwrap();
-    each_bit(&path.join("owner.json"), || {
-        DataDirLock::take(path, "hospital", 2).map(|_| true)
-    });
+    each_bit(&path.join("owner.json"), || DataDirLock::take(path, "hospital", 2).map(|_| true));
 
     let others = RollbackGuard::default();
     others.begin(path, panicking(), 0);
     others.record_held(3, 4_567, 5_000);
     others.save().unwrap();
     let held = rollback_guard::read(path).unwrap();
-    each_bit(&path.join("others.json"), || {
-        Ok(rollback_guard::read(path)? == held)
-    });
+    each_bit(&path.join("others.json"), || Ok(rollback_guard::read(path)? == held));
 
     let condemned = path.join("diverged.json");
     fs::write(&condemned, r#"{"index":7,"hash":"00","why":"it strayed"}"#).unwrap();
     let stays_away = || match divergence::check(path) {
         Ok(()) => Ok(false),
-        Err(error)
-            if error
-                .to_string()
-                .contains("diverged.json prevents this node from starting") =>
-        {
+        Err(error) if error.to_string().contains("diverged.json prevents this node from starting") => {
             Ok(true)
         }
         Err(error) => Err(error),
@@ -255,9 +235,7 @@ fn each_bit_of_the_small_files_is_missed_by_name() {
     each_bit(&condemned, stays_away);
     let flaw = DataDirFault::RolledBack(4_567);
     divergence::condemn(path, &Fatal::new(|_| {}), flaw, "it was put back");
-    each_bit(&condemned, || {
-        Ok(divergence::rolled_back_from(path)? == Some(4_567))
-    });
+    each_bit(&condemned, || Ok(divergence::rolled_back_from(path)? == Some(4_567)));
 }
 
 #[test]
@@ -277,22 +255,13 @@ fn each_byte_of_a_snapshot_is_missed_with_its_place_and_a_scrub_sets_it_aside() 
         });
         assert_eq!(found.unwrap(), std::slice::from_ref(&newest), "byte {at}");
         let aside = newest.with_extension("damaged");
-        assert!(
-            read > 0 && newest.exists() && aside.exists(),
-            "it keeps its place"
-        );
+        assert!(read > 0 && newest.exists() && aside.exists(), "it keeps its place");
         store.let_go(&newest).unwrap();
         assert!(!newest.exists() && aside.exists(), "byte {at}");
         let message = store.damages().locations().join("\n");
-        assert!(
-            message.contains("snapshot-00000000000000000020") && message.contains("byte"),
-            "{message}"
-        );
+        assert!(message.contains("snapshot-00000000000000000020") && message.contains("byte"), "{message}");
         assert!(store.damages().last(DataDirPart::Snapshots).is_some());
-        assert!(
-            store.check(|_| Ok(())).unwrap().is_empty(),
-            "the other one is whole"
-        );
+        assert!(store.check(|_| Ok(())).unwrap().is_empty(), "the other one is whole");
         fs::write(&newest, &whole).unwrap();
     }
     assert!(open().check(|_| Ok(())).unwrap().is_empty());

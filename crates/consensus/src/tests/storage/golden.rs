@@ -39,17 +39,11 @@ fn state() -> State {
 }
 
 fn vote() -> Vote {
-    Vote {
-        leader_id: LeaderId { term: 3, node_id: 2 },
-        committed: true,
-    }
+    Vote { leader_id: LeaderId { term: 3, node_id: 2 }, committed: true }
 }
 
 fn command() -> reeve_domain::Entry {
-    let region = Region {
-        name: name("vn"),
-        display_name: "Việt Nam".into(),
-    };
+    let region = Region { name: name("vn"), display_name: "Việt Nam".into() };
     reeve_domain::Entry {
         format: FORMAT,
         stamp: Stamp(1_700_000_000_000),
@@ -70,26 +64,14 @@ fn membership() -> Membership<u64, BasicNode> {
 
 fn entries() -> Vec<Entry> {
     let payload = Payload(rmp_serde::to_vec_named(&command()).unwrap().into());
-    let payloads = [
-        EntryPayload::Blank,
-        EntryPayload::Normal(payload),
-        EntryPayload::Membership(membership()),
-    ];
-    (1..)
-        .zip(payloads)
-        .map(|(index, payload)| Entry {
-            log_id: log_id(2, 1, index),
-            payload,
-        })
-        .collect()
+    let payloads =
+        [EntryPayload::Blank, EntryPayload::Normal(payload), EntryPayload::Membership(membership())];
+    (1..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(2, 1, index), payload }).collect()
 }
 
 fn meta() -> SnapshotMeta {
     let at = log_id(2, 1, 2);
-    SnapshotMeta {
-        last_log_id: Some(at),
-        last_membership: StoredMembership::new(Some(at), membership()),
-    }
+    SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership()) }
 }
 
 /// The payloads as they are sealed.
@@ -161,19 +143,13 @@ async fn a_data_folder_is_read_as_it_was_written() {
     let fresh = tempfile::tempdir().unwrap();
     write(fresh.path()).await;
     let mark = |folder: &Path| fs::read_to_string(folder.join("durable.json")).unwrap();
-    assert_eq!(
-        mark(fresh.path()),
-        mark(&folder()),
-        "the mark is written in another way now"
-    );
+    assert_eq!(mark(fresh.path()), mark(&folder()), "the mark is written in another way now");
     // Each seal has its own nonce and tests cut smaller blocks, so what lies under them is compared.
     let blocks = |folder: &Path| {
         let store = SnapshotStore::open(folder.join("snapshots"), "hospital", sealer()).unwrap();
         let (_, file) = store.newest().unwrap().unwrap();
         let mut reader = store.blocks(&file).unwrap();
-        std::iter::from_fn(|| reader.next_block().unwrap())
-            .collect::<Vec<_>>()
-            .concat()
+        std::iter::from_fn(|| reader.next_block().unwrap()).collect::<Vec<_>>().concat()
     };
     assert_eq!(blocks(fresh.path()), blocks(here.path()));
 }
@@ -214,36 +190,19 @@ fn every_message_between_nodes_is_read_as_it_was_written() {
     gold::check("message.v1/vote_request", &ask);
     ask.leadership_transfer_from = Some(vote());
     gold::check("message.v3/vote_request", &ask);
-    gold::check(
-        "message.v1/vote_response",
-        &VoteResponse::<C>::new(vote(), last, true),
-    );
+    gold::check("message.v1/vote_response", &VoteResponse::<C>::new(vote(), last, true));
     gold::check("message.v2/read_index_request", &vote());
     gold::check("message.v1/snapshot_head", &(vote(), meta()));
-    gold::check(
-        "message.v1/snapshot_response",
-        &SnapshotResponse::<C>::new(vote()),
-    );
-    gold::check(
-        "message.v1/transfer_request",
-        &TransferLeaderRequest::<C>::new(vote(), 3, last),
-    );
+    gold::check("message.v1/snapshot_response", &SnapshotResponse::<C>::new(vote()));
+    gold::check("message.v1/transfer_request", &TransferLeaderRequest::<C>::new(vote(), 3, last));
 }
 
 #[test]
 fn every_proposal_and_verdict_is_read_as_it_was_written() {
-    let forwarded = ForwardedProposal {
-        entry: command(),
-        caller: vec![1, 2, 3],
-    };
+    let forwarded = ForwardedProposal { entry: command(), caller: vec![1, 2, 3] };
     let read = gold::kept("message.v1/forwarded", &forwarded);
     assert_eq!((read.entry, read.caller), (forwarded.entry, forwarded.caller));
-    let committed = |outcome| {
-        LeaderDecision::Committed(Committed {
-            revision: Revision(9),
-            outcome,
-        })
-    };
+    let committed = |outcome| LeaderDecision::Committed(Committed { revision: Revision(9), outcome });
     let verdicts = [
         ("Committed", committed(Ok(Answer::Done))),
         ("Committed_refusal", committed(Err(Refusal::TokenUsed))),
@@ -253,8 +212,5 @@ fn every_proposal_and_verdict_is_read_as_it_was_written() {
     for (kind, verdict) in verdicts {
         gold::kept(&format!("message.v1/verdict_{kind}"), &verdict);
     }
-    assert_eq!(
-        gold::variants::<LeaderDecision>(),
-        ["Committed", "Refused", "Again"]
-    );
+    assert_eq!(gold::variants::<LeaderDecision>(), ["Committed", "Refused", "Again"]);
 }

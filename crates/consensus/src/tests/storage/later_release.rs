@@ -31,10 +31,7 @@ fn open(folder: &TempDir) -> (std::io::Result<StateMachine>, FatalMessage) {
     let fatal = Fatal::new(move |why| *captured.lock() = why.to_owned());
     let store = store(folder);
     let best = store.best(None);
-    (
-        StateMachine::begin(best, store, SharedState::new(), Arc::new(NoopSink), fatal),
-        message,
-    )
+    (StateMachine::begin(best, store, SharedState::new(), Arc::new(NoopSink), fatal), message)
 }
 
 /// An entry as a later release might write it.
@@ -52,15 +49,9 @@ struct LaterEntry<T> {
 
 #[derive(Serialize)]
 enum LaterCommand {
-    Migrate {
-        tenant: String,
-    },
+    Migrate { tenant: String },
     Rest,
-    CreateRegion {
-        name: String,
-        display_name: String,
-        law: String,
-    },
+    CreateRegion { name: String, display_name: String, law: String },
 }
 
 fn later<T: Serialize>(format: u16, command: T) -> Vec<u8> {
@@ -81,36 +72,23 @@ async fn fatal_message(payload: Vec<u8>) -> String {
     let folder = tempfile::tempdir().unwrap();
     let (machine, message) = open(&folder);
     let mut machine = machine.unwrap();
-    let entry = Entry {
-        log_id: log_id(1, 1, 41),
-        payload: EntryPayload::Normal(Payload(payload.into())),
-    };
+    let entry = Entry { log_id: log_id(1, 1, 41), payload: EntryPayload::Normal(Payload(payload.into())) };
     let applied = machine.apply(futures::stream::iter([Ok((entry, None))])).await;
     assert!(applied.is_err(), "it went on");
-    assert_eq!(
-        machine.applied_state().await.unwrap().0,
-        None,
-        "it was passed over"
-    );
+    assert_eq!(machine.applied_state().await.unwrap().0, None, "it was passed over");
     message.lock().clone()
 }
 
 #[tokio::test]
 async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over() {
     let migrate = LaterCommand::Migrate { tenant: "t".into() };
-    let region = LaterCommand::CreateRegion {
-        name: "vn".into(),
-        display_name: String::new(),
-        law: "vn".into(),
-    };
+    let region =
+        LaterCommand::CreateRegion { name: "vn".into(), display_name: String::new(), law: "vn".into() };
     let cases = [
         (later(1, migrate), "holds command Migrate, which"),
         (later(1, LaterCommand::Rest), "holds command Rest, which"),
         (later(1, region), "does not know: unknown field `law`"),
-        (
-            later(9, LaterCommand::Rest),
-            "holds layout 9 of an entry, with command Rest",
-        ),
+        (later(9, LaterCommand::Rest), "holds layout 9 of an entry, with command Rest"),
         (b"no entry".to_vec(), "holds something other than an entry"),
     ];
     for (payload, what) in cases {
@@ -135,27 +113,16 @@ async fn a_raise_beyond_what_this_program_knows_ends_it() {
     let (machine, message) = open(&folder);
     let mut machine = machine.unwrap();
     let known = state.nodes.keys().map(|id| (*id, Versions { min: 1, max: to }));
-    let raise = Command::RaiseVersion(RaiseVersion {
-        to,
-        known: known.collect(),
-    });
+    let raise = Command::RaiseVersion(RaiseVersion { to, known: known.collect() });
     let mut entry: reeve_domain::Entry = reeve_codec::entry::decode(&later(1, raise)).unwrap();
     entry.policy_rev = state.policy_rev;
     let entry = Entry {
         log_id: log_id(1, 1, 41),
         payload: EntryPayload::Normal(Payload(reeve_codec::entry::encode(&entry).unwrap().into())),
     };
-    assert!(
-        machine
-            .apply(futures::stream::iter([Ok((entry, None))]))
-            .await
-            .is_err()
-    );
+    assert!(machine.apply(futures::stream::iter([Ok((entry, None))])).await.is_err());
     let message = message.lock();
-    assert!(
-        message.contains(&format!("log entry 41: this cluster is at version {to}")),
-        "{message}"
-    );
+    assert!(message.contains(&format!("log entry 41: this cluster is at version {to}")), "{message}");
 }
 
 fn founded(version: u32) -> State {
@@ -165,10 +132,7 @@ fn founded(version: u32) -> State {
 }
 
 fn at(index: u64) -> SnapshotMeta {
-    SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, index)),
-        ..Default::default()
-    }
+    SnapshotMeta { last_log_id: Some(log_id(1, 1, index)), ..Default::default() }
 }
 
 /// The bytes of a State with one more field.
@@ -187,14 +151,8 @@ async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
     let plain = |state: &State| reeve_codec::state::encode(state).unwrap();
     let next = Versions::KNOWN.max + 1;
     let cases = [
-        (
-            plain(&founded(next)),
-            format!("this cluster is at version {next}"),
-        ),
-        (
-            with_a_later_field(&founded(next)),
-            format!("a state of cluster version {next}, which"),
-        ),
+        (plain(&founded(next)), format!("this cluster is at version {next}")),
+        (with_a_later_field(&founded(next)), format!("a state of cluster version {next}, which")),
     ];
     for (bytes, what) in &cases {
         // Its own, as it starts.

@@ -63,17 +63,11 @@ async fn the_store_passes_openrafts_own_suite() {
 
 pub(crate) fn entry(index: u64) -> Entry {
     let payload = EntryPayload::Normal(Payload(format!("hospital {index}").into_bytes().into()));
-    Entry {
-        log_id: log_id(1, 1, index),
-        payload,
-    }
+    Entry { log_id: log_id(1, 1, index), payload }
 }
 
 fn in_term(term: u64, index: u64) -> Entry {
-    Entry {
-        log_id: log_id(term, 1, index),
-        ..entry(index)
-    }
+    Entry { log_id: log_id(term, 1, index), ..entry(index) }
 }
 
 async fn append(log: &mut LogStore, indexes: std::ops::Range<u64>) {
@@ -121,9 +115,7 @@ async fn what_was_flushed_is_there_after_a_restart_and_nothing_is_in_clear() {
         append(&mut log, 1..50).await;
         log.truncate_after(Some(log_id(1, 1, 40))).await.unwrap();
         append(&mut log, 41..45).await;
-        log.save_vote(&crate::log::wal::vote_from_wal(((3, 2), 1)))
-            .await
-            .unwrap();
+        log.save_vote(&crate::log::wal::vote_from_wal(((3, 2), 1))).await.unwrap();
         log.save_mark().unwrap();
     }
     let (mut log, _) = open(&folder);
@@ -136,11 +128,7 @@ async fn what_was_flushed_is_there_after_a_restart_and_nothing_is_in_clear() {
     assert_eq!(entries[43], entry(44));
     for file in walk(folder.path()) {
         let bytes = std::fs::read(&file).unwrap();
-        assert!(
-            !bytes.windows(8).any(|w| w == b"hospital"),
-            "{} is in clear",
-            file.display()
-        );
+        assert!(!bytes.windows(8).any(|w| w == b"hospital"), "{} is in clear", file.display());
     }
 }
 
@@ -165,11 +153,7 @@ async fn a_log_that_ends_before_its_durable_mark_is_refused() {
         log.save_mark().unwrap();
     }
     std::fs::remove_dir_all(folder.path().join("log/wal")).unwrap();
-    let refused = LogStore::open(
-        &folder.path().join("log"),
-        EnvelopeKey::new(&[1; 32]),
-        panicking(),
-    );
+    let refused = LogStore::open(&folder.path().join("log"), EnvelopeKey::new(&[1; 32]), panicking());
     let error = refused.err().expect("a wiped log was opened").to_string();
     assert!(error.contains("rolled back"), "{error}");
 }
@@ -225,14 +209,9 @@ async fn a_command_of_a_later_format_stops_the_node() {
     let message = Arc::new(parking_lot::Mutex::new(String::new()));
     let captured = message.clone();
     let fatal = Fatal::new(move |why| *captured.lock() = why.to_owned());
-    let mut machine = StateMachine::begin(
-        snapshots.best(None),
-        snapshots,
-        SharedState::new(),
-        Arc::new(NoopSink),
-        fatal,
-    )
-    .unwrap();
+    let mut machine =
+        StateMachine::begin(snapshots.best(None), snapshots, SharedState::new(), Arc::new(NoopSink), fatal)
+            .unwrap();
     let mut later = reeve_domain::Entry {
         format: reeve_domain::entry::FORMAT,
         stamp: Stamp(1),
@@ -249,20 +228,11 @@ async fn a_command_of_a_later_format_stops_the_node() {
     for (format, stops) in [(later.format, false), (later.format + 1, true)] {
         later.format = format;
         let payload = Payload(rmp_serde::to_vec_named(&later).unwrap().into());
-        let entry = Entry {
-            log_id: log_id(1, 1, 1),
-            payload: EntryPayload::Normal(payload),
-        };
+        let entry = Entry { log_id: log_id(1, 1, 1), payload: EntryPayload::Normal(payload) };
         let applied = machine.apply(futures::stream::iter([Ok((entry, None))])).await;
         assert_eq!(applied.is_err(), stops, "format {format}");
     }
-    assert!(
-        message
-            .lock()
-            .contains("layout 2 of an entry, with command CreateRegion"),
-        "{}",
-        message.lock()
-    );
+    assert!(message.lock().contains("layout 2 of an entry, with command CreateRegion"), "{}", message.lock());
 }
 
 #[tokio::test]
@@ -292,10 +262,7 @@ async fn what_a_crash_cut_off_is_let_go_and_what_lies_before_damage_is_not() {
         if raft_log_would_cut(&bytes) {
             damaged += 1;
             let refused = reopened(with(&bytes).path()).await.unwrap_err().to_string();
-            assert!(
-                refused.contains("an intact record after it"),
-                "byte {at}: {refused}"
-            );
+            assert!(refused.contains("an intact record after it"), "byte {at}: {refused}");
         }
         if damaged == 8 {
             break;
@@ -323,25 +290,18 @@ async fn random_appends_cuts_and_restarts_leave_what_a_list_would_hold() {
     let mut chance = 7u64;
     for round in 0..25u64 {
         let (mut log, _) = open(&folder);
-        assert_eq!(
-            log.try_get_log_entries(0..10_000).await.unwrap(),
-            model,
-            "round {round}"
-        );
+        assert_eq!(log.try_get_log_entries(0..10_000).await.unwrap(), model, "round {round}");
         for _ in 0..4 {
             chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let drawn = chance >> 33;
             if drawn.is_multiple_of(4) && !model.is_empty() {
                 let keep = drawn as usize % model.len();
                 model.truncate(keep);
-                log.truncate_after(model.last().map(|entry| entry.log_id))
-                    .await
-                    .unwrap();
+                log.truncate_after(model.last().map(|entry| entry.log_id)).await.unwrap();
             } else {
                 let next = model.len() as u64;
-                let new: Vec<_> = (next..next + drawn % 9 + 1)
-                    .map(|index| in_term(round + 1, index))
-                    .collect();
+                let new: Vec<_> =
+                    (next..next + drawn % 9 + 1).map(|index| in_term(round + 1, index)).collect();
                 model.extend(new.clone());
                 append_all(&mut log, new).await;
             }
@@ -378,12 +338,8 @@ async fn another_key_opens_no_entry() {
         let (mut log, _) = open(&folder);
         append(&mut log, 1..3).await;
     }
-    let mut log = LogStore::open(
-        &folder.path().join("log"),
-        EnvelopeKey::new(&[2; 32]),
-        panicking(),
-    )
-    .unwrap();
+    let mut log =
+        LogStore::open(&folder.path().join("log"), EnvelopeKey::new(&[2; 32]), panicking()).unwrap();
     let error = log.try_get_log_entries(1..3).await.unwrap_err();
     assert!(error.to_string().contains("log entry 1 is damaged"), "{error}");
 }
@@ -392,11 +348,7 @@ pub(crate) fn walk(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() {
-            files.extend(walk(&path))
-        } else {
-            files.push(path)
-        }
+        if path.is_dir() { files.extend(walk(&path)) } else { files.push(path) }
     }
     files
 }

@@ -25,21 +25,12 @@ use crate::{Consensus, Fatal, MissingEntries, SurvivingNode, read_survivor};
 const ADMIN: &str = "spiffe://test/person/ann";
 
 fn sealed() -> Sealed {
-    let parts = Parts {
-        kid: "k",
-        version: 1,
-        nonce: &[0; 12],
-        aad: "a",
-        ciphertext: &[],
-    };
+    let parts = Parts { kid: "k", version: 1, nonce: &[0; 12], aad: "a", ciphertext: &[] };
     Sealed::new(parts).unwrap()
 }
 
 fn region(name: &str) -> Region {
-    Region {
-        name: Name::parse(name).unwrap(),
-        display_name: name.into(),
-    }
+    Region { name: Name::parse(name).unwrap(), display_name: name.into() }
 }
 
 fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry {
@@ -54,10 +45,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
         command,
     };
     let payload = reeve_codec::entry::encode(&entry).unwrap();
-    types::Entry {
-        log_id: log_id(1, 1, index),
-        payload: EntryPayload::Normal(Payload(payload.into())),
-    }
+    types::Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(Payload(payload.into())) }
 }
 
 /// What begins a log: the cluster is founded.
@@ -90,10 +78,7 @@ fn regions(indexes: RangeInclusive<u64>) -> Vec<types::Entry> {
 }
 
 fn lacks(indexes: RangeInclusive<u64>) -> Option<MissingEntries> {
-    Some(MissingEntries {
-        from: *indexes.start(),
-        to: Some(*indexes.end()),
-    })
+    Some(MissingEntries { from: *indexes.start(), to: Some(*indexes.end()) })
 }
 
 #[tokio::test]
@@ -173,9 +158,7 @@ async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     log.save_mark().unwrap();
     drop(log);
     let mark = folder.path().join("durable.json");
-    let damaged = std::fs::read_to_string(&mark)
-        .unwrap()
-        .replace("\"index\":10", "\"index\":90");
+    let damaged = std::fs::read_to_string(&mark).unwrap().replace("\"index\":10", "\"index\":90");
     std::fs::write(&mark, damaged).unwrap();
 
     let refused = open().err().expect("a node runs on it").to_string();
@@ -200,9 +183,7 @@ async fn what_a_later_leader_overwrote_is_not_brought_back() {
     let mut log = open();
     log.truncate_after(Some(log_id(1, 1, 6))).await.unwrap();
     let mut newer = regions(7..=20);
-    newer
-        .iter_mut()
-        .for_each(|entry| entry.log_id = log_id(2, 2, entry.log_id.index));
+    newer.iter_mut().for_each(|entry| entry.log_id = log_id(2, 2, entry.log_id.index));
     append_all(&mut log, newer).await;
     log.save_mark().unwrap();
     drop(log);
@@ -240,9 +221,7 @@ async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     bytes.truncate(digits.parse().unwrap());
     std::fs::write(&files[1], &bytes).unwrap();
-    files[2..]
-        .iter()
-        .for_each(|behind| std::fs::remove_file(behind).unwrap());
+    files[2..].iter().for_each(|behind| std::fs::remove_file(behind).unwrap());
 
     let (state, missing) = read().unwrap();
     let left = state.regions.len() as u64;
@@ -262,10 +241,7 @@ fn a_folder_that_was_rolled_back_is_taken_and_one_that_strayed_is_not() {
     let fatal = Fatal::new(|_| {});
     others.begin(folder.path(), fatal.clone(), 40);
     assert!(others.remind(50).is_err());
-    assert!(
-        Consensus::check_folder(folder.path(), "test", 3).is_err(),
-        "it votes no more"
-    );
+    assert!(Consensus::check_folder(folder.path(), "test", 3).is_err(), "it votes no more");
     assert_eq!(taken().unwrap(), Some(50));
 
     divergence::condemn(folder.path(), &fatal, DataDirFault::Strayed(50), "it strayed");

@@ -19,9 +19,7 @@ async fn with_a_snapshot(gate: Arc<BlockingSink>) -> Cluster {
     let cluster = Cluster::gated(1000, gate).await;
     cluster.region(1, "vn", None).await;
     cluster.nodes[&1].consensus.snapshot_now().await.unwrap();
-    cluster
-        .wait_until(1, |_| !snapshots(&cluster, 1).is_empty())
-        .await;
+    cluster.wait_until(1, |_| !snapshots(&cluster, 1).is_empty()).await;
     cluster
 }
 
@@ -39,11 +37,7 @@ async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
     let node = cluster.nodes[&1].consensus.clone();
     let scrub = tokio::spawn(async move { node.check_snapshots(1 << 30).await });
     gate.is_waited_at().await;
-    assert_eq!(
-        std::fs::read(&damaged).unwrap(),
-        bytes,
-        "nothing stands in its place"
-    );
+    assert_eq!(std::fs::read(&damaged).unwrap(), bytes, "nothing stands in its place");
     gate.open();
     scrub.await.unwrap().unwrap();
 
@@ -61,10 +55,7 @@ async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
 async fn a_node_that_stops_does_not_wait_for_what_it_reads() {
     let mut cluster = with_a_snapshot(Arc::default()).await;
     // At a byte a second these take hours.
-    let (log, files) = (
-        cluster.nodes[&1].consensus.clone(),
-        cluster.nodes[&1].consensus.clone(),
-    );
+    let (log, files) = (cluster.nodes[&1].consensus.clone(), cluster.nodes[&1].consensus.clone());
     let scrubs = [
         tokio::spawn(async move { log.check_log(1).await }),
         tokio::spawn(async move { files.check_snapshots(1).await }),

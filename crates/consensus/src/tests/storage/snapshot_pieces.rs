@@ -30,10 +30,7 @@ fn busy() -> State {
     tenant.settings.insert("beds".into(), Setting::Int(1_800));
     tenant.labels.insert("tier".into(), "gold".into());
     tenant.dispute = Some(Box::new(RestoreConflict {
-        clashes: vec![ConflictCause::Gone {
-            agent: name("vn-1"),
-            revision: Revision(5),
-        }],
+        clashes: vec![ConflictCause::Gone { agent: name("vn-1"), revision: Revision(5) }],
         claims: tenant.claims.to_vec(),
     }));
     state.tenants.insert(tenant.id.clone(), Arc::new(tenant));
@@ -98,32 +95,19 @@ fn who_knows_no_pieces_reads_no_state_and_sees_the_version() {
 fn pieces_of_a_later_release_are_no_damage() {
     let bytes = written(&busy());
     // Its last piece, right behind its head.
-    let head = |version: u8| {
-        [
-            b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version",
-            &[version][..],
-            END,
-        ]
-        .concat()
-    };
+    let head = |version: u8| [b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version", &[version][..], END].concat();
     assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
     let cases = [
         (head(99), "first piece is missing"),
         (replaced(&bytes, b"pieces\x01", b"pieces\x02"), "unknown layout 2"),
         (replaced(&bytes, b"Heads", b"Hands"), "unknown variant `Hands`"),
-        (
-            replaced(&bytes, b"policy_rev", b"policy_law"),
-            "unknown field `policy_law`",
-        ),
+        (replaced(&bytes, b"policy_rev", b"policy_law"), "unknown field `policy_law`"),
     ];
     for (later, what) in cases {
         let error = load(&later).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
         let message = error.to_string();
-        assert!(
-            message.contains(what) && message.contains("a state of cluster version"),
-            "{message}"
-        );
+        assert!(message.contains(what) && message.contains("a state of cluster version"), "{message}");
     }
 }
 

@@ -56,16 +56,10 @@ fn any_flipped_byte_of_a_snapshot_is_found() {
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let mut state = State::default();
     (state.cluster.name, state.cluster.version) = ("hospital".into(), version::PIECES);
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, 9)),
-        ..Default::default()
-    };
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
     let file = store.write(&meta, &state, || Ok(())).unwrap();
     let (read, loaded) = store.load(&file).unwrap();
-    assert_eq!(
-        (read.last_log_id, loaded.hash()),
-        (meta.last_log_id, state.hash())
-    );
+    assert_eq!((read.last_log_id, loaded.hash()), (meta.last_log_id, state.hash()));
     let whole = std::fs::read(&file.path).unwrap();
     for at in 0..whole.len() {
         let mut odd = whole.clone();
@@ -172,28 +166,18 @@ fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
     let folder = tempfile::tempdir().unwrap();
     let store = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     for index in 1..5 {
-        let meta = SnapshotMeta {
-            last_log_id: Some(log_id(1, 1, index)),
-            ..Default::default()
-        };
+        let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, index)), ..Default::default() };
         store().write(&meta, &State::default(), || Ok(())).unwrap();
     }
     std::fs::write(folder.path().join("snapshot-99999999999999999999.tmp"), b"half").unwrap();
     let newest = store().newest().unwrap().unwrap().0;
     assert_eq!(newest.last_log_id, Some(log_id(1, 1, 4)));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, 9)),
-        ..Default::default()
-    };
-    let refused = store().write(&meta, &State::default(), || {
-        Err(std::io::Error::other("the archive is behind"))
-    });
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
+    let refused =
+        store().write(&meta, &State::default(), || Err(std::io::Error::other("the archive is behind")));
     assert!(refused.is_err());
-    assert_eq!(
-        store().newest().unwrap().unwrap().0.last_log_id,
-        Some(log_id(1, 1, 4))
-    );
+    assert_eq!(store().newest().unwrap().unwrap().0.last_log_id, Some(log_id(1, 1, 4)));
 }
 
 /// The log's flushes wait while a file system frees what a file held: it is given little at a time to free.
@@ -255,10 +239,7 @@ fn the_next_snapshot_is_written_over_an_old_one_that_nobody_needs() {
     assert_eq!(state.revision, Revision(4), "the rest of the old one is cut off");
     snapshot_at(&store, 5);
     assert!(!copied.exists());
-    assert!(
-        std::fs::read(&copy).unwrap() == bytes,
-        "somebody's copy was written over"
-    );
+    assert!(std::fs::read(&copy).unwrap() == bytes, "somebody's copy was written over");
 }
 
 /// Too much to be freed at once.
@@ -267,10 +248,7 @@ const LARGE: usize = 3 << 20;
 fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
     let mut state = State::default();
     state.cluster.name = "x".repeat(LARGE);
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, index)),
-        ..SnapshotMeta::default()
-    };
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, index)), ..SnapshotMeta::default() };
     store.write(&meta, &state, || Ok(())).unwrap()
 }
 
@@ -287,10 +265,7 @@ fn goes_piece_by_piece(file: &File) -> bool {
 fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, 9)),
-        ..Default::default()
-    };
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
     let mut half = store.writer(&meta).unwrap();
     half.write_all(b"half of a state").unwrap();
     let file = store.write(&meta, &State::default(), || Ok(())).unwrap();
@@ -305,16 +280,9 @@ fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
 async fn a_snapshot_that_is_no_state_takes_no_place() {
     let folder = tempfile::tempdir().unwrap();
     let (_, mut machine) = open(&folder);
-    let store = SnapshotStore::open(
-        folder.path().join("snapshots"),
-        "test",
-        EnvelopeKey::new(&[1; 32]),
-    )
-    .unwrap();
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, 9)),
-        ..Default::default()
-    };
+    let store =
+        SnapshotStore::open(folder.path().join("snapshots"), "test", EnvelopeKey::new(&[1; 32])).unwrap();
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
     let mut writer = store.writer(&meta).unwrap();
     writer.write_all(b"no state").unwrap();
     let received = writer.finish().unwrap();
@@ -324,14 +292,8 @@ async fn a_snapshot_that_is_no_state_takes_no_place() {
 }
 
 pub(crate) fn snapshot_at(snapshots: &SnapshotStore, index: u64) -> PathBuf {
-    let meta = SnapshotMeta {
-        last_log_id: Some(log_id(1, 1, index)),
-        ..SnapshotMeta::default()
-    };
-    let state = State {
-        revision: Revision(index),
-        ..State::default()
-    };
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, index)), ..SnapshotMeta::default() };
+    let state = State { revision: Revision(index), ..State::default() };
     snapshots.write(&meta, &state, || Ok(())).unwrap().path
 }
 
@@ -350,11 +312,7 @@ fn a_damaged_snapshot_is_set_aside_for_an_older_one_that_the_log_reaches() {
         std::fs::write(&newest, bytes).unwrap();
         let (meta, state) = open().best(Some(10)).unwrap().unwrap();
         assert_eq!(open_to_others(&aside).unwrap(), Vec::<String>::new());
-        assert_eq!(
-            (meta.last_log_id, state.revision),
-            (Some(log_id(1, 1, 10)), Revision(10)),
-            "byte {at}"
-        );
+        assert_eq!((meta.last_log_id, state.revision), (Some(log_id(1, 1, 10)), Revision(10)), "byte {at}");
         assert!(aside.exists(), "byte {at}");
     }
     std::fs::write(&newest, &whole[..whole.len() / 2]).unwrap();

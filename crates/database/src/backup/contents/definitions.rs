@@ -25,11 +25,7 @@ pub(crate) async fn read_edited(
     let sql = edits.iter().fold(DEFINITIONS.to_owned(), edit);
     let query = sqlx::query_as(AssertSqlSafe(sql)).bind(as_before_17);
     let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
-    let definition = |(name, structure, text)| Definition {
-        name,
-        structure,
-        text,
-    };
+    let definition = |(name, structure, text)| Definition { name, structure, text };
     Ok(rows.into_iter().map(definition).collect())
 }
 
@@ -71,18 +67,8 @@ mod tests {
             };
             all.iter().map(definition).collect()
         };
-        let expected = list(&[
-            ("json", "1", "1"),
-            ("a", "1", "1"),
-            ("b", "1", "1"),
-            ("c", "1", "1"),
-        ]);
-        let found = list(&[
-            ("\"json\"", "1", "1"),
-            ("a", "1", "2"),
-            ("b", "2", "1"),
-            ("d", "1", "1"),
-        ]);
+        let expected = list(&[("json", "1", "1"), ("a", "1", "1"), ("b", "1", "1"), ("c", "1", "1")]);
+        let found = list(&[("\"json\"", "1", "1"), ("a", "1", "2"), ("b", "2", "1"), ("d", "1", "1")]);
         let lines = [
             "view a differs from the source",
             "view b differs from the source",

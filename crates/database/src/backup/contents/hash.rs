@@ -42,10 +42,7 @@ impl Sum {
     }
 
     pub(in crate::backup) fn digest(self) -> Digest {
-        Digest {
-            count: self.count,
-            hash: format!("{:032x}", self.hashes),
-        }
+        Digest { count: self.count, hash: format!("{:032x}", self.hashes) }
     }
 
     fn add(&mut self, hash: u128) {
@@ -88,9 +85,6 @@ mod tests {
     /// Stored backups hold such hashes.
     #[test]
     fn the_hash_of_a_row_never_changes() {
-        assert_eq!(
-            sum("1\tLan\n", None).digest().hash,
-            "87fc0e3ff0bc2127c29789338d7c2301"
-        );
+        assert_eq!(sum("1\tLan\n", None).digest().hash, "87fc0e3ff0bc2127c29789338d7c2301");
     }
 }

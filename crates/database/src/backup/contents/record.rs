@@ -71,12 +71,7 @@ pub async fn pass_on(
         hash_rows(&mut archive, sum, fields.as_deref()).await?;
         rows_by_oid.insert(entry.oid, sum.count - before);
     }
-    Ok(Recorded {
-        sums,
-        entries,
-        rows_by_oid,
-        large_objects: large_objects.digest(),
-    })
+    Ok(Recorded { sums, entries, rows_by_oid, large_objects: large_objects.digest() })
 }
 
 type Pipes<'a> = (Output, &'a mut DuplexStream);
@@ -148,11 +143,8 @@ impl Recorded {
         out: &mut DuplexStream,
         relations: &[Relation],
     ) -> Result<Contents, Error> {
-        let mut contents = Contents {
-            version: VERSION,
-            large_objects: self.large_objects.clone(),
-            ..Contents::default()
-        };
+        let mut contents =
+            Contents { version: VERSION, large_objects: self.large_objects.clone(), ..Contents::default() };
         let mut current = None;
         for (index, relation) in relations.iter().enumerate() {
             let mut set = RowSet {
@@ -214,7 +206,6 @@ async fn append(
         }
     }
     data.extend_from_slice(END_OF_ROWS);
-    out.write_all(&[archive::piece(&data), archive::piece(&[])].concat())
-        .await?;
+    out.write_all(&[archive::piece(&data), archive::piece(&[])].concat()).await?;
     Ok(sum.digest())
 }

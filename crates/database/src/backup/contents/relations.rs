@@ -51,15 +51,7 @@ pub struct Relation {
     pub(crate) stored_columns: Vec<String>,
 }
 
-type Row = (
-    String,
-    bool,
-    bool,
-    Vec<i64>,
-    Vec<String>,
-    Vec<String>,
-    Vec<String>,
-);
+type Row = (String, bool, bool, Vec<i64>, Vec<String>, Vec<String>, Vec<String>);
 
 /// The relations of the session's database that hold a tenant's rows.
 pub async fn list(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
@@ -102,10 +94,7 @@ impl Relation {
     }
 
     async fn try_query(&self, session: &mut PgConnection) -> Result<bool, Error> {
-        let trials = self
-            .leaf_names
-            .iter()
-            .map(|leaf| format!("SELECT FROM ONLY {leaf} LIMIT 0;"));
+        let trials = self.leaf_names.iter().map(|leaf| format!("SELECT FROM ONLY {leaf} LIMIT 0;"));
         let trials = format!("{} RELEASE trial", trials.collect::<String>());
         match sqlx::raw_sql(AssertSqlSafe(trials)).execute(&mut *session).await {
             Ok(_) => Ok(true),
@@ -152,9 +141,5 @@ pub(crate) fn column_list(columns: &[String]) -> String {
 }
 
 fn joined(columns: &[String]) -> String {
-    columns
-        .iter()
-        .map(|name| quoted(name))
-        .collect::<Vec<_>>()
-        .join(", ")
+    columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")
 }

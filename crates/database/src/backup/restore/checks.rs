@@ -50,12 +50,7 @@ impl Checks {
                 name,
                 drop,
                 is_dropped: attempt(session, statements).await?.is_none().into(),
-                add: Job {
-                    object,
-                    set_path,
-                    sql,
-                    can_skip_validation: true,
-                },
+                add: Job { object, set_path, sql, can_skip_validation: true },
             });
         }
         Ok(Checks(checks))
@@ -80,10 +75,7 @@ impl Checks {
     }
 
     pub(super) fn into_jobs(self) -> Vec<Job> {
-        let dropped = self
-            .0
-            .into_iter()
-            .filter(|check| check.is_dropped.load(Ordering::Relaxed));
+        let dropped = self.0.into_iter().filter(|check| check.is_dropped.load(Ordering::Relaxed));
         dropped.map(|check| check.add).collect()
     }
 }

@@ -84,13 +84,7 @@ impl<'a> Computed<'a> {
         edits: &'a CatalogEdits,
         sets: &'s [RowSet],
     ) -> Result<(Computed<'a>, Vec<(&'s RowSet, String)>), Error> {
-        let mut computed = Computed {
-            edits,
-            server,
-            side,
-            views: Vec::new(),
-            columns: Vec::new(),
-        };
+        let mut computed = Computed { edits, server, side, views: Vec::new(), columns: Vec::new() };
         let (mut targets, mut tables) = (Vec::new(), Vec::new());
         if sets.iter().all(|set| set.block.is_none()) {
             return Ok((computed, targets));
@@ -100,10 +94,7 @@ impl<'a> Computed<'a> {
             if set.block.is_none() {
                 continue;
             }
-            let find = sqlx::query_as(FIND)
-                .bind(&set.name)
-                .bind(set.is_view)
-                .bind(owner.as_str());
+            let find = sqlx::query_as(FIND).bind(&set.name).bind(set.is_view).bind(owner.as_str());
             let found: Option<(i64, String)> = find.fetch_optional(&mut superuser).await?;
             match found {
                 Some((oid, name)) if set.is_view => targets.push((set, computed.stage(oid, name).await?)),
@@ -114,10 +105,8 @@ impl<'a> Computed<'a> {
                 None => {}
             }
         }
-        computed.columns = sqlx::query_scalar(edits.make_ordinary)
-            .bind(&tables)
-            .fetch_all(&mut superuser)
-            .await?;
+        computed.columns =
+            sqlx::query_scalar(edits.make_ordinary).bind(&tables).fetch_all(&mut superuser).await?;
         Ok((computed, targets))
     }
 
@@ -126,9 +115,7 @@ impl<'a> Computed<'a> {
         let (schema, owner) = (quoted(self.side.name()), self.side.owner().quoted());
         let (table, mut statements) = self.edits.stage_view(&schema, &owner, oid, &name);
         statements.insert(0, format!("CREATE SCHEMA IF NOT EXISTS {schema}"));
-        self.server
-            .in_one_transaction(self.side.name(), &statements)
-            .await?;
+        self.server.in_one_transaction(self.side.name(), &statements).await?;
         self.views.push((oid, name));
         Ok(table)
     }
@@ -148,18 +135,14 @@ impl<'a> Computed<'a> {
             self.server.in_one_transaction(database, &statements).await?;
         }
         if !self.views.is_empty() {
-            self.server
-                .in_one_transaction(database, &[format!("DROP SCHEMA {schema}")])
-                .await?;
+            self.server.in_one_transaction(database, &[format!("DROP SCHEMA {schema}")]).await?;
         }
         let Some(transaction) = self.columns.first() else {
             return Ok(());
         };
         let mut superuser = self.server.control(database).await?;
-        let restored = sqlx::query(self.edits.make_generated)
-            .bind(transaction)
-            .execute(&mut superuser)
-            .await?;
+        let restored =
+            sqlx::query(self.edits.make_generated).bind(transaction).execute(&mut superuser).await?;
         if restored.rows_affected() != self.columns.len() as u64 {
             let why = "a function of the dump altered a generated column while its rows were loaded";
             return Err(Error::permanent("LOAD_FAILED", why));

@@ -46,56 +46,34 @@ pub async fn prepare(
     entries: &[Entry],
 ) -> Result<Grants, Error> {
     // An export has its tenant's comment, without the privileges that it describes.
-    attempt(
-        session,
-        format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL"),
-    )
-    .await?;
+    attempt(session, format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL")).await?;
     privileges::prepare(server, session, tenant, setup).await?;
 
     let roles = for_grants(&setup.roles, entries);
-    let of_dump = entries
-        .iter()
-        .filter(|entry| !roles.is_empty() && plan::phase(entry) == Phase::Privileges);
+    let of_dump = entries.iter().filter(|entry| !roles.is_empty() && plan::phase(entry) == Phase::Privileges);
     let of_dump = of_dump
         .flat_map(|entry| restored::grants(&entry.create, false))
         .filter_map(|sql| without_create(&sql));
-    let of_dump: Vec<Mapped> = of_dump
-        .map(|sql| map_roles(&sql, &roles))
-        .filter(|one| one.unknown.is_empty())
-        .collect();
-    let dump_decides = of_dump
-        .iter()
-        .any(|one| one.grantees.contains(&Role::Application) && one.sql.contains(" ON TABLE "));
+    let of_dump: Vec<Mapped> =
+        of_dump.map(|sql| map_roles(&sql, &roles)).filter(|one| one.unknown.is_empty()).collect();
+    let dump_decides =
+        of_dump.iter().any(|one| one.grantees.contains(&Role::Application) && one.sql.contains(" ON TABLE "));
 
-    let mut statements: Vec<String> = entries
-        .iter()
-        .filter_map(|entry| give_to_application(entry, setup, roles.clone()))
-        .collect();
+    let mut statements: Vec<String> =
+        entries.iter().filter_map(|entry| give_to_application(entry, setup, roles.clone())).collect();
     if dump_decides {
         statements.push(REVOKE_AUTOMATIC.to_owned());
         // The owner takes the place of the application for these.
-        let owned = entries
-            .iter()
-            .filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
+        let owned = entries.iter().filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
         statements.extend(owned.filter_map(|entry| match entry.kind.as_str() {
-            "SCHEMA" => Some(format!(
-                "GRANT USAGE ON SCHEMA {} TO {TENANT}",
-                quoted(&entry.name)
-            )),
-            "MATERIALIZED VIEW" => Some(format!(
-                "GRANT SELECT ON {}.{} TO {TENANT}",
-                quoted(&entry.schema),
-                quoted(&entry.name)
-            )),
+            "SCHEMA" => Some(format!("GRANT USAGE ON SCHEMA {} TO {TENANT}", quoted(&entry.name))),
+            "MATERIALIZED VIEW" => {
+                Some(format!("GRANT SELECT ON {}.{} TO {TENANT}", quoted(&entry.schema), quoted(&entry.name)))
+            }
             _ => None,
         }));
     }
-    Ok(Grants {
-        dump_decides,
-        ownership: statements,
-        of_dump,
-    })
+    Ok(Grants { dump_decides, ownership: statements, of_dump })
 }
 
 impl Grants {
@@ -108,11 +86,7 @@ impl Grants {
         session: &mut PgConnection,
         differences: &mut Differences,
     ) -> Result<(), Error> {
-        let Grants {
-            dump_decides,
-            ownership: mut statements,
-            of_dump,
-        } = self;
+        let Grants { dump_decides, ownership: mut statements, of_dump } = self;
         statements.extend(of_files);
         statements.extend(of_dump.into_iter().map(|one| {
             // The application had a routine through PUBLIC there, and has it by an automatic grant here.
@@ -124,13 +98,8 @@ impl Grants {
             }
         }));
         for sql in statements {
-            restored::grant(
-                session,
-                sql.replace(TENANT, tenant.as_str()),
-                "a privilege",
-                differences,
-            )
-            .await?;
+            restored::grant(session, sql.replace(TENANT, tenant.as_str()), "a privilege", differences)
+                .await?;
         }
         privileges::grant(session, setup).await
     }
@@ -139,10 +108,7 @@ impl Grants {
 /// The dump's owners stand for the tenant's, unless the channel maps them. A channel without a map gets none.
 pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     let mut all = roles.clone();
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.kind == "TABLE" && !roles.is_empty())
-    {
+    for entry in entries.iter().filter(|entry| entry.kind == "TABLE" && !roles.is_empty()) {
         all.add(&entry.owner, Role::Owner);
     }
     all
@@ -151,11 +117,7 @@ pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
 /// A policy with the tenant's roles. The error is a name that the map lacks, and that this server may know as another role.
 pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
     let mapped = map_roles(sql, roles);
-    match mapped
-        .unknown
-        .into_iter()
-        .find(|name| !name.starts_with(tenant.as_str()))
-    {
+    match mapped.unknown.into_iter().find(|name| !name.starts_with(tenant.as_str())) {
         Some(name) => Err(name),
         None => Ok(mapped.sql.replace(TENANT, tenant.as_str())),
     }
@@ -175,20 +137,14 @@ fn without_create(sql: &str) -> Option<String> {
 /// The map for owners and grants. A role that owns every table ran the migrations, so there it stands for the owner,
 /// even if it was the application too.
 fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
-    let owners: BTreeSet<&String> = entries
-        .iter()
-        .filter(|entry| entry.kind == "TABLE")
-        .map(|entry| &entry.owner)
-        .collect();
+    let owners: BTreeSet<&String> =
+        entries.iter().filter(|entry| entry.kind == "TABLE").map(|entry| &entry.owner).collect();
     let mut roles = RoleMap::default();
     if let Some(only) = owners.first().filter(|_| owners.len() == 1 && !mapped.is_empty()) {
         roles.add(only, Role::Owner);
     }
     for role in [Role::Application, Role::Reader, Role::Owner, Role::None] {
-        mapped
-            .names_of(role)
-            .into_iter()
-            .for_each(|name| roles.add(name, role));
+        mapped.names_of(role).into_iter().for_each(|name| roles.add(name, role));
     }
     with_owners(&roles, entries)
 }
@@ -198,19 +154,15 @@ fn give_to_application(entry: &Entry, setup: &Setup, mut roles: RoleMap) -> Opti
     if TenantId::parse(&entry.owner).is_ok() {
         roles.add(&entry.owner, Role::Application);
     }
-    let is_history = entry.schema == "_reeve"
-        || setup
-            .history_names()
-            .is_some_and(|(_, table)| table == entry.name);
+    let is_history =
+        entry.schema == "_reeve" || setup.history_names().is_some_and(|(_, table)| table == entry.name);
     if is_history
         || !OWNABLE.contains(&entry.kind.as_str())
         || roles.get(&entry.owner) != Some(Role::Application)
     {
         return None;
     }
-    let (name, arguments) = entry
-        .name
-        .split_at(entry.name.find('(').unwrap_or(entry.name.len()));
+    let (name, arguments) = entry.name.split_at(entry.name.find('(').unwrap_or(entry.name.len()));
     let sql = format!(
         "ALTER {} {}.{}{arguments} OWNER TO {}",
         entry.kind,

@@ -104,9 +104,7 @@ impl Restore<'_> {
         let (tenant, progress) = (self.tenant, self.progress);
         if self.catalog_edits.is_some() {
             let what = "keeping a backup's computed values";
-            self.server
-                .capabilities()
-                .require(Capability::WriteCatalogs, what)?;
+            self.server.capabilities().require(Capability::WriteCatalogs, what)?;
         }
         let mut entries = std::mem::take(&mut archive.entries);
         entries.retain(|entry| masker.is_none() || !masked::is_left_out(entry));
@@ -115,12 +113,9 @@ impl Restore<'_> {
         let sessions = &mut [first, second];
         if self.is_backup() && privileges::options(&entries).is_some() {
             // A dump states privileges as changes to PostgreSQL's own defaults.
-            sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults()))
-                .execute(&mut sessions[0])
-                .await?;
+            sqlx::raw_sql(sqlx::AssertSqlSafe(clear_defaults())).execute(&mut sessions[0]).await?;
         }
-        self.create_extensions(&mut sessions[0], &entries, differences)
-            .await?;
+        self.create_extensions(&mut sessions[0], &entries, differences).await?;
         let mut script = Script {
             path: SearchPath::read(&mut sessions[0], &entries).await?,
             replaced: self
@@ -141,15 +136,7 @@ impl Restore<'_> {
         let checks = Checks::drop_all(&mut sessions[0], &script.path).await?;
         let mut about_rows = Differences::default();
         let has_all_tables = failed.is_empty();
-        self.load_rows(
-            &script,
-            &mut archive,
-            sessions,
-            &checks,
-            has_all_tables,
-            &mut about_rows,
-        )
-        .await?;
+        self.load_rows(&script, &mut archive, sessions, &checks, has_all_tables, &mut about_rows).await?;
 
         progress.note("building indexes");
         failed.extend(in_parallel(sessions, script.jobs(Phase::Indexes)).await?);
@@ -171,10 +158,8 @@ impl Restore<'_> {
             failed = retry(session, failed).await?;
         } else {
             for refresh in refreshes {
-                differences.add(
-                    &refresh.object,
-                    "was left empty, because a row-level security policy is missing",
-                );
+                differences
+                    .add(&refresh.object, "was left empty, because a row-level security policy is missing");
             }
         }
         failed.extend(failed_policies);
@@ -207,10 +192,7 @@ impl Restore<'_> {
                 && entry.create.contains(" FORCE ROW LEVEL SECURITY;")
         });
         forced.map_or(Ok(()), |table| {
-            let what = format!(
-                "loading {}, which forces row-level security,",
-                plan::object(table)
-            );
+            let what = format!("loading {}, which forces row-level security,", plan::object(table));
             self.server.capabilities().require(Capability::BypassRls, what)
         })
     }
@@ -309,9 +291,7 @@ impl Restore<'_> {
             progress: self.progress,
             reported: Default::default(),
         };
-        self.server
-            .in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()])
-            .await?;
+        self.server.in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()]).await?;
         if let Some(channel) = self.upload_channel {
             // The client sends these first if it can.
             let history = script.history_blocks(&channel.setup);
@@ -331,16 +311,12 @@ impl Restore<'_> {
     /// The dump's policies, with this tenant's roles.
     async fn policies(&self, script: &Script, differences: &mut Differences) -> Result<Vec<Job>, Error> {
         let tenant = self.tenant;
-        let roles = self
-            .upload_channel
-            .map(|channel| imported::with_owners(&channel.setup.roles, &script.entries));
+        let roles =
+            self.upload_channel.map(|channel| imported::with_owners(&channel.setup.roles, &script.entries));
         let mut policies = script.jobs(Phase::Policies);
         for policy in &mut policies {
             policy.sql = plan::with_roles_of(tenant, &policy.sql);
-            match roles
-                .as_ref()
-                .map(|roles| imported::policy(&policy.sql, roles, tenant))
-            {
+            match roles.as_ref().map(|roles| imported::policy(&policy.sql, roles, tenant)) {
                 Some(Ok(sql)) => policy.sql = sql,
                 Some(Err(role)) => differences.add(
                     &policy.object,
@@ -386,28 +362,17 @@ impl Script {
             let name = (entry.schema.as_str(), entry.name.as_str());
             entry.kind == "TABLE DATA"
                 && ([("_reeve", applied::LEDGER_TABLE), applied::HASURA_TABLE].contains(&name)
-                    || setup
-                        .each_history()
-                        .any(|(_, own)| own.history_names() == Some(name)))
+                    || setup.each_history().any(|(_, own)| own.history_names() == Some(name)))
         };
-        self.of_phase(Phase::Rows)
-            .filter(is_history)
-            .map(|entry| entry.id)
-            .collect()
+        self.of_phase(Phase::Rows).filter(is_history).map(|entry| entry.id).collect()
     }
 
     fn targets(&self) -> BTreeMap<i64, Target> {
         let target = |entry: &Entry| {
             let copy = archive::copy_target(&entry.copy).map(|(table, columns)| (table.to_owned(), columns));
-            (
-                entry.id,
-                Target::new(plan::object(entry), self.path.set_for(&entry.schema), copy),
-            )
+            (entry.id, Target::new(plan::object(entry), self.path.set_for(&entry.schema), copy))
         };
-        self.of_phase(Phase::Rows)
-            .filter(|entry| entry.kind == "TABLE DATA")
-            .map(target)
-            .collect()
+        self.of_phase(Phase::Rows).filter(|entry| entry.kind == "TABLE DATA").map(target).collect()
     }
 
     /// The tenant's schemas are left off the path where possible: a function there could be a closer match for a call
@@ -417,11 +382,7 @@ impl Script {
         for job in self.jobs(Phase::Definitions) {
             let mut rejection = None;
             let needs_path = plan::has_implicit_operator(&job.sql);
-            if needs_path
-                || attempt(session, format!("{SET_CATALOG_ONLY};\n{}", job.sql))
-                    .await?
-                    .is_some()
-            {
+            if needs_path || attempt(session, format!("{SET_CATALOG_ONLY};\n{}", job.sql)).await?.is_some() {
                 rejection = job.attempt(session).await?;
             }
             failed.extend(rejection.map(|rejection| (job, rejection)));

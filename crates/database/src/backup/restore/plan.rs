@@ -57,11 +57,7 @@ pub(super) fn phase(entry: &Entry) -> Phase {
 /// The name that the comparison of definitions has for it, so that it is not listed twice.
 pub(super) fn object(entry: &Entry) -> String {
     let (kind, schema, name) = (entry.kind.to_lowercase(), &entry.schema, &entry.name);
-    let prefix = if schema.is_empty() {
-        String::new()
-    } else {
-        format!("{schema}.")
-    };
+    let prefix = if schema.is_empty() { String::new() } else { format!("{schema}.") };
     match (kind.as_str(), name.split_once(' ')) {
         ("constraint" | "fk constraint" | "check constraint", Some((table, name))) => {
             format!("constraint {name} on {prefix}{table}")
@@ -76,9 +72,7 @@ pub(super) fn object(entry: &Entry) -> String {
 
 /// Whether SQL from a dump may rely on the `search_path` for an operator. These forms cannot name its schema.
 pub(super) fn has_implicit_operator(sql: &str) -> bool {
-    ["IS DISTINCT FROM", "NULLIF(", "USING (", "CASE ", " IN (", "ROW("]
-        .iter()
-        .any(|form| sql.contains(form))
+    ["IS DISTINCT FROM", "NULLIF(", "USING (", "CASE ", " IN (", "ROW("].iter().any(|form| sql.contains(form))
 }
 
 /// Replaces the names of any tenant's roles with this tenant's.
@@ -103,28 +97,13 @@ mod tests {
     #[test]
     fn entries_have_a_phase_and_the_name_that_the_comparison_uses() {
         for (kind, name, expected, label) in [
-            (
-                "FK CONSTRAINT",
-                "bed fk",
-                Phase::ForeignKeys,
-                "constraint fk on app.bed",
-            ),
+            ("FK CONSTRAINT", "bed fk", Phase::ForeignKeys, "constraint fk on app.bed"),
             ("POLICY", "bed see", Phase::Policies, "policy see on app.bed"),
             ("TABLE DATA", "bed", Phase::Rows, "table app.bed"),
             ("SEQUENCE SET", "id", Phase::AfterRows, "sequence set app.id"),
-            (
-                "MATERIALIZED VIEW DATA",
-                "m",
-                Phase::Refresh,
-                "materialized view app.m",
-            ),
+            ("MATERIALIZED VIEW DATA", "m", Phase::Refresh, "materialized view app.m"),
             ("COMMENT", "TABLE bed", Phase::Comments, "comment on TABLE bed"),
-            (
-                "COMMENT",
-                "EXTENSION citext",
-                Phase::Never,
-                "comment on EXTENSION citext",
-            ),
+            ("COMMENT", "EXTENSION citext", Phase::Never, "comment on EXTENSION citext"),
             ("ACL", "DATABASE app", Phase::Never, "acl on DATABASE app"),
             ("PUBLICATION TABLE", "p", Phase::Never, "publication table app.p"),
             ("SUBSCRIPTION", "s", Phase::Never, "subscription app.s"),

@@ -50,10 +50,7 @@ pub(super) async fn restore(
     let too_wide: Vec<(String, String)> = sqlx::query_as(TOO_WIDE).fetch_all(&mut *session).await?;
     for (privilege, revoke) in too_wide {
         attempt(session, revoke).await?;
-        differences.add(
-            &privilege,
-            "was not granted to PUBLIC, which would break an isolation rule",
-        );
+        differences.add(&privilege, "was not granted to PUBLIC, which would break an isolation rule");
     }
     Ok(())
 }
@@ -96,10 +93,7 @@ fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     let object = entry.drop.strip_prefix("DROP ")?.trim_end().strip_suffix(';')?;
     let (schema, group) = (quoted(&entry.schema), Ident::of(tenant).quoted());
     if entry.kind == "MATERIALIZED VIEW" {
-        return Some(format!(
-            "GRANT SELECT ON {schema}.{} TO {group}",
-            quoted(&entry.name)
-        ));
+        return Some(format!("GRANT SELECT ON {schema}.{} TO {group}", quoted(&entry.name)));
     }
     OWNABLE.contains(&entry.kind.as_str()).then(|| {
         format!(

@@ -60,13 +60,7 @@ pub(super) struct Rows<'a> {
 
 impl Target {
     pub(super) fn new(object: String, set_path: String, copy: Option<(String, Vec<String>)>) -> Target {
-        Target {
-            object,
-            set_path,
-            copy,
-            splits: AtomicU32::new(0),
-            lost: Mutex::new(None),
-        }
+        Target { object, set_path, copy, splits: AtomicU32::new(0), lost: Mutex::new(None) }
     }
 
     /// The offset after each row.
@@ -219,10 +213,7 @@ impl Rows<'_> {
         rows: &[u8],
     ) -> Result<Option<Rejection>, Error> {
         let encoding = literal(self.encoding.as_deref().unwrap_or("UTF8"));
-        let statement = format!(
-            "COPY {table} {} FROM STDIN (ENCODING {encoding})",
-            column_list(columns)
-        );
+        let statement = format!("COPY {table} {} FROM STDIN (ENCODING {encoding})", column_list(columns));
         let mut copy = match session.copy_in_raw(&statement).await {
             Ok(copy) => copy,
             Err(error) => return Rejection::of(error, &statement).map(Some),
@@ -230,11 +221,7 @@ impl Rows<'_> {
         for message in rows.chunks(MESSAGE_BYTES) {
             copy.send(message).await?;
         }
-        copy.finish()
-            .await
-            .err()
-            .map(|error| Rejection::of(error, &statement))
-            .transpose()
+        copy.finish().await.err().map(|error| Rejection::of(error, &statement)).transpose()
     }
 
     /// PostgreSQL converts the statements, and refuses bytes that are not valid.
@@ -244,9 +231,7 @@ impl Rows<'_> {
         statements: &[u8],
     ) -> Result<Option<Rejection>, Error> {
         let convert = sqlx::query_scalar("SELECT pg_catalog.convert_from($1, $2::pg_catalog.name)");
-        let convert = convert
-            .bind(statements)
-            .bind(self.encoding.as_deref().unwrap_or("UTF8"));
+        let convert = convert.bind(statements).bind(self.encoding.as_deref().unwrap_or("UTF8"));
         let inserted = match convert.fetch_one(&mut *session).await {
             Ok(sql) => sqlx::raw_sql(tenants_own(sql)).execute(session).await.map(drop),
             Err(error) => Err(error),

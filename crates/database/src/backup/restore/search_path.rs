@@ -41,8 +41,7 @@ impl SearchPath {
         let mut lines = properties.flat_map(|entry| entry.create.lines());
         let dumped = lines.find_map(|line| {
             let rest = line.strip_prefix("ALTER DATABASE ")?;
-            rest.split_once(" SET search_path TO ")
-                .or_else(|| rest.split_once(r#" SET "search_path" TO "#))
+            rest.split_once(" SET search_path TO ").or_else(|| rest.split_once(r#" SET "search_path" TO "#))
         });
         let set_dumped = dumped.map(|(_, list)| format!("SET search_path TO {list}"));
         drop(lines);
@@ -107,10 +106,7 @@ mod tests {
             first: vec!["app".to_owned()],
             all: ["public", "app", "la\"b"].map(str::to_owned).into(),
         };
-        assert_eq!(
-            path.set_for("la\"b"),
-            r#"SET search_path = "app", "la""b", "public""#
-        );
+        assert_eq!(path.set_for("la\"b"), r#"SET search_path = "app", "la""b", "public""#);
         assert_eq!(path.set_for(""), r#"SET search_path = "app", "public", "la""b""#);
     }
 }

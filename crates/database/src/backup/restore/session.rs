@@ -41,21 +41,14 @@ impl Rejection {
             _ => {
                 let mut known = redact::names_of(rejected, definition);
                 // The dump defines every object, so these were in its source's catalog.
-                let attached = [
-                    rejected.table(),
-                    rejected.column(),
-                    rejected.data_type(),
-                    rejected.constraint(),
-                ];
+                let attached =
+                    [rejected.table(), rejected.column(), rejected.data_type(), rejected.constraint()];
                 known.add_names(attached.into_iter().flatten());
                 known.message(code, rejected.message())
             }
         };
-        let rejection = Rejection {
-            constraint: rejected.constraint().map(str::to_owned),
-            reason,
-            code: code.to_owned(),
-        };
+        let rejection =
+            Rejection { constraint: rejected.constraint().map(str::to_owned), reason, code: code.to_owned() };
         match Error::from(error) {
             error if error.is_permanent() || rejection.code == DEADLOCK => Ok(rejection),
             error => Err(error),

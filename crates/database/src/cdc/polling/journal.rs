@@ -79,12 +79,7 @@ impl Journal {
                 after.former_names.extend(old.difference(&new).cloned());
             }
             let change = change(known.get(&id), live.get(&id), unknown == Some(id));
-            self.entries.extend(change.map(|change| Entry {
-                table: id,
-                xid: 0,
-                lsn: None,
-                change,
-            }));
+            self.entries.extend(change.map(|change| Entry { table: id, xid: 0, lsn: None, change }));
         }
         let differs = self.entries.len() > count || self.tables != live;
         self.tables = live;
@@ -121,9 +116,7 @@ impl Journal {
         let is_later = |entry: &&Entry| entry.table == relation.id && entry.lsn.is_none_or(|end| end > lsn);
         let later: Vec<&Entry> = self.entries.iter().filter(is_later).collect();
         let present = self.tables.get(&relation.id).map(|record| &record.table);
-        let known = later
-            .first()
-            .map_or(present, |first| first.change.before.as_ref());
+        let known = later.first().map_or(present, |first| first.change.before.as_ref());
         let harmful = later.iter().rfind(|entry| entry.change.is_harmful());
 
         let may_send = |table: &&Table| {
@@ -179,9 +172,7 @@ fn change(before: Option<&Record>, after: Option<&Record>, is_unknown: bool) -> 
 /// Each column's number, and the table and the name by which masking rules know it.
 fn names(table: &Table) -> BTreeSet<(u16, String, String)> {
     let columns = table.columns.iter();
-    columns
-        .map(|column| (column.number, table.root().to_string(), column.name.clone()))
-        .collect()
+    columns.map(|column| (column.number, table.root().to_string(), column.name.clone())).collect()
 }
 
 fn has_columns_of(table: &Table, other: &Table) -> bool {
@@ -207,11 +198,8 @@ mod tests {
     /// A letter is a column's name, and its position the column's number. `_` is a dropped column.
     fn record(columns: &str) -> Record {
         let columns = (1..).zip(columns.chars()).filter(|(_, name)| *name != '_');
-        let column = |(number, name): (u16, char)| Column {
-            number,
-            name: name.to_string(),
-            ..Column::default()
-        };
+        let column =
+            |(number, name): (u16, char)| Column { number, name: name.to_string(), ..Column::default() };
         Record {
             table: Table {
                 key: vec!["k".into()],
@@ -236,11 +224,8 @@ mod tests {
     }
 
     fn judge(journal: &Journal, columns: &str, is_masked: bool) -> String {
-        let column = |name: char| pgoutput::Column {
-            name: name.to_string(),
-            type_id: 0,
-            is_identity: name == 'k',
-        };
+        let column =
+            |name: char| pgoutput::Column { name: name.to_string(), type_id: 0, is_identity: name == 'k' };
         let relation = Relation {
             id: 0,
             schema: String::new(),

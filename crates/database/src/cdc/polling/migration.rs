@@ -103,15 +103,7 @@ fn relevant<'a>(statements: impl Iterator<Item = &'a str>, functions: &[(String,
 
 impl From<Row> for Published {
     fn from((quoted, name, parents, constraints, key, has_custom_key, is_full): Row) -> Published {
-        Published {
-            quoted,
-            name,
-            parents,
-            constraints,
-            key,
-            has_custom_key,
-            is_full,
-        }
+        Published { quoted, name, parents, constraints, key, has_custom_key, is_full }
     }
 }
 
@@ -133,13 +125,7 @@ impl Published {
             any(&["drop", "rename"]) && self.constraints.iter().any(|name| statement.has(name));
         let loses_type = self.has_custom_key
             && any(&["cascade"])
-            && any(&[
-                "drop type",
-                "drop domain",
-                "drop collation",
-                "drop extension",
-                "drop schema",
-            ]);
+            && any(&["drop type", "drop domain", "drop collation", "drop extension", "drop schema"]);
         let may_be_named_at_run_time = statement.is_dynamic
             && (changes_kind || drops_key || any(&["drop constraint", "drop i", "drop s"]));
         gets_another_name || is_altered || loses_constraint || loses_type || may_be_named_at_run_time
@@ -157,9 +143,7 @@ impl Words {
     fn of(sql: &str) -> Words {
         let sql = sql.to_lowercase();
         let words = sql.split(|c: char| !c.is_alphanumeric() && c != '_');
-        let words: Vec<&str> = words
-            .filter(|word| !["", "column", "if", "exists"].contains(word))
-            .collect();
+        let words: Vec<&str> = words.filter(|word| !["", "column", "if", "exists"].contains(word)).collect();
         let is_dynamic =
             |pair: &[&str]| pair[0] == "execute" && !["function", "procedure", "on"].contains(&pair[1]);
         Words {
@@ -197,21 +181,12 @@ mod tests {
             ("ALTER TABLE visit RENAME TO stay", true),
             ("ALTER INDEX visit_pkey RENAME TO other", true),
             ("DROP DOMAIN code CASCADE", true),
-            (
-                "DO $$ BEGIN EXECUTE format('ALTER TABLE %I DROP CONSTRAINT %I', t, c); END $$",
-                true,
-            ),
-            (
-                "DO $$ BEGIN EXECUTE format('ALTER TABLE %I DROP COLUMN %I', t, c); END $$",
-                true,
-            ),
+            ("DO $$ BEGIN EXECUTE format('ALTER TABLE %I DROP CONSTRAINT %I', t, c); END $$", true),
+            ("DO $$ BEGIN EXECUTE format('ALTER TABLE %I DROP COLUMN %I', t, c); END $$", true),
             ("SELECT unlog()", true),
             ("ALTER TABLE visit ADD COLUMN note text", false),
             ("ALTER TABLE visit DROP COLUMN patient_id", false),
-            (
-                "ALTER TABLE note DROP CONSTRAINT fk, ADD FOREIGN KEY (v) REFERENCES visit (id)",
-                false,
-            ),
+            ("ALTER TABLE note DROP CONSTRAINT fk, ADD FOREIGN KEY (v) REFERENCES visit (id)", false),
             ("ALTER TABLE visit_note SET UNLOGGED", false),
             ("ALTER TABLE visit ATTACH PARTITION visit_2 DEFAULT", false),
             ("CREATE UNLOGGED TABLE copy AS TABLE visit", false),

@@ -99,13 +99,7 @@ enum Note<'a> {
 
 impl<'a> Poller<'a> {
     pub fn new(server: &'a Server, database: &'a str) -> Poller<'a> {
-        Poller {
-            server,
-            database,
-            session: None,
-            last: None,
-            due: Instant::now() + POLL_EVERY,
-        }
+        Poller { server, database, session: None, last: None, due: Instant::now() + POLL_EVERY }
     }
 
     /// When [`Poller::poll`] should be called next. `None`: event triggers follow the tables.
@@ -216,11 +210,7 @@ pub(super) async fn install(
 
 pub(super) async fn uninstall(session: &mut PgConnection) -> Result<(), Error> {
     begin(session).await?;
-    execute(
-        session,
-        format!("DROP PUBLICATION IF EXISTS {PUBLICATION}; COMMIT"),
-    )
-    .await
+    execute(session, format!("DROP PUBLICATION IF EXISTS {PUBLICATION}; COMMIT")).await
 }
 
 /// The tables as they are.
@@ -249,10 +239,7 @@ async fn poll(server: &Server, session: &mut PgConnection, note: Note<'_>) -> Re
     begin(session).await?;
     let (next_xid, open_xids): (i64, Vec<i64>) = sqlx::query_as(SNAPSHOT).fetch_one(&mut *session).await?;
     let mut journal = read_journal(session).await?;
-    let (known, live) = (
-        journal.entries.len(),
-        read_records(server, session, "true").await?,
-    );
+    let (known, live) = (journal.entries.len(), read_records(server, session, "true").await?);
     let mut is_changed = match note {
         Note::Nothing => journal.update(live, None),
         Note::Unknown(table) => journal.update(live, Some(table)),
@@ -302,19 +289,11 @@ async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(),
     let slots: Vec<(String, Option<i64>)> = sqlx::query_as(SLOTS).fetch_all(&mut *session).await?;
     let oldest = slots.iter().filter_map(|(_, lsn)| *lsn).min();
     let oldest = oldest.map_or(u64::MAX, i64::unsigned_abs);
-    journal
-        .entries
-        .retain(|entry| entry.lsn.is_none_or(|lsn| lsn >= oldest));
-    journal
-        .timelines
-        .retain(|slot, _| slots.iter().any(|(name, _)| name == slot));
+    journal.entries.retain(|entry| entry.lsn.is_none_or(|lsn| lsn >= oldest));
+    journal.timelines.retain(|slot, _| slots.iter().any(|(name, _)| name == slot));
     journal.version = VERSION;
     let text = literal(&serde_json::to_string(journal).map_err(|_| Malformed)?);
-    execute(
-        session,
-        format!("COMMENT ON PUBLICATION {PUBLICATION} IS {text}; COMMIT"),
-    )
-    .await
+    execute(session, format!("COMMENT ON PUBLICATION {PUBLICATION} IS {text}; COMMIT")).await
 }
 
 /// Returns false if a migration is running. A table that has changed meanwhile is left out, which its snapshot notices.

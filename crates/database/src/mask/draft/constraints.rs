@@ -14,9 +14,7 @@ pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<
         };
         // A cast is all that may follow the number.
         let (number, cast) = operand.split_once("::").unwrap_or((operand, ""));
-        let is_cast = cast
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c == ' ' || c == ':');
+        let is_cast = cast.chars().all(|c| c.is_ascii_lowercase() || c == ' ' || c == ':');
         let Some(Decimal(number)) = Decimal::parse(number.trim_matches('\'')).filter(|_| is_cast) else {
             continue;
         };
@@ -31,10 +29,7 @@ pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<
             _ => {}
         }
     }
-    (
-        lows.into_iter().max().map(Decimal),
-        highs.into_iter().min().map(Decimal),
-    )
+    (lows.into_iter().max().map(Decimal), highs.into_iter().min().map(Decimal))
 }
 
 /// Whether a constraint allows only the values that it lists.

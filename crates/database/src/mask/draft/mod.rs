@@ -123,10 +123,7 @@ fn value(rule: &Rule) -> String {
 }
 
 fn key(name: &str) -> String {
-    match name
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-    {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
         true => name.to_owned(),
         false => quoted(name),
     }

@@ -23,28 +23,10 @@ const STATUSES: [&str; 24] = [
     "severity", "stage", "size", "frequency", "currency", "locale", "language", "timezone", "trangthai", "gioitinh",
     "loai", "donvi",
 ];
-const CODE_SYSTEMS: [&str; 9] = [
-    "icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg",
-];
+const CODE_SYSTEMS: [&str; 9] = ["icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg"];
 /// Before `code`, these name a classification. Any other code may be a person's, such as `patient_code`.
-const CLASSIFIED: [&str; 7] = [
-    "diagnosis",
-    "procedure",
-    "drug",
-    "country",
-    "error",
-    "reason",
-    "result",
-];
-const BIRTH: [&str; 7] = [
-    "birth",
-    "born",
-    "dob",
-    "birthday",
-    "birthdate",
-    "ngaysinh",
-    "namsinh",
-];
+const CLASSIFIED: [&str; 7] = ["diagnosis", "procedure", "drug", "country", "error", "reason", "result"];
+const BIRTH: [&str; 7] = ["birth", "born", "dob", "birthday", "birthdate", "ngaysinh", "namsinh"];
 const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];
 #[rustfmt::skip]
 const IDENTIFIERS: [&str; 24] = [
@@ -57,15 +39,7 @@ const PEOPLE: [&str; 16] = [
     "user", "person", "people", "patient", "staff", "employee", "doctor", "nurse", "provider", "practitioner",
     "customer", "client", "member", "contact", "benhnhan", "nhanvien",
 ];
-const STAFF: [&str; 7] = [
-    "staff",
-    "employee",
-    "doctor",
-    "nurse",
-    "provider",
-    "practitioner",
-    "nhanvien",
-];
+const STAFF: [&str; 7] = ["staff", "employee", "doctor", "nurse", "provider", "practitioner", "nhanvien"];
 /// Free text, and the roles that a person has in a row.
 #[rustfmt::skip]
 const ABOUT_A_PERSON: [&str; 9] = [
@@ -109,13 +83,7 @@ impl Name {
     /// What a table with this name might call one row.
     pub(super) fn singulars(&self) -> Vec<String> {
         let plural = self.joined();
-        let endings = [
-            ("", ""),
-            ("s", ""),
-            ("es", ""),
-            ("ies", "y"),
-            ("people", "person"),
-        ];
+        let endings = [("", ""), ("s", ""), ("es", ""), ("ies", "y"), ("people", "person")];
         let singular = |(ending, instead)| Some(format!("{}{instead}", plural.strip_suffix::<&str>(ending)?));
         endings.into_iter().filter_map(singular).collect()
     }
@@ -181,11 +149,8 @@ impl Name {
 
     /// For a table, such as `insurance_cards`, whose codes are people's. `card_types` is a list of codes.
     pub(super) fn names_identifiers(&self) -> bool {
-        let is_identifier = |one: &String| {
-            IDENTIFIERS
-                .iter()
-                .any(|word| word.len() > 3 && one.ends_with(word))
-        };
+        let is_identifier =
+            |one: &String| IDENTIFIERS.iter().any(|word| word.len() > 3 && one.ends_with(word));
         !self.names_codes() && (self.has(&IDENTIFIERS) || self.singulars().iter().any(is_identifier))
     }
 

@@ -82,9 +82,7 @@ impl<'a> Relations<'a> {
     pub(super) fn is_code_key(&self, table: &'a str, column: &'a str) -> bool {
         let (mut place, mut seen) = ((table, column), BTreeSet::new());
         while seen.insert(place)
-            && let Some(link) = self.links[place.0]
-                .iter()
-                .find(|link| link.from.column.name == place.1)
+            && let Some(link) = self.links[place.0].iter().find(|link| link.from.column.name == place.1)
         {
             place = link.to;
         }
@@ -95,11 +93,7 @@ impl<'a> Relations<'a> {
 
     pub(super) fn subject(&self, table: &'a str) -> Option<Subject<'a>> {
         if let Some((_, column)) = self.person.filter(|(person, _)| *person == table) {
-            return Some(Subject {
-                column,
-                is_person: true,
-                doubt: None,
-            });
+            return Some(Subject { column, is_person: true, doubt: None });
         }
         let mut links = self.links[table].clone();
         links.sort_by_key(|link| (!link.from.not_null, !link.is_declared));
@@ -111,11 +105,7 @@ impl<'a> Relations<'a> {
                 (_, _, false) => Some("rows without a person all move alike"),
                 _ => None,
             };
-            return Some(Subject {
-                column: &link.from.column.name,
-                is_person: true,
-                doubt,
-            });
+            return Some(Subject { column: &link.from.column.name, is_person: true, doubt });
         }
         // With one offset for the whole table, one known date would reveal all the others.
         let is_towards_person = |link: &&Link| link.from.not_null && self.of_person.contains(link.to.0);
@@ -133,9 +123,7 @@ impl<'a> Relations<'a> {
 
     /// The column that identifies a row, preferably an id.
     fn row_key(&self, table: &str) -> Option<&'a str> {
-        let single = self.unique_keys[table]
-            .iter()
-            .filter(|key| key.columns.len() == 1);
+        let single = self.unique_keys[table].iter().filter(|key| key.columns.len() == 1);
         let columns = single.filter_map(|key| self.schema.attribute(table, &key.columns[0]));
         let usable = columns.filter(|key| key.not_null && !key.is_generated && kind(key) != Kind::Date);
         let best = usable.min_by_key(|key| (!Name::new(&key.column.name).is_id(), key.column.name.len()));
@@ -148,14 +136,8 @@ impl<'a> Relations<'a> {
             for (own, other) in &key.columns {
                 let to = (key.parent.as_str(), other.as_str());
                 self.joined.extend([(key.table.as_str(), own.as_str()), to]);
-                let link = schema
-                    .attribute(&key.table, own)
-                    .filter(|from| !from.is_generated);
-                let link = link.map(|from| Link {
-                    from,
-                    to,
-                    is_declared: true,
-                });
+                let link = schema.attribute(&key.table, own).filter(|from| !from.is_generated);
+                let link = link.map(|from| Link { from, to, is_declared: true });
                 self.links.entry(&key.table).or_default().extend(link);
             }
         }
@@ -176,9 +158,7 @@ impl<'a> Relations<'a> {
         for (name, table) in &schema.tables {
             for from in table.stored() {
                 let column = from.column.name.as_str();
-                let places = Name::new(column)
-                    .endings()
-                    .find_map(|ending| targets.get(&ending));
+                let places = Name::new(column).endings().find_map(|ending| targets.get(&ending));
                 let to = places.and_then(|places| {
                     let is_near = |place: &&Place| schema.tables[place.0].schema == table.schema;
                     places.iter().find(is_near).or(places.first()).copied()
@@ -188,11 +168,7 @@ impl<'a> Relations<'a> {
                         && !self.is_joined(name, column)
                         && schema.attribute(to.0, to.1).map(kind) == Some(kind(from))
                 };
-                let link = to.filter(fits).map(|to| Link {
-                    from,
-                    to,
-                    is_declared: false,
-                });
+                let link = to.filter(fits).map(|to| Link { from, to, is_declared: false });
                 self.links.entry(name).or_default().extend(link);
             }
         }
@@ -202,9 +178,7 @@ impl<'a> Relations<'a> {
     fn find_person(&self) -> Option<Place<'a>> {
         let mut scores: BTreeMap<Place, usize> = BTreeMap::new();
         for (table, links) in &self.links {
-            let has_dates = self.schema.tables[*table]
-                .stored()
-                .any(|column| kind(column) == Kind::Date);
+            let has_dates = self.schema.tables[*table].stored().any(|column| kind(column) == Kind::Date);
             for link in links.iter().filter(|link| link.to.0 != *table) {
                 // A row has one owner, but may have several codes or places.
                 let is_only = links.iter().filter(|other| other.to == link.to).count() == 1;

@@ -14,9 +14,7 @@ const NOISE_PERCENT: i32 = 5;
 const KEPT: &str = "it is kept, and may say something about a person";
 const KEPT_CODE: &str = "it is kept as a code or a status, and may say something about a person";
 /// Numbers that order the rows of a unique key.
-const POSITIONS: [&str; 8] = [
-    "year", "quarter", "month", "week", "version", "position", "line", "rank",
-];
+const POSITIONS: [&str; 8] = ["year", "quarter", "month", "week", "version", "position", "line", "rank"];
 
 /// A rule, and the reason to review it.
 pub(super) type Suggestion = (Rule, Option<&'static str>);
@@ -115,10 +113,7 @@ impl Facts<'_> {
         if !self.keys.is_empty() {
             return match is_integer {
                 true if name.has(&POSITIONS) && !name.is_birth() => Some((Rule::Keep, Some(KEPT))),
-                true => Some((
-                    Rule::Hash,
-                    Some("it is in a unique key, so it is hashed like an id"),
-                )),
+                true => Some((Rule::Hash, Some("it is in a unique key, so it is hashed like an id"))),
                 false => self.blank(),
             };
         }
@@ -155,10 +150,8 @@ impl Facts<'_> {
         // The type is stricter than such a bound.
         min = min.filter(|_| capacity.check(&noise(min, None)).is_ok());
         max = max.filter(|max| capacity.check(&noise(None, Some(*max))).is_ok() && min <= Some(*max));
-        let rule = Rule::Noise {
-            noise: noise(min, max),
-            by: self.subject.map(|subject| subject.column.to_owned()),
-        };
+        let rule =
+            Rule::Noise { noise: noise(min, max), by: self.subject.map(|subject| subject.column.to_owned()) };
         Some((rule, Some("it stays close to the real value")))
     }
 

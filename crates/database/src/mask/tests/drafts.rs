@@ -12,11 +12,7 @@ fn draft_of(tables: &[&str]) -> String {
         columns.split(' ').next().unwrap()
     };
     for (name, columns) in tables() {
-        let mut table = Table {
-            schema: "s".to_owned(),
-            name: name.to_owned(),
-            columns: Vec::new(),
-        };
+        let mut table = Table { schema: "s".to_owned(), name: name.to_owned(), columns: Vec::new() };
         keys.push(format!("ALTER TABLE s.{name} ADD PRIMARY KEY ({})", key_of(name)));
         for text in columns.split(", ") {
             let (own, rest) = text.split_once(' ').unwrap();
@@ -48,10 +44,7 @@ fn assert_line(draft: &str, start: &str, doubt: &str) {
     let line = draft.lines().find(|line| line.starts_with(start));
     let line = line.unwrap_or_else(|| panic!("no {start} in {draft}"));
     let mark = line.split_once("; REVIEW: ").map_or("", |(_, mark)| mark);
-    assert!(
-        mark.contains(doubt) && mark.is_empty() == doubt.is_empty(),
-        "{line}"
-    );
+    assert!(mark.contains(doubt) && mark.is_empty() == doubt.is_empty(), "{line}");
 }
 
 #[test]

@@ -39,10 +39,7 @@ fn masker(tables: &[&str], key: &str) -> Masker {
 }
 
 fn column(name: &str, type_name: &str) -> Column {
-    Column {
-        name: name.to_owned(),
-        type_name: type_name.to_owned(),
-    }
+    Column { name: name.to_owned(), type_name: type_name.to_owned() }
 }
 
 /// Masks the values of one column.
@@ -55,27 +52,10 @@ fn one(rule: &str, type_name: &str) -> impl Fn(&str) -> String + use<> {
 #[test]
 fn integers_are_permuted_alike_in_every_width() {
     let (small, big) = (one("hash", "smallint"), one("hash", "numeric(19,0)"));
-    let all: BTreeSet<i16> = (1..=9_999)
-        .map(|n| small(&n.to_string()).parse().unwrap())
-        .collect();
+    let all: BTreeSet<i16> = (1..=9_999).map(|n| small(&n.to_string()).parse().unwrap()).collect();
     assert!(all.iter().copied().eq(1..=9_999));
-    assert!(
-        (1..100)
-            .filter(|n| small(&n.to_string()) == n.to_string())
-            .count()
-            < 3
-    );
-    for edge in [
-        0,
-        9_999,
-        10_000,
-        32_767,
-        32_769,
-        99_999,
-        i32::MAX.into(),
-        1 << 31,
-        i64::MAX,
-    ] {
+    assert!((1..100).filter(|n| small(&n.to_string()) == n.to_string()).count() < 3);
+    for edge in [0, 9_999, 10_000, 32_767, 32_769, 99_999, i32::MAX.into(), 1 << 31, i64::MAX] {
         for number in [edge, -edge, -edge - 1] {
             let masked: i64 = big(&number.to_string()).parse().unwrap();
             assert_eq!(small(&number.to_string()), masked.to_string());
@@ -90,20 +70,12 @@ fn integers_are_permuted_alike_in_every_width() {
 fn text_keeps_its_form_and_stays_unique() {
     let hash = one("hash", "character varying(3)");
     let letters = || "abcxyzABZ019-éÉệß名한ก😀".chars();
-    let pairs: Vec<String> = letters()
-        .flat_map(|a| letters().map(move |b| format!("{a}{b}")))
-        .collect();
-    assert_eq!(
-        pairs.iter().map(|pair| hash(pair)).collect::<BTreeSet<_>>().len(),
-        pairs.len()
-    );
+    let pairs: Vec<String> = letters().flat_map(|a| letters().map(move |b| format!("{a}{b}"))).collect();
+    assert_eq!(pairs.iter().map(|pair| hash(pair)).collect::<BTreeSet<_>>().len(), pairs.len());
     assert!(pairs.iter().all(|pair| hash(pair).chars().count() == 2));
 
     let masked = hash("HN-2024/0017");
-    let form = |text: &str| {
-        text.replace(char::is_uppercase, "A")
-            .replace(char::is_numeric, "9")
-    };
+    let form = |text: &str| text.replace(char::is_uppercase, "A").replace(char::is_numeric, "9");
     assert_eq!(form(&masked), "AA-9999/9999");
     assert_eq!(hash("hn-2024/0017  "), masked.to_lowercase() + "  ");
     assert_eq!(hash("NGUYỄN").to_lowercase(), hash("nguyễn"));
@@ -116,13 +88,8 @@ fn text_keeps_its_form_and_stays_unique() {
 #[test]
 fn another_key_gives_other_values() {
     let with = |key| {
-        let table = masker(&["t c=hash"], key)
-            .table("s", "t", &[column("c", "uuid")])
-            .unwrap();
-        table
-            .mask(0, &[Some("0f8fad5b-d9cb-469f-a165-70867728950e")])
-            .unwrap()
-            .unwrap()
+        let table = masker(&["t c=hash"], key).table("s", "t", &[column("c", "uuid")]).unwrap();
+        table.mask(0, &[Some("0f8fad5b-d9cb-469f-a165-70867728950e")]).unwrap().unwrap()
     };
     assert_eq!(with("a"), with("a"));
     assert_ne!(with("a"), with("b"));
@@ -138,9 +105,8 @@ fn fakes_fit_their_columns() {
     }
     assert_eq!(one("fake:name", "character(4)")("Lan").len(), 4);
     let email = one("fake:email", "character varying(35)");
-    let all: BTreeSet<String> = (0..500)
-        .flat_map(|n| [email(&format!("p{n}@x")), email(&format!("P{n}@x"))])
-        .collect();
+    let all: BTreeSet<String> =
+        (0..500).flat_map(|n| [email(&format!("p{n}@x")), email(&format!("P{n}@x"))]).collect();
     assert!(all.len() == 1_000 && all.iter().all(|one| one.ends_with("@example.com")));
     let phone = one("fake:phone", "text");
     assert!(phone("+84 90 123 4567").starts_with("+8") && phone("090 123 4567").starts_with('0'));
@@ -164,57 +130,24 @@ fn dates_move_by_whole_days_in_any_year() {
 
 #[test]
 fn rows_are_masked_field_by_field() {
-    let masker = masker(
-        &[
-            "t id=keep a=shift:30:id b=null c=constant:x\ty d=hash e=hash",
-            "u empty",
-        ],
-        "key",
-    );
-    let columns = [
-        ("id", "integer"),
-        ("a", "date"),
-        ("b", "json"),
-        ("c", "text"),
-        ("d", "text[]"),
-        ("e", "bytea"),
-    ];
-    let table = masker
-        .table(
-            "s",
-            "t",
-            &columns.map(|(name, type_name)| column(name, type_name)),
-        )
-        .unwrap();
+    let masker = masker(&["t id=keep a=shift:30:id b=null c=constant:x\ty d=hash e=hash", "u empty"], "key");
+    let columns =
+        [("id", "integer"), ("a", "date"), ("b", "json"), ("c", "text"), ("d", "text[]"), ("e", "bytea")];
+    let table = masker.table("s", "t", &columns.map(|(name, type_name)| column(name, type_name))).unwrap();
     let rows =
         "7\t2020-01-15\t{}\tLan\t[0:2]={Lan,NULL,\"\\\\\"\\t,\"}\t\\\\x4c616e\n\\N\t\\N\t\\N\t\\N\t{}\t\\N\n";
     let (masked, count) = table.mask_rows(rows.into()).unwrap();
-    let row = [
-        Some("7"),
-        Some("2020-01-15"),
-        Some("{}"),
-        None,
-        None,
-        Some("\\x4c616e"),
-    ];
+    let row = [Some("7"), Some("2020-01-15"), Some("{}"), None, None, Some("\\x4c616e")];
     let [date, bytes] = [1, 5].map(|position| table.mask(position, &row).unwrap().unwrap());
     assert!(date != "2020-01-15" && bytes != "\\x4c616e" && bytes.len() == 8);
-    assert_eq!(
-        [2, 3].map(|position| table.mask(position, &row).unwrap()),
-        [None, None]
-    );
+    assert_eq!([2, 3].map(|position| table.mask(position, &row).unwrap()), [None, None]);
     let lan = one("hash", "text")("Lan");
     let expected = format!(
         "7\t{date}\t\\N\tx\\ty\t[0:2]={{\"{lan}\",NULL,\"\\\\\"\\t,\"}}\t\\{bytes}\n\\N\t\\N\t\\N\t\\N\t{{}}\t\\N\n"
     );
     assert_eq!((String::from_utf8(masked).unwrap(), count), (expected, 2));
 
-    for bad in [
-        "Lan\n",
-        "7\tLan\t\\N\t\\N\t\\N\t\\N\n",
-        "7\t\\N\t\\N\t\\N\tLan{}\t\\N\n",
-        "7\tLan",
-    ] {
+    for bad in ["Lan\n", "7\tLan\t\\N\t\\N\t\\N\t\\N\n", "7\t\\N\t\\N\t\\N\tLan{}\t\\N\n", "7\tLan"] {
         let error = table.mask_rows(bad.into()).unwrap_err().to_string();
         assert!(error.contains("s.t") && !error.contains("Lan"), "{error}");
     }
@@ -241,14 +174,7 @@ fn clinic() -> schema::Schema {
     };
     let mut schema = schema::Schema::default();
     schema.tables.extend([
-        table(
-            "patient",
-            &[
-                ("id", "integer!"),
-                ("code", "character varying(8)"),
-                ("initial", "text"),
-            ],
-        ),
+        table("patient", &[("id", "integer!"), ("code", "character varying(8)"), ("initial", "text")]),
         table("visit", &[("patient_id", "bigint"), ("day", "date!")]),
     ]);
     schema.roots.insert("s.visit_1".to_owned(), "s.visit".to_owned());
@@ -272,91 +198,35 @@ fn rules_are_checked_against_columns_and_keys() {
     for (tables, expected) in [
         (&[PATIENT, VISIT][..], ""),
         (&["patient empty", "visit empty"], ""),
-        (
-            &["patient id=keep code=null", "visit patient_id=keep day=shift:9"],
-            "",
-        ),
+        (&["patient id=keep code=null", "visit patient_id=keep day=shift:9"], ""),
         (
             &["patient id=hash"],
             "s.patient.code has no rule; s.visit.patient_id has no rule; s.visit.day has no rule",
         ),
-        (
-            &[PATIENT, VISIT, "gone empty"],
-            "s.gone has rules, but there is no such table",
-        ),
+        (&[PATIENT, VISIT, "gone empty"], "s.gone has rules, but there is no such table"),
         (&[PATIENT, VISIT, "visit_1 empty"], "follows the rules of s.visit"),
-        (
-            &["patient id=hash code=hash cod=keep", VISIT],
-            "s.patient.cod: there is no such column",
-        ),
-        (
-            &["patient id=hash code=hash initial=keep", VISIT],
-            "s.patient.initial: it is generated",
-        ),
-        (
-            &[PATIENT, "visit patient_id=hash day=null"],
-            "s.visit.day: it is NOT NULL",
-        ),
-        (
-            &[PATIENT, "visit patient_id=hash day=hash"],
-            "s.visit.day: it is date, and hash takes",
-        ),
-        (
-            &[PATIENT, "visit patient_id=hash day=fake:city"],
-            "fake takes text",
-        ),
-        (
-            &[PATIENT, "visit patient_id=hash day=shift:9:who"],
-            "shifted by who",
-        ),
-        (
-            &["patient id=noise:5 code=hash", "visit empty"],
-            "s.patient.id: it is in a unique key",
-        ),
+        (&["patient id=hash code=hash cod=keep", VISIT], "s.patient.cod: there is no such column"),
+        (&["patient id=hash code=hash initial=keep", VISIT], "s.patient.initial: it is generated"),
+        (&[PATIENT, "visit patient_id=hash day=null"], "s.visit.day: it is NOT NULL"),
+        (&[PATIENT, "visit patient_id=hash day=hash"], "s.visit.day: it is date, and hash takes"),
+        (&[PATIENT, "visit patient_id=hash day=fake:city"], "fake takes text"),
+        (&[PATIENT, "visit patient_id=hash day=shift:9:who"], "shifted by who"),
+        (&["patient id=noise:5 code=hash", "visit empty"], "s.patient.id: it is in a unique key"),
         (&["patient id=hash code=shift:9", VISIT], "shift takes dates"),
         (&["patient id=hash code=fake:email", VISIT], "needs 35 characters"),
-        (
-            &["patient id=hash code=constant:123456789", VISIT],
-            "the constant is longer",
-        ),
-        (
-            &["patient id=hash code=fake:name", VISIT],
-            "s.patient.code: it is in a unique key",
-        ),
-        (
-            &[PATIENT, "visit patient_id=null day=keep"],
-            "s.visit.patient_id: it is in a unique key",
-        ),
-        (
-            &["patient id=keep code=hash", VISIT],
-            "references s.patient.id, so both need the same rule",
-        ),
-        (
-            &["patient empty", VISIT],
-            "references s.patient.id, which is left empty",
-        ),
+        (&["patient id=hash code=constant:123456789", VISIT], "the constant is longer"),
+        (&["patient id=hash code=fake:name", VISIT], "s.patient.code: it is in a unique key"),
+        (&[PATIENT, "visit patient_id=null day=keep"], "s.visit.patient_id: it is in a unique key"),
+        (&["patient id=keep code=hash", VISIT], "references s.patient.id, so both need the same rule"),
+        (&["patient empty", VISIT], "references s.patient.id, which is left empty"),
     ] {
         let found = masker(tables, "key").check(&schema).problems.to_string();
-        assert!(
-            found.contains(expected) && found.is_empty() == expected.is_empty(),
-            "{tables:?}: {found}"
-        );
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{tables:?}: {found}");
     }
     let mut masker = masker(&[PATIENT, VISIT], "key");
-    assert_eq!(
-        Vec::from_iter(masker.check(&schema).unchecked),
-        ["s.patient.code", "s.patient.initial"]
-    );
-    assert!(
-        masker
-            .for_rows(&schema, "s.visit_1", &["day".to_owned(), "patient_id".to_owned()])
-            .is_ok()
-    );
-    assert!(
-        masker
-            .for_rows(&schema, "s.patient", &["new".to_owned()])
-            .is_err()
-    );
+    assert_eq!(Vec::from_iter(masker.check(&schema).unchecked), ["s.patient.code", "s.patient.initial"]);
+    assert!(masker.for_rows(&schema, "s.visit_1", &["day".to_owned(), "patient_id".to_owned()]).is_ok());
+    assert!(masker.for_rows(&schema, "s.patient", &["new".to_owned()]).is_err());
     assert!(masker.for_rows(&schema, "s.new", &[]).is_err());
 }
 
@@ -380,10 +250,7 @@ fn generated_columns_and_full_matches_are_checked() {
         let patient = format!("patient id=keep code={rule}");
         let checked = masker(&[&patient, "visit empty"], "key").check(&schema);
         let found = checked.problems.to_string();
-        assert!(
-            found.contains(expected) && found.is_empty() == expected.is_empty(),
-            "{rule}: {found}"
-        );
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{rule}: {found}");
         assert_eq!(checked.unchecked.is_empty(), is_checked, "{rule}");
     }
     assert!(draft::write(&schema).contains("code = \"hash\""));
@@ -393,11 +260,7 @@ fn generated_columns_and_full_matches_are_checked() {
     for (day, is_refused) in [("keep", true), ("null", false)] {
         let visit = format!("visit patient_id=null day={day}");
         let checked = masker(&["patient id=keep code=keep", &visit], "key").check(&schema);
-        assert_eq!(
-            checked.problems.to_string().contains("MATCH FULL"),
-            is_refused,
-            "{day}"
-        );
+        assert_eq!(checked.problems.to_string().contains("MATCH FULL"), is_refused, "{day}");
     }
 }
 
@@ -405,11 +268,7 @@ fn generated_columns_and_full_matches_are_checked() {
 fn a_draft_keeps_nothing_unmarked() {
     let mut schema = clinic();
     let cases = [
-        (
-            "Họ \"tên\"\n",
-            "text",
-            r#""Họ \"tên\"\u000A" = { fake = "text" }"#,
-        ),
+        ("Họ \"tên\"\n", "text", r#""Họ \"tên\"\u000A" = { fake = "text" }"#),
         ("work_email", "text", r#"work_email = { fake = "email" }"#),
         ("hiv", "boolean", "hiv = \"keep\"  # boolean; REVIEW"),
         ("ssn", "bigint", "ssn = \"hash\""),
@@ -420,11 +279,7 @@ fn a_draft_keeps_nothing_unmarked() {
         ("kg", "real", r#"kg = { noise = "5%", by = "id" }"#),
         ("fee", "numeric(8,2)", r#"fee = { noise = "5%", by = "id" }"#),
         ("at", "time without time zone", r#"at = { constant = "00:00" }"#),
-        (
-            "born",
-            "date",
-            r#"born = { shift = 180, by = "id", bounded = true }"#,
-        ),
+        ("born", "date", r#"born = { shift = 180, by = "id", bounded = true }"#),
         ("home", "point", "# home = ?"),
     ];
     let columns = &mut schema.tables.get_mut("s.patient").unwrap().columns;
@@ -440,22 +295,13 @@ fn a_draft_keeps_nothing_unmarked() {
     ]) {
         assert!(draft.contains(&format!("\n{expected}")), "{expected}: {draft}");
     }
-    assert!(
-        draft.parse::<toml::Table>().is_ok() && !draft.contains("initial"),
-        "{draft}"
-    );
+    assert!(draft.parse::<toml::Table>().is_ok() && !draft.contains("initial"), "{draft}");
 }
 
 #[test]
 fn a_sequence_continues_beyond_every_hash() {
     let setval = |value: &str| format!("SELECT pg_catalog.setval('\"s\".\"a, b\"', {value});\n");
-    assert_eq!(
-        raise_sequence(&setval("1, false"), i64::MAX),
-        Some(setval("9999, true"))
-    );
-    assert_eq!(
-        raise_sequence(&setval("123456, true"), 500_000),
-        Some(setval("500000, true"))
-    );
+    assert_eq!(raise_sequence(&setval("1, false"), i64::MAX), Some(setval("9999, true")));
+    assert_eq!(raise_sequence(&setval("123456, true"), 500_000), Some(setval("500000, true")));
     assert_eq!(raise_sequence(&setval("-5, true"), -1), None);
 }

@@ -35,13 +35,7 @@ fn noise_covers_exactly_the_allowed_range() {
         ("5", "integer", "0", "0", "0"),
         ("5", "smallint", "32766", "32761", "32767"),
         ("5", "smallint", "-32768", "-32768", "-32763"),
-        (
-            "1",
-            "bigint",
-            "9223372036854775807",
-            "9223372036854775806",
-            "9223372036854775807",
-        ),
+        ("1", "bigint", "9223372036854775807", "9223372036854775806", "9223372036854775807"),
         ("1", "numeric(3,1)", "99.5", "98.5", "99.9"),
         ("0.02", "numeric(2,2)", "0.01", "0.01", "0.03"),
         ("0.5", "real", "37", "36.5", "37.5"),
@@ -60,10 +54,7 @@ fn noise_covers_exactly_the_allowed_range() {
         assert_eq!(masked(&table, value, 7), masked(&table, value, 7));
     }
     let any = table("noise:5%", "numeric[]").unwrap();
-    assert_eq!(
-        masked(&any, "{NaN,NULL,-Infinity}", 1),
-        r#"{"NaN",NULL,"-Infinity"}"#
-    );
+    assert_eq!(masked(&any, "{NaN,NULL,-Infinity}", 1), r#"{"NaN",NULL,"-Infinity"}"#);
     let any = table("noise:100%", "numeric").unwrap();
     for long in ["9".repeat(60), format!("0.{}", "3".repeat(60))] {
         let ratio = masked(&any, &long, 1).parse::<f64>().unwrap() / long.parse::<f64>().unwrap();
@@ -92,30 +83,15 @@ fn only_named_paths_of_a_document_pass() {
     let paths = "json:a=keep\n$.b[*].c=keep\nn=null\nk=constant 0\nf=fake city\nd=shift 180\nw=noise 1 max 5";
     let table = table(paths, "json").unwrap();
     for (document, expected) in [
-        (
-            r#"{"Lan": 1, "a": 1.10000000000000000000001}"#,
-            r#"{"a": 1.10000000000000000000001}"#,
-        ),
-        (
-            r#" { "x" : {"a": ["}\"", "Lan\\"]} , "\u0061" : "é" } "#,
-            r#"{"\u0061": "é"}"#,
-        ),
-        (
-            r#"{"a": {"name": "Lan"}, "a": [1, [true]]}"#,
-            r#"{"a": {}, "a": [1, [true]]}"#,
-        ),
-        (
-            r#"{"b": [{"c": 1, "d": "Lan"}, "Lan"], "b.c": "Lan"}"#,
-            r#"{"b": [{"c": 1}, null]}"#,
-        ),
+        (r#"{"Lan": 1, "a": 1.10000000000000000000001}"#, r#"{"a": 1.10000000000000000000001}"#),
+        (r#" { "x" : {"a": ["}\"", "Lan\\"]} , "\u0061" : "é" } "#, r#"{"\u0061": "é"}"#),
+        (r#"{"a": {"name": "Lan"}, "a": [1, [true]]}"#, r#"{"a": {}, "a": [1, [true]]}"#),
+        (r#"{"b": [{"c": 1, "d": "Lan"}, "Lan"], "b.c": "Lan"}"#, r#"{"b": [{"c": 1}, null]}"#),
         (
             r#"{"n": {"x": "Lan"}, "k": ["Lan"], "k": "Lan", "k": null}"#,
             r#"{"n": null, "k": 0, "k": "0", "k": null}"#,
         ),
-        (
-            r#"{"f": 917355501, "w": "Lan", "w": 9, "w": "9"}"#,
-            r#"{"f": null, "w": null, "w": 5, "w": "5"}"#,
-        ),
+        (r#"{"f": 917355501, "w": "Lan", "w": 9, "w": "9"}"#, r#"{"f": null, "w": null, "w": 5, "w": "5"}"#),
         (
             r#"{"d": ["2020-01-15 Lan", "Lan infinity", "2020-01-15T10:00Z[Lan]"]}"#,
             r#"{"d": [null, null, null]}"#,
@@ -142,11 +118,7 @@ fn values_in_a_document_match_those_in_columns() {
         .map(|(type_name, id)| one("hash", type_name)(id));
     let day = masked(&table("shift:", "date").unwrap(), "2020-01-15", 3);
     assert_eq!(
-        masked(
-            &table("json:id=hash\nat=shift 180", "jsonb").unwrap(),
-            &document,
-            3
-        ),
+        masked(&table("json:id=hash\nat=shift 180", "jsonb").unwrap(), &document, 3),
         format!(r#"{{"id": [{number}, "{text}", "{uuid}"], "at": ["{day}", "{day}T10:00:00Z"]}}"#)
     );
 }
@@ -154,14 +126,9 @@ fn values_in_a_document_match_those_in_columns() {
 #[test]
 fn a_bounded_shift_leaves_only_placeholders_alone() {
     let [plain, bounded] = ["shift:", "shift:bounded"].map(|rule| table(rule, "timestamp").unwrap());
-    for value in [
-        "9999-12-31 23:59:59",
-        "2099-12-31",
-        "1900-01-01",
-        "0001-01-01",
-        "2000-03-15 BC",
-        "20000-01-01",
-    ] {
+    for value in
+        ["9999-12-31 23:59:59", "2099-12-31", "1900-01-01", "0001-01-01", "2000-03-15 BC", "20000-01-01"]
+    {
         assert_eq!(masked(&bounded, value, 1), value);
         assert_ne!(masked(&plain, value, 1), value);
     }
@@ -172,12 +139,9 @@ fn a_bounded_shift_leaves_only_placeholders_alone() {
 
 #[test]
 fn vietnamese_names_begin_with_the_family_name_and_are_cut_by_characters() {
-    let [full, short, family] = [
-        ("vi_name", "text"),
-        ("vi_name", "character varying(5)"),
-        ("vi_last_name", "text"),
-    ]
-    .map(|(fake, type_name)| one(&format!("fake:{fake}"), type_name));
+    let [full, short, family] =
+        [("vi_name", "text"), ("vi_name", "character varying(5)"), ("vi_last_name", "text")]
+            .map(|(fake, type_name)| one(&format!("fake:{fake}"), type_name));
     let values = || (0..300).map(|number| number.to_string());
     let families: BTreeSet<String> = values().map(|value| family(&value)).collect();
     assert!(families.contains("Nguyễn"));

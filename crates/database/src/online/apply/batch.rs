@@ -52,9 +52,7 @@ impl Batch {
             self.close_all();
         }
         let changes = self.open.entry(table.id);
-        self.bytes += changes
-            .or_insert_with(|| Changes::new(Arc::clone(table)))
-            .add(old, new)?;
+        self.bytes += changes.or_insert_with(|| Changes::new(Arc::clone(table))).add(old, new)?;
         Ok(())
     }
 
@@ -64,9 +62,7 @@ impl Batch {
         // The source also emptied the unlogged and the partitioned tables that reference these, but does not list them.
         let mut referencing = tables.iter().flat_map(|table| &table.definition.referenced_by);
         let can_truncate = referencing.all(|oid| oids.contains(oid));
-        let names = tables
-            .iter()
-            .map(|table| format!("ONLY {}", table.definition.label));
+        let names = tables.iter().map(|table| format!("ONLY {}", table.definition.label));
         let names: Vec<String> = names.collect();
         for (at, table) in tables.iter().enumerate() {
             let sql = match (can_truncate, at + 1 == tables.len()) {
@@ -93,10 +89,7 @@ impl Batch {
                 (true, true) if change.has_same_key && !table.updated.is_empty() => updated.push(change),
                 (true, true) if !change.kept.is_empty() => replaced.push(change),
                 (true, true) => {
-                    deleted.push(Change {
-                        old: change.old.take(),
-                        ..Change::default()
-                    });
+                    deleted.push(Change { old: change.old.take(), ..Change::default() });
                     inserted.push(change);
                 }
             }
@@ -126,10 +119,6 @@ impl Batch {
 
     fn add(&mut self, table: &Arc<Table>, sql: String, changes: Vec<Change>) {
         self.bytes += sql.len() * SQL_WEIGHT;
-        self.script.push(Part {
-            table: Arc::clone(table),
-            sql,
-            changes,
-        });
+        self.script.push(Part { table: Arc::clone(table), sql, changes });
     }
 }

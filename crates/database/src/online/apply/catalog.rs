@@ -181,9 +181,7 @@ impl Table {
         };
         self.lookup = index.leading(key);
         let others = self.columns.iter().enumerate();
-        let others: Vec<_> = others
-            .filter(|(_, one)| !key.contains(&one.name.as_str()))
-            .collect();
+        let others: Vec<_> = others.filter(|(_, one)| !key.contains(&one.name.as_str())).collect();
         // One UPDATE cannot swap the unique values of two rows, and none can set such an identity column.
         let has_other_unique = indexes.iter().any(|index| index.is_unique && !is_of_key(&index));
         if !has_other_unique && others.iter().all(|(_, one)| !one.is_always_identity) {

@@ -43,21 +43,13 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn new(table: Arc<Table>) -> Changes {
-        Changes {
-            table,
-            all: Vec::new(),
-            present: HashMap::new(),
-        }
+        Changes { table, all: Vec::new(), present: HashMap::new() }
     }
 
     /// Adds an insert, an update or a delete. Returns the memory that it may have taken.
     pub(super) fn add(&mut self, old: Option<&Tuple<'_>>, new: Option<&Tuple<'_>>) -> Result<usize, Error> {
         let table = &*self.table;
-        if old
-            .iter()
-            .chain(&new)
-            .any(|tuple| tuple.values.len() != table.width)
-        {
+        if old.iter().chain(&new).any(|tuple| tuple.values.len() != table.width) {
             return Err(Malformed.into());
         }
         let mut bytes = OVERHEAD_BYTES;
@@ -79,10 +71,7 @@ impl Changes {
         }
         let at = earlier.unwrap_or(self.all.len());
         if earlier.is_none() {
-            self.all.push(Change {
-                old: old_key,
-                ..Change::default()
-            });
+            self.all.push(Change { old: old_key, ..Change::default() });
         }
         let change = &mut self.all[at];
         let Some(new) = new else {
@@ -93,20 +82,13 @@ impl Changes {
         // An unchanged value of the key is in the old tuple.
         let sent = |field: usize| match new.unchanged.contains(&field) {
             false => Some(new.values[field]),
-            true => old
-                .filter(|_| table.key_fields.contains(&field))
-                .map(|old| old.values[field]),
+            true => old.filter(|_| table.key_fields.contains(&field)).map(|old| old.values[field]),
         };
         let former = change.new.take().filter(|_| !new.unchanged.is_empty());
         let former: Vec<Option<&[u8]>> = former.iter().flat_map(Values::each).collect();
         let (mut row, mut kept) = (Vec::with_capacity(table.row_fields.len()), Vec::new());
         for (place, field) in table.row_fields.iter().enumerate() {
-            let merged = || {
-                former
-                    .get(place)
-                    .copied()
-                    .filter(|_| !change.kept.contains(&place))
-            };
+            let merged = || former.get(place).copied().filter(|_| !change.kept.contains(&place));
             let value = sent(*field).map(|value| value.map(str::as_bytes)).or_else(merged);
             kept.extend(value.is_none().then_some(place));
             row.push(value.flatten());

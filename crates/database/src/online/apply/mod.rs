@@ -199,8 +199,7 @@ impl Applier {
         self.idle_writer().await?;
         let mut writer = self.writer.take().ok_or_else(stopped)?;
         let script = std::mem::take(&mut self.batch).into_script();
-        self.writing
-            .spawn(async move { writer.write(script, commit_at).await.map(|()| writer) });
+        self.writing.spawn(async move { writer.write(script, commit_at).await.map(|()| writer) });
         Ok(())
     }
 
@@ -221,11 +220,7 @@ pub async fn stage_view(session: &mut PgConnection, view: &str) -> Result<String
         sqlx::query_scalar("SELECT $1::pg_catalog.regclass::pg_catalog.oid::pg_catalog.int8").bind(view);
     let oid: i64 = oid.fetch_one(&mut *session).await?;
     let table = format!("{SCHEMA}.view_{oid}");
-    run(
-        session,
-        format!("DROP TABLE IF EXISTS {table}; CREATE TABLE {table} (LIKE {view})"),
-    )
-    .await?;
+    run(session, format!("DROP TABLE IF EXISTS {table}; CREATE TABLE {table} (LIKE {view})")).await?;
     Ok(table)
 }
 

@@ -18,12 +18,7 @@ pub(super) type Build = fn(&Table, usize, &[Change]) -> String;
 
 pub(super) fn insert(table: &Table, part: usize, _: &[Change]) -> String {
     let values = (0..table.columns.len()).map(|place| value(table, "new", place));
-    format!(
-        "{} SELECT {} FROM {}",
-        insert_into(table),
-        list(values),
-        staged(part)
-    )
+    format!("{} SELECT {} FROM {}", insert_into(table), list(values), staged(part))
 }
 
 pub(super) fn delete(table: &Table, part: usize, changes: &[Change]) -> String {
@@ -31,10 +26,7 @@ pub(super) fn delete(table: &Table, part: usize, changes: &[Change]) -> String {
         true => equal_rows(table, part, changes),
         false => format!("SELECT id FROM {}", located(table, part)),
     };
-    format!(
-        "DELETE FROM ONLY {} t WHERE t.ctid {EQUALS} ANY (ARRAY({rows}))",
-        table.definition.label
-    )
+    format!("DELETE FROM ONLY {} t WHERE t.ctid {EQUALS} ANY (ARRAY({rows}))", table.definition.label)
 }
 
 pub(super) fn update(table: &Table, part: usize, changes: &[Change]) -> String {
@@ -56,9 +48,8 @@ pub(super) fn update(table: &Table, part: usize, changes: &[Change]) -> String {
 /// PostgreSQL delete all of them before it inserts the first.
 pub(super) fn replace(table: &Table, part: usize, changes: &[Change]) -> String {
     let kept = kept_places(changes);
-    let returned = kept
-        .iter()
-        .map(|place| format!("t.{} AS former_{place}", quoted(&table.columns[*place].name)));
+    let returned =
+        kept.iter().map(|place| format!("t.{} AS former_{place}", quoted(&table.columns[*place].name)));
     let values = (0..table.columns.len()).map(|place| {
         let former = kept.contains(&place).then(|| format!("s.former_{place}"));
         new_value(table, place, former)
@@ -102,12 +93,8 @@ fn located(table: &Table, part: usize) -> String {
 fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
     let (label, staged) = (&table.definition.label, staged(part));
     let text_of = |values: String| format!("ROW({values})::pg_catalog.text COLLATE pg_catalog.\"C\"");
-    let found = text_of(list(
-        table.columns.iter().map(|one| format!("t.{}", quoted(&one.name))),
-    ));
-    let wanted = text_of(list(
-        (0..table.columns.len()).map(|place| value(table, "old", place)),
-    ));
+    let found = text_of(list(table.columns.iter().map(|one| format!("t.{}", quoted(&one.name)))));
+    let wanted = text_of(list((0..table.columns.len()).map(|place| value(table, "old", place))));
 
     let mut has_null = vec![false; table.columns.len()];
     for old in changes.iter().flat_map(|change| &change.old) {
@@ -115,11 +102,7 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
             *has_null |= value.is_none();
         }
     }
-    let lookup: Vec<_> = table
-        .lookup
-        .iter()
-        .take_while(|(place, _)| !has_null[*place])
-        .collect();
+    let lookup: Vec<_> = table.lookup.iter().take_while(|(place, _)| !has_null[*place]).collect();
     let candidates = if lookup.is_empty() {
         let cheap =
             (0..table.columns.len()).find(|place| table.columns[*place].is_cheap && !has_null[*place]);
@@ -129,12 +112,9 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
         });
         format!("ONLY {label} t {}", filter.unwrap_or_default())
     } else {
-        let keys = lookup
-            .iter()
-            .map(|(place, _)| format!("s.old[{}] AS key_{place}", place + 1));
-        let conditions = lookup
-            .iter()
-            .map(|(place, key)| matches_key(key, &format!("k.key_{place}::{}", key.type_name)));
+        let keys = lookup.iter().map(|(place, _)| format!("s.old[{}] AS key_{place}", place + 1));
+        let conditions =
+            lookup.iter().map(|(place, key)| matches_key(key, &format!("k.key_{place}::{}", key.type_name)));
         format!(
             "ONLY {label} t WHERE t.ctid {EQUALS} ANY (ARRAY(\
              SELECT r.id FROM (SELECT DISTINCT {} FROM {staged}) k, \

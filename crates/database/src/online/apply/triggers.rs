@@ -29,10 +29,7 @@ pub(super) struct Triggers(HashMap<i64, Vec<(String, String)>>);
 /// also sets the `search_path` that the tenant's functions need.
 pub async fn suspend_triggers(session: &mut PgConnection, tables: &[String]) -> Result<Suspended, Error> {
     let path = SearchPath::of_database(session).await?;
-    let objects: Vec<Object> = sqlx::query_as(OBJECTS)
-        .bind(tables)
-        .fetch_all(&mut *session)
-        .await?;
+    let objects: Vec<Object> = sqlx::query_as(OBJECTS).bind(tables).fetch_all(&mut *session).await?;
     let suspended = Suspended(objects.into_iter().map(|(_, off, on, _)| (off, on)).collect());
     let mut script: Vec<String> = suspended.0.keys().cloned().collect();
     script.push(path.set_for(""));
@@ -47,9 +44,7 @@ impl Suspended {
     }
 
     pub(super) fn into_script(self) -> String {
-        let statements = [SET_CATALOG_ONLY.to_owned()]
-            .into_iter()
-            .chain(self.0.into_values());
+        let statements = [SET_CATALOG_ONLY.to_owned()].into_iter().chain(self.0.into_values());
         statements.collect::<Vec<_>>().join("; ")
     }
 }

@@ -67,14 +67,7 @@ impl Writer {
         let triggers = Triggers::read(&mut session).await?;
         let path = SearchPath::of_database(&mut session).await?;
         run(&mut session, PREPARE.to_owned()).await?;
-        let writer = Writer {
-            session,
-            token,
-            path,
-            triggers,
-            state: State::Idle,
-            position,
-        };
+        let writer = Writer { session, token, path, triggers, state: State::Idle, position };
         Ok((writer, catalog))
     }
 
@@ -95,8 +88,7 @@ impl Writer {
         };
         if !parts.is_empty() {
             self.send_values(&parts).await?;
-            self.run_script(&parts, &mut suspended, commit_at.is_none())
-                .await?;
+            self.run_script(&parts, &mut suspended, commit_at.is_none()).await?;
         }
         let Some(lsn) = commit_at else {
             self.state = State::Applying(suspended);

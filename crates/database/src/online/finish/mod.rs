@@ -32,10 +32,8 @@ pub async fn prepare(
 ) -> Result<Vec<String>, Error> {
     let (server, name) = (side.server, quoted(side.name()));
     let incomplete = || {
-        let why = format!(
-            "database {} on the target is gone, or lacks the source's last changes",
-            side.name()
-        );
+        let why =
+            format!("database {} on the target is gone, or lacks the source's last changes", side.name());
         Error::permanent(INCOMPLETE, why)
     };
     let mark = sqlx::query_scalar::<_, String>(server.fill(MARK)).bind(side.name());

@@ -75,9 +75,7 @@ pub(super) async fn fill(
         progress.advance(1);
     }
     let oids: Vec<i64> = views.iter().map(|(oid, _)| *oid).collect();
-    server
-        .execute_ending_blockers(side.name(), &unstage(&oids))
-        .await?;
+    server.execute_ending_blockers(side.name(), &unstage(&oids)).await?;
     Ok(Vec::new())
 }
 
@@ -88,10 +86,8 @@ async fn refresh(
     name: &str,
     first: &str,
 ) -> Result<(), Error> {
-    let script = format!(
-        "{}; {first} REFRESH MATERIALIZED VIEW {name}; {SET_CATALOG_ONLY}",
-        path.set_for("")
-    );
+    let script =
+        format!("{}; {first} REFRESH MATERIALIZED VIEW {name}; {SET_CATALOG_ONLY}", path.set_for(""));
     if attempt(session, script.clone()).await?.is_none() {
         return Ok(());
     }

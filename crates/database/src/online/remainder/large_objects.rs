@@ -54,9 +54,7 @@ impl LargeObjects {
         Ok(LargeObjects {
             of_target: ids.into_iter().map(|id| (id, None)).collect(),
             versions: if sees_pages { VERSIONS } else { HASHES },
-            owner: sqlx::query_scalar(owner)
-                .fetch_optional(&mut sides.target)
-                .await?,
+            owner: sqlx::query_scalar(owner).fetch_optional(&mut sides.target).await?,
             accepts_differences,
             left_out: 0,
         })
@@ -72,20 +70,13 @@ impl LargeObjects {
 
     pub(super) async fn copy(&mut self, sides: &mut Sides, applier: &mut Applier) -> Result<(), Error> {
         // In one snapshot, so that each version belongs to the contents that are read.
-        execute(
-            &mut sides.source,
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY",
-        )
-        .await?;
+        execute(&mut sides.source, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
         let mut ids: Vec<i64> = sqlx::query_scalar(ALL).fetch_all(&mut sides.source).await?;
         ids.sort_unstable();
         let mut removed: Vec<i64> = self.of_target.keys().copied().collect();
         removed.retain(|id| ids.binary_search(id).is_err());
         for batch in removed.chunks(BATCH) {
-            sqlx::query(REMOVE)
-                .bind(batch)
-                .execute(applier.begin().await?)
-                .await?;
+            sqlx::query(REMOVE).bind(batch).execute(applier.begin().await?).await?;
             applier.commit().await?;
             if !read(&mut sides.target, HASHES, batch).await?.is_empty() {
                 return Err(differs());
@@ -126,10 +117,8 @@ impl LargeObjects {
             return Ok(());
         }
         let ids: Vec<i64> = versions.keys().copied().collect();
-        let (mut wanted, found) = tokio::try_join!(
-            read(&mut sides.source, HASHES, &ids),
-            read(&mut sides.target, HASHES, &ids)
-        )?;
+        let (mut wanted, found) =
+            tokio::try_join!(read(&mut sides.source, HASHES, &ids), read(&mut sides.target, HASHES, &ids))?;
         wanted.retain(|id, hash| found.get(id) != Some(&*hash));
         let changed: Vec<i64> = wanted.keys().copied().collect();
         if !changed.is_empty() {
@@ -171,11 +160,7 @@ async fn transfer(sides: &mut Sides, session: &mut PgConnection, id: i64) -> Res
         let get = get.bind(id).bind(offset).bind(PIECE_BYTES);
         let piece: Vec<u8> = get.fetch_one(&mut sides.source).await?;
         let put = sqlx::query("SELECT lo_put($1::bigint::oid, $2, $3)");
-        put.bind(id)
-            .bind(offset)
-            .bind(&piece)
-            .execute(&mut *session)
-            .await?;
+        put.bind(id).bind(offset).bind(&piece).execute(&mut *session).await?;
         sides.progress.keep_alive();
         if piece.len() < PIECE_BYTES as usize {
             return Ok(());

@@ -69,11 +69,8 @@ impl Remainder {
         }
         // One that is refreshed on the target may select from an older one.
         tables.views.sort_by_key(|view| view.oid);
-        let unchecked = BTreeSet::from_iter(
-            missing
-                .iter()
-                .map(|table| format!("{table}, which the copy lacks")),
-        );
+        let unchecked =
+            BTreeSet::from_iter(missing.iter().map(|table| format!("{table}, which the copy lacks")));
         Ok(Remainder {
             large_objects: LargeObjects::open(&mut sides, accepts_differences).await?,
             unchecked,
@@ -133,10 +130,7 @@ impl Remainder {
             (!counts.is_empty()).then(|| format!("copied from the closed source: {}", counts.join(", ")));
         let mut unchecked = Vec::from_iter(self.unchecked.iter().cloned());
         unchecked.extend(self.large_objects.unchecked());
-        verified
-            .into_iter()
-            .chain(compare::not_checked(&unchecked))
-            .collect()
+        verified.into_iter().chain(compare::not_checked(&unchecked)).collect()
     }
 }
 

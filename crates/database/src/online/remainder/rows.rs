@@ -50,16 +50,9 @@ pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<
 /// reading it could run the tenant's code as the dump role.
 pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &Table) -> Result<bool, Error> {
     let (name, read) = (view.quoted(), select(view, &view.quoted()));
-    let relation = Relation {
-        leaf_oids: vec![view.oid],
-        leaf_names: vec![name.clone()],
-        ..Relation::default()
-    };
-    execute(
-        &mut sides.source,
-        "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY",
-    )
-    .await?;
+    let relation =
+        Relation { leaf_oids: vec![view.oid], leaf_names: vec![name.clone()], ..Relation::default() };
+    execute(&mut sides.source, "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY").await?;
     // From here on its lock keeps it from being emptied.
     let is_readable = relation.can_be_queried_now(&mut sides.source).await?;
     let has_rows = is_populated(&mut sides.source, &name).await?;
@@ -99,10 +92,7 @@ fn select(table: &Table, from: &str) -> String {
 }
 
 async fn is_populated(session: &mut PgConnection, view: &str) -> Result<bool, Error> {
-    Ok(sqlx::query_scalar(IS_POPULATED)
-        .bind(view)
-        .fetch_one(session)
-        .await?)
+    Ok(sqlx::query_scalar(IS_POPULATED).bind(view).fetch_one(session).await?)
 }
 
 async fn is_same(sides: &mut Sides, read: &str) -> Result<bool, Error> {

@@ -105,9 +105,7 @@ async fn check(
     if extension.name == "pg_cron" {
         return Err(refused(ABOUT_PG_CRON.to_owned()));
     }
-    let query = sqlx::query_as(AVAILABLE)
-        .bind(&extension.name)
-        .bind(extension.cascade);
+    let query = sqlx::query_as(AVAILABLE).bind(&extension.name).bind(extension.cascade);
     let needed: Vec<(String, bool, Option<String>)> = query.fetch_all(session).await?;
     let Some((_, _, fixed_schema)) = needed.first() else {
         return Err(refused(format!(
@@ -152,34 +150,16 @@ async fn create(
     }
     if !schema.starts_with("pg_") {
         let owner = Ident::role(tenant, RoleSuffix::Ddl).quoted();
-        statements.push(format!(
-            "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
-            quoted(schema)
-        ));
+        statements.push(format!("CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}", quoted(schema)));
     }
-    let mut create = format!(
-        "CREATE EXTENSION {} SCHEMA {}",
-        quoted(&extension.name),
-        quoted(schema)
-    );
-    create.extend(
-        extension
-            .version
-            .iter()
-            .map(|version| format!(" VERSION {}", literal(version))),
-    );
+    let mut create = format!("CREATE EXTENSION {} SCHEMA {}", quoted(&extension.name), quoted(schema));
+    create.extend(extension.version.iter().map(|version| format!(" VERSION {}", literal(version))));
     if extension.cascade {
         create.push_str(" CASCADE");
     }
-    statements.extend([
-        SET_ASIDE.replace("$schema", &literal(schema)),
-        create,
-        PUT_BACK.to_owned(),
-    ]);
+    statements.extend([SET_ASIDE.replace("$schema", &literal(schema)), create, PUT_BACK.to_owned()]);
     // Several statements in one message are one transaction.
-    let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n")))
-        .execute(session)
-        .await;
+    let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n"))).execute(session).await;
     // Providers let their administrators create some of these extensions, so only the attempt shows whether it works.
     let what = match server.capabilities().has(Capability::UntrustedExtensions) {
         true => what,
@@ -192,9 +172,7 @@ async fn create(
 
 /// An extension's script reads none of the tenant's rows, so all of PostgreSQL's message is safe to show.
 fn describe(error: sqlx::Error) -> Error {
-    let message = error
-        .as_database_error()
-        .map(|error| error.message().replace(char::is_control, " "));
+    let message = error.as_database_error().map(|error| error.message().replace(char::is_control, " "));
     match (Error::from(error), message) {
         // A library or a script is missing.
         (error, Some(message)) if error.is_permanent() || error.code() == "58P01" => {

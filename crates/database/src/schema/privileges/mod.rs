@@ -63,9 +63,7 @@ pub async fn prepare(
         "all_rows": setup.without_policies == Some(WithoutPolicies::Allow),
     });
     let wanted = literal(&wanted.to_string());
-    let is_in_force = sqlx::raw_sql(tenants_own(format!(
-        "SELECT coalesce({STATE} @> {wanted}, false)"
-    )));
+    let is_in_force = sqlx::raw_sql(tenants_own(format!("SELECT coalesce({STATE} @> {wanted}, false)")));
     if is_in_force.fetch_one(&mut *session).await?.try_get(0)? {
         return Ok(());
     }
@@ -76,14 +74,8 @@ pub async fn prepare(
         .replace("$wanted", &wanted)
         .replace("$missing", &missing(&Ident::of(tenant), setup));
     // A policy locks its table, and the tenant's queries would queue behind that.
-    run(
-        session,
-        format!(
-            "SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}",
-            grant_statements(setup)
-        ),
-    )
-    .await
+    run(session, format!("SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}", grant_statements(setup)))
+        .await
 }
 
 /// Creates the role of read-only logins, for grants and policies that name it.
@@ -103,11 +95,8 @@ pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Erro
 
 /// The same as SQL, for a transaction that is open.
 pub fn grant_statements(setup: &Setup) -> String {
-    let mut sql = format!(
-        "{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}",
-        filled(AFTER, setup),
-        reader::grant_statement()
-    );
+    let mut sql =
+        format!("{OWN_PATH}; {}; {MATERIALIZED_VIEWS}; {}", filled(AFTER, setup), reader::grant_statement());
     sql.extend(audited_tables::mark_statement(setup).map(|mark| format!(";\n{mark}")));
     sql
 }
@@ -115,9 +104,7 @@ pub fn grant_statements(setup: &Setup) -> String {
 /// Several statements in one message are one transaction.
 async fn run(session: &mut PgConnection, sql: String) -> Result<(), Error> {
     let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
-    granted
-        .map(drop)
-        .map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))
+    granted.map(drop).map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))
 }
 
 fn filled(sql: &str, setup: &Setup) -> String {
@@ -128,18 +115,12 @@ fn filled(sql: &str, setup: &Setup) -> String {
 
 /// SQL that gives the current role the owner's default privileges.
 pub(crate) fn copy_defaults(owner: &Ident) -> String {
-    execute_each(&format!(
-        "SELECT give FROM ({}) AS d",
-        DEFAULTS.replace("$role", &literal(owner.as_str()))
-    ))
+    execute_each(&format!("SELECT give FROM ({}) AS d", DEFAULTS.replace("$role", &literal(owner.as_str()))))
 }
 
 /// SQL that leaves the current role with PostgreSQL's own default privileges.
 pub(crate) fn clear_defaults() -> String {
-    execute_each(&format!(
-        "SELECT take FROM ({}) AS d",
-        DEFAULTS.replace("$role", "current_user")
-    ))
+    execute_each(&format!("SELECT take FROM ({}) AS d", DEFAULTS.replace("$role", "current_user")))
 }
 
 fn execute_each(query: &str) -> String {
@@ -154,9 +135,8 @@ pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, 
     let query =
         format!("SELECT statements FROM ({CURRENT}) AS c UNION ALL SELECT give FROM ({defaults}) AS d");
     let mut session = server.control(tenant.as_str()).await?;
-    let statements: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(query))
-        .fetch_all(&mut session)
-        .await?;
+    let statements: Vec<String> =
+        sqlx::query_scalar(sqlx::AssertSqlSafe(query)).fetch_all(&mut session).await?;
     Ok([clear_defaults()].into_iter().chain(statements).collect())
 }
 
@@ -167,16 +147,13 @@ pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String
         "SELECT statements FROM ({CURRENT}) AS c WHERE target IN (SELECT target FROM ({missing}) AS m) ORDER BY 1"
     );
     let mut session = server.control(tenant.as_str()).await?;
-    let statements: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(query))
-        .fetch_all(&mut session)
-        .await?;
+    let statements: Vec<String> =
+        sqlx::query_scalar(sqlx::AssertSqlSafe(query)).fetch_all(&mut session).await?;
     let block = |sql: &String| {
         let sql = literal(&sql.replace(tenant.as_str(), TENANT));
         format!(
             "DO {};\n",
-            literal(&format!(
-                "BEGIN EXECUTE replace({sql}, '{TENANT}', left(current_database(), 14)); END"
-            ))
+            literal(&format!("BEGIN EXECUTE replace({sql}, '{TENANT}', left(current_database(), 14)); END"))
         )
     };
     Ok(statements.iter().map(block).collect())
@@ -192,9 +169,7 @@ pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &S
          WHERE pg_get_userbyid(owner) NOT IN ('{tenant}', '{tenant}_ddl') AND {is_ours} ORDER BY 1",
         missing(login, setup)
     );
-    let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
-        .fetch_all(&mut session)
-        .await?;
+    let lacking: Vec<String> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).fetch_all(&mut session).await?;
     if let Some(first) = lacking.first() {
         return Err(unusable(format!(
             "the tenant's login lacks {first}{}; migrations must leave their objects to the role that runs them",
@@ -215,10 +190,7 @@ pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setu
             .replace("$2", &setup.without_policies.is_some().to_string()),
     ));
     let rows = rows.fetch_all(session).await?;
-    let hidden = rows
-        .iter()
-        .map(|row| row.try_get(0))
-        .collect::<Result<Vec<String>, _>>()?;
+    let hidden = rows.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     if let Some(first) = hidden.first() {
         return Err(unusable(format!(
             "row-level security is enabled without a policy for the tenant's login on {first}{}; the login does not \
@@ -231,18 +203,13 @@ pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setu
 }
 
 fn missing(role: &Ident, setup: &Setup) -> String {
-    MISSING
-        .replace("$role", &literal(role.as_str()))
-        .replace("$history", &history_tables(setup))
+    MISSING.replace("$role", &literal(role.as_str())).replace("$history", &history_tables(setup))
 }
 
 /// An array of OIDs, with a null for a table that does not exist.
 fn history_tables(setup: &Setup) -> String {
-    let tables: Vec<String> = setup
-        .history_tables()
-        .iter()
-        .map(|table| format!("to_regclass({})", literal(table)))
-        .collect();
+    let tables: Vec<String> =
+        setup.history_tables().iter().map(|table| format!("to_regclass({})", literal(table))).collect();
     format!("ARRAY[{}]::oid[]", tables.join(", "))
 }
 

@@ -92,9 +92,7 @@ impl Pair {
         assert_eq!(refused.unwrap_err().code(), "BAD_ORDER");
         // The second call keeps the position.
         for lsn in [lsn, u64::MAX >> 1] {
-            login::create(&side, &verifier, lsn, Route::Network)
-                .await
-                .unwrap();
+            login::create(&side, &verifier, lsn, Route::Network).await.unwrap();
         }
         let hostile = [
             "statement_timeout = 1",
@@ -114,13 +112,7 @@ impl Pair {
                 .username(&name)
                 .database(&name),
         };
-        Pair {
-            options: options.password(&password),
-            tenant,
-            name,
-            source,
-            copy,
-        }
+        Pair { options: options.password(&password), tenant, name, source, copy }
     }
 
     async fn applier(&self) -> Applier {
@@ -135,10 +127,7 @@ impl Pair {
 
     /// What the source has sent since the last call.
     async fn messages(&mut self) -> Vec<Vec<u8>> {
-        sqlx::query_scalar(CHANGES)
-            .fetch_all(&mut self.source)
-            .await
-            .unwrap()
+        sqlx::query_scalar(CHANGES).fetch_all(&mut self.source).await.unwrap()
     }
 
     async fn catch_up(&mut self, applier: &mut Applier) -> Result<u64, Error> {
@@ -150,10 +139,7 @@ impl Pair {
         let source = run(&mut self.source, CONTENTS).await.unwrap();
         let copy = run(&mut self.copy, CONTENTS).await.unwrap();
         let missing: Vec<_> = source.iter().filter(|line| !copy.contains(line)).collect();
-        assert!(
-            !source.is_empty() && source == copy,
-            "the copy lacks {missing:#?}"
-        );
+        assert!(!source.is_empty() && source == copy, "the copy lacks {missing:#?}");
     }
 }
 
@@ -172,10 +158,7 @@ async fn every_kind_of_table_stays_equal(postgres: &Postgres) {
     });
     let runs: Vec<_> = runs.collect();
     let tables = runs.iter().map(|(case, schema, _)| {
-        format!(
-            "CREATE SCHEMA {schema}; SET search_path = {schema}, public; {}",
-            case.tables
-        )
+        format!("CREATE SCHEMA {schema}; SET search_path = {schema}, public; {}", case.tables)
     });
     let mut pair = Pair::new(postgres, &tables.collect::<Vec<_>>().join(";")).await;
     let mut applier = pair.applier().await;
@@ -231,18 +214,11 @@ async fn a_change_is_applied_once_and_only_by_the_latest_applier() {
     let mut session = login::connect(&pair.options).await.unwrap();
     assert_eq!(position::read(&mut session).await.unwrap().lsn, stored + 8);
     // An applier whose session was not ended is still refused.
-    run(&mut session, "UPDATE _reeve_move.position SET token = 'another'")
-        .await
-        .unwrap();
+    run(&mut session, "UPDATE _reeve_move.position SET token = 'another'").await.unwrap();
     pair.change("public", "INSERT INTO log VALUES (3)").await;
     let error = pair.catch_up(&mut second).await.unwrap_err();
     assert!(error.to_string().contains("taken the copy over"), "{error}");
-    assert_eq!(
-        run(&mut pair.copy, "SELECT count(*)::text FROM public.log")
-            .await
-            .unwrap(),
-        ["2"]
-    );
+    assert_eq!(run(&mut pair.copy, "SELECT count(*)::text FROM public.log").await.unwrap(), ["2"]);
 }
 
 #[tokio::test]
@@ -261,29 +237,16 @@ async fn a_change_that_does_not_fit_the_copy_fails_without_a_value() {
         ("INSERT INTO t VALUES ('secret9', 1)", DIVERGED),
         ("UPDATE keyless SET v = 1", DIVERGED),
         ("INSERT INTO other VALUES ('secret')", "22P02"),
-        (
-            "ALTER TABLE t ADD w int; INSERT INTO t VALUES ('secret')",
-            "SCHEMA_CHANGED_DURING_MOVE",
-        ),
-        (
-            "CREATE TABLE new AS SELECT 'secret'",
-            "SCHEMA_CHANGED_DURING_MOVE",
-        ),
+        ("ALTER TABLE t ADD w int; INSERT INTO t VALUES ('secret')", "SCHEMA_CHANGED_DURING_MOVE"),
+        ("CREATE TABLE new AS SELECT 'secret'", "SCHEMA_CHANGED_DURING_MOVE"),
     ] {
         let mut applier = pair.applier().await;
         let before = applier.position();
         pair.change("public", change).await;
         let error = pair.catch_up(&mut applier).await.unwrap_err();
         let message = error.to_string();
-        assert_eq!(
-            (error.code(), error.is_permanent()),
-            (code, true),
-            "{change}: {message}"
-        );
-        assert!(
-            message.contains("table public.") && !message.contains("secret"),
-            "{message}"
-        );
+        assert_eq!((error.code(), error.is_permanent()), (code, true), "{change}: {message}");
+        assert!(message.contains("table public.") && !message.contains("secret"), "{message}");
         assert!(!matches!(applier.flush(u64::MAX >> 1).await, Ok(stored) if stored != before));
         assert_eq!(pair.applier().await.position(), before);
     }
@@ -304,11 +267,7 @@ async fn large_transactions_tables_and_values_take_linear_time() {
     pair.change("public", change).await;
     let (mut applier, began) = (pair.applier().await, Instant::now());
     pair.catch_up(&mut applier).await.unwrap();
-    assert!(
-        began.elapsed() < Duration::from_secs(120),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.elapsed() < Duration::from_secs(120), "{:?}", began.elapsed());
     pair.assert_equal().await;
 }
 
@@ -329,11 +288,8 @@ async fn only_a_complete_copy_is_finished_and_nothing_of_the_move_stays(postgres
         former: former.to_owned(),
         former_index: index.to_owned(),
     };
-    let identities = [
-        identity("t", "default", "by_n"),
-        identity("u", "nothing", ""),
-        identity("v", "default", ""),
-    ];
+    let identities =
+        [identity("t", "default", "by_n"), identity("u", "nothing", ""), identity("v", "default", "")];
 
     // Opening a complete copy makes it incomplete.
     let mut applier = pair.applier().await;
@@ -345,24 +301,16 @@ async fn only_a_complete_copy_is_finished_and_nothing_of_the_move_stays(postgres
     assert!(Applier::open(pair.options.clone()).await.is_err());
 
     let password = random_password();
-    login::create(&side, &quick_verifier(&password), 0, Route::Agent)
-        .await
-        .unwrap();
-    let mut applier = Applier::open(pair.options.clone().password(&password))
-        .await
-        .unwrap();
+    login::create(&side, &quick_verifier(&password), 0, Route::Agent).await.unwrap();
+    let mut applier = Applier::open(pair.options.clone().password(&password)).await.unwrap();
     for is_kept in [false, true] {
         let session = applier.begin().await.unwrap();
-        let suspended = apply::suspend_triggers(session, &["public.cache".to_owned()])
-            .await
-            .unwrap();
+        let suspended = apply::suspend_triggers(session, &["public.cache".to_owned()]).await.unwrap();
         run(session, "INSERT INTO cache VALUES (-1)").await.unwrap();
         suspended.run(session).await.unwrap();
         for (view, count) in [("public.inner_one", 5), ("public.outer_one", 1)] {
             let table = apply::stage_view(session, view).await.unwrap();
-            run(session, &format!("INSERT INTO {table} VALUES ({count})"))
-                .await
-                .unwrap();
+            run(session, &format!("INSERT INTO {table} VALUES ({count})")).await.unwrap();
         }
         match is_kept {
             true => applier.complete(&identities).await.unwrap(),

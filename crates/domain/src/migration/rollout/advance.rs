@@ -77,32 +77,15 @@ fn start_migration(
     if !is_due {
         return Ok(Change::none());
     }
-    let migrate = Migrate {
-        rollout: Some(rollout.id.clone()),
-        ..Migrate::new(from, rollout.goal(&id), rollout.locks)
-    };
-    let from = if rollout.is_rolling_back {
-        rollout.from
-    } else {
-        versions::highest(state, tenant)
-    };
+    let migrate =
+        Migrate { rollout: Some(rollout.id.clone()), ..Migrate::new(from, rollout.goal(&id), rollout.locks) };
+    let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
     // A backup that is running is waited for, and people's operations go first.
-    let scheduling = SchedulingOptions {
-        queue: false,
-        priority: Priority::Background,
-    };
+    let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
     let mut started = state.clone();
-    match migrate::start(
-        &mut started,
-        at,
-        &rollout.actor,
-        operation,
-        id.clone(),
-        migrate,
-        scheduling,
-    ) {
+    match migrate::start(&mut started, at, &rollout.actor, operation, id.clone(), migrate, scheduling) {
         Ok(change) => {
             *state = started;
             rollout.store(state);
@@ -122,19 +105,11 @@ fn end_wave(state: &mut State, at: Stamp, mut rollout: Rollout) -> Change {
         Some(wave) => {
             rollout.wave = wave;
             // A rollback is not held up.
-            rollout.wave_opens = at.plus_millis(if rollout.is_rolling_back {
-                0
-            } else {
-                rollout.soak_ms
-            });
+            rollout.wave_opens = at.plus_millis(if rollout.is_rolling_back { 0 } else { rollout.soak_ms });
             rollout.progressed = rollout.wave_opens;
         }
         None => {
-            let status = if rollout.is_rolling_back {
-                Status::RolledBack
-            } else {
-                Status::Done
-            };
+            let status = if rollout.is_rolling_back { Status::RolledBack } else { Status::Done };
             rollout.end(state, at, status);
             rollout.set_current(state);
         }
@@ -148,12 +123,7 @@ pub(in crate::migration) fn migration_ended(
     id: &RolloutId,
     operation: &Operation,
 ) {
-    let Some(mut rollout) = state
-        .migrations
-        .rollouts
-        .get(id)
-        .map(|known| Rollout::clone(known))
-    else {
+    let Some(mut rollout) = state.migrations.rollouts.get(id).map(|known| Rollout::clone(known)) else {
         return;
     };
     let tenant = &operation.tenant;
@@ -166,13 +136,7 @@ pub(in crate::migration) fn migration_ended(
     } else if operation.reason == super::NO_RUNNER {
         rollout.lost_its_runner(operation, detail);
     } else if is_current {
-        rollout.record_failure(
-            state,
-            tenant,
-            Some(operation.id.clone()),
-            &operation.reason,
-            detail,
-        );
+        rollout.record_failure(state, tenant, Some(operation.id.clone()), &operation.reason, detail);
     }
     rollout.progressed = rollout.progressed.max(at);
     if !rollout.is_open() && !rollout.members.is_empty() {
@@ -204,16 +168,9 @@ impl Rollout {
         if !matches!(self.status, Status::Running | Status::Halted) {
             return;
         }
-        let still_fails = |id: &TenantId| {
-            state
-                .tenants
-                .get(id)
-                .is_some_and(|tenant| self.has_work(state, tenant))
-        };
-        let counted = self
-            .failures
-            .iter()
-            .filter(|(id, failure)| !failure.is_skipped && still_fails(id));
+        let still_fails =
+            |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| self.has_work(state, tenant));
+        let counted = self.failures.iter().filter(|(id, failure)| !failure.is_skipped && still_fails(id));
         let (failed, allowed) = (counted.count(), self.max_failures);
         if self.has_canary && self.wave == 0 {
             self.detail = "the canary failed".to_owned();

@@ -34,24 +34,12 @@ pub(in crate::migration) fn exec(
     actor: &str,
     order: Exec,
 ) -> Result<(Change, RolloutId), Refusal> {
-    let Exec {
-        start,
-        template,
-        jobs,
-        skip_failed,
-    } = order;
+    let Exec { start, template, jobs, skip_failed } = order;
     let channel = start.channel.clone();
     if templates::is_new(state, &channel, &start.version)? {
         super::check_none_open(state, &channel)?;
         let missing = || Refusal::field("template", "is required for a new version; build it first");
-        templates::add(
-            state,
-            at,
-            actor,
-            &channel,
-            &start.version,
-            template.ok_or_else(missing)?,
-        )?;
+        templates::add(state, at, actor, &channel, &start.version, template.ok_or_else(missing)?)?;
     } else {
         check_not_withdrawn(state, &start)?;
     }
@@ -94,10 +82,7 @@ fn resume(
     start: &Start,
     skip_failed: bool,
 ) -> Result<Rollout, Refusal> {
-    let action = Action::Resume {
-        skip_failed,
-        max_failures: Some(start.max_failures),
-    };
+    let action = Action::Resume { skip_failed, max_failures: Some(start.max_failures) };
     super::manage(state, at, actor, &open.id, action)?;
     let wave_opens = open.wave_opens.max(at);
     Ok(Rollout {

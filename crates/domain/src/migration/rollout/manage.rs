@@ -22,10 +22,7 @@ pub struct Manage {
 #[serde(deny_unknown_fields)]
 pub enum Action {
     Pause,
-    Resume {
-        skip_failed: bool,
-        max_failures: Option<Budget>,
-    },
+    Resume { skip_failed: bool, max_failures: Option<Budget> },
     Abort,
     Rollback,
 }
@@ -62,27 +59,17 @@ pub(in crate::migration) fn manage(
     match action {
         Action::Rollback => roll_back(state, at, &mut rollout)?,
         _ if !rollout.is_open() => {
-            return Err(rollout.refuse(format!(
-                "start a new one with `reeve rollout start {}`",
-                rollout.channel
-            )));
+            return Err(
+                rollout.refuse(format!("start a new one with `reeve rollout start {}`", rollout.channel))
+            );
         }
         Action::Pause => {
             rollout.status = Status::Paused;
             rollout.detail = format!("paused by {actor}");
         }
-        Action::Resume {
-            skip_failed,
-            max_failures,
-        } => {
-            let kept = rollout
-                .failures
-                .iter()
-                .filter(|(_, failure)| skip_failed || failure.is_skipped);
-            let skipped = |failure: &Failure| Failure {
-                is_skipped: true,
-                ..failure.clone()
-            };
+        Action::Resume { skip_failed, max_failures } => {
+            let kept = rollout.failures.iter().filter(|(_, failure)| skip_failed || failure.is_skipped);
+            let skipped = |failure: &Failure| Failure { is_skipped: true, ..failure.clone() };
             rollout.failures = kept.map(|(id, failure)| (id.clone(), skipped(failure))).collect();
             rollout.max_failures =
                 max_failures.map_or(rollout.max_failures, |new| new.of(rollout.members.len()));
@@ -116,10 +103,8 @@ fn roll_back(state: &State, at: Stamp, rollout: &mut Rollout) -> Result<(), Refu
             && (other.is_open() || !other.members.is_empty())
     };
     if let Some(later) = super::all(state).find(is_later) {
-        return Err(rollout.refuse(format!(
-            "{} came after it, and only the latest rollout can be rolled back",
-            later.id
-        )));
+        return Err(rollout
+            .refuse(format!("{} came after it, and only the latest rollout can be rolled back", later.id)));
     }
     if rollout.members.is_empty() {
         return Err(rollout.refuse("it migrated no tenant; `reeve rollout ls` shows the earlier rollouts"));
@@ -146,10 +131,7 @@ fn run(rollout: &mut Rollout, at: Stamp) {
 /// A push has replaced a channel's last versions, so that it may have fewer than its open rollout goes to.
 pub(crate) fn channel_replaced(state: &mut State, channel: &Name) {
     let newest = versions::newest(state, channel);
-    if let Some(mut rollout) = super::open(state, channel)
-        .filter(|open| open.to > newest)
-        .cloned()
-    {
+    if let Some(mut rollout) = super::open(state, channel).filter(|open| open.to > newest).cloned() {
         rollout.to = newest;
         rollout.store(state);
     }

@@ -147,11 +147,7 @@ impl Rollout {
 
     /// For an audit record. The members are left out, because they may be thousands.
     pub(crate) fn hash(&self) -> Hash {
-        digest::of(&Rollout {
-            members: OrdMap::new(),
-            failures: OrdMap::new(),
-            ..self.clone()
-        })
+        digest::of(&Rollout { members: OrdMap::new(), failures: OrdMap::new(), ..self.clone() })
     }
 
     fn refuse(&self, next: impl Into<String>) -> Refusal {
@@ -211,18 +207,12 @@ impl Selection {
     pub fn holds(&self, state: &State, tenant: &Tenant) -> bool {
         let in_region = || region_of(state, tenant).is_some_and(|region| self.regions.contains(region));
         (self.regions.is_empty() || in_region())
-            && self
-                .labels
-                .iter()
-                .all(|(key, value)| tenant.labels.get(key) == Some(value))
+            && self.labels.iter().all(|(key, value)| tenant.labels.get(key) == Some(value))
     }
 }
 
 fn region_of<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Name> {
-    state
-        .groups
-        .get(&tenant.placement.group)
-        .map(|group| &group.region)
+    state.groups.get(&tenant.placement.group).map(|group| &group.region)
 }
 
 /// A channel's open rollout.
@@ -253,9 +243,7 @@ fn latest<'a>(state: &'a State, channel: &str) -> Option<&'a Rollout> {
 
 /// The rollout with this id, or the latest of the channel with this name.
 pub fn find<'a>(state: &'a State, text: &str) -> Result<&'a Rollout, Refusal> {
-    let by_id = RolloutId::parse(text)
-        .ok()
-        .and_then(|id| state.migrations.rollouts.get(&id));
+    let by_id = RolloutId::parse(text).ok().and_then(|id| state.migrations.rollouts.get(&id));
     let found = by_id.map(AsRef::as_ref).or_else(|| latest(state, text));
     found.ok_or_else(|| Refusal::RolloutNotFound(text.to_owned()))
 }

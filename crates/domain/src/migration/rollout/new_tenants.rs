@@ -12,11 +12,7 @@ use crate::version::RELEASE_0_3;
 
 /// Call before the rollout is stored.
 pub(super) fn follow(state: &mut State, rollout: &Rollout) {
-    let before = state
-        .migrations
-        .rollouts
-        .get(&rollout.id)
-        .map(|known| known.status);
+    let before = state.migrations.rollouts.get(&rollout.id).map(|known| known.status);
     if before == Some(rollout.status)
         || state.cluster.version < RELEASE_0_3
         || templates::is_exec(state, &rollout.channel)
@@ -29,10 +25,7 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     match rollout.status {
         Status::Halted | Status::Aborted | Status::RolledBack => {
             let had = |tenant: &Tenant| {
-                rollout
-                    .members
-                    .get(&tenant.id)
-                    .map_or(tenant.schema.applied, |one| one.from)
+                rollout.members.get(&tenant.id).map_or(tenant.schema.applied, |one| one.from)
             };
             if let Some(from) = most_common(state, rollout, had).filter(|from| *from < rollout.to) {
                 Arc::make_mut(&mut channel).hold_back_after(from);
@@ -61,10 +54,7 @@ fn most_common(state: &State, rollout: &Rollout, version: impl Fn(&Tenant) -> u3
         }
     }
     let most = counts.values().max()?;
-    let mut tied = counts
-        .iter()
-        .filter(|(_, count)| *count == most)
-        .map(|(version, _)| *version);
+    let mut tied = counts.iter().filter(|(_, count)| *count == most).map(|(version, _)| *version);
     match rollout.status == Status::Done && rollout.selection.is_everything() {
         true => tied.next_back(),
         false => tied.next(),

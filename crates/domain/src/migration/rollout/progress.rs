@@ -52,10 +52,7 @@ impl Totals {
 impl Rollout {
     /// The tenants that it concerns, each with its wave and stage.
     pub fn tenants<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (&'a Tenant, u32, Stage)> {
-        let of_channel = state
-            .tenants
-            .values()
-            .filter(|tenant| tenant.schema.channel == self.channel);
+        let of_channel = state.tenants.values().filter(|tenant| tenant.schema.channel == self.channel);
         of_channel.filter_map(|tenant| Some((&**tenant, self.wave_of(tenant), self.stage(state, tenant)?)))
     }
 
@@ -68,18 +65,11 @@ impl Rollout {
             .tenants(state)
             .filter(|(.., stage)| matches!(stage, Stage::Waiting | Stage::Running | Stage::Failed));
         let versions = remaining.flat_map(|(tenant, ..)| self.goal(&tenant.id) + 1..=tenant.schema.applied);
-        versions
-            .collect::<std::collections::BTreeSet<u32>>()
-            .into_iter()
-            .rev()
-            .collect()
+        versions.collect::<std::collections::BTreeSet<u32>>().into_iter().rev().collect()
     }
 
     pub fn count(&self, state: &State) -> Totals {
-        let mut totals = Totals {
-            waves: vec![Counts::default(); self.waves.len()],
-            ..Totals::default()
-        };
+        let mut totals = Totals { waves: vec![Counts::default(); self.waves.len()], ..Totals::default() };
         for (_, wave, stage) in self.tenants(state) {
             let counts = &mut totals.waves[wave as usize];
             *match stage {
@@ -138,10 +128,7 @@ impl Rollout {
             return applied > goal || half_applied.is_some_and(|version| version > goal);
         }
         // After a failover without a synchronous standby, the database may lack a version that the registry has.
-        let is_doubtful = tenant
-            .unready
-            .as_ref()
-            .is_some_and(|unready| unready.cause == Cause::Schema);
+        let is_doubtful = tenant.unready.as_ref().is_some_and(|unready| unready.cause == Cause::Schema);
         applied < goal
             || is_doubtful
             || half_applied.is_some_and(|version| version <= goal)

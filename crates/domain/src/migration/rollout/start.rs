@@ -35,12 +35,7 @@ impl Budget {
     /// Reads `3` or `2%`.
     pub fn parse(text: &str) -> Option<Budget> {
         match text.trim().strip_suffix('%') {
-            Some(percent) => percent
-                .trim()
-                .parse()
-                .ok()
-                .filter(|p| *p <= 100)
-                .map(Budget::Percent),
+            Some(percent) => percent.trim().parse().ok().filter(|p| *p <= 100).map(Budget::Percent),
             None => text.trim().parse().ok().map(Budget::Count),
         }
     }
@@ -72,11 +67,7 @@ pub struct Start {
 
 impl Start {
     pub(in crate::migration) fn summary(&self) -> String {
-        let version = if self.version.is_empty() {
-            "its newest"
-        } else {
-            &self.version
-        };
+        let version = if self.version.is_empty() { "its newest" } else { &self.version };
         format!("{} to {version}", self.channel)
     }
 }
@@ -173,12 +164,7 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
         return Err(Refusal::AlreadyExists(format!("rollout {}", order.id)));
     }
     super::check_none_open(state, &order.channel)?;
-    if let Some(unknown) = order
-        .selection
-        .regions
-        .iter()
-        .find(|name| !state.regions.contains_key(*name))
-    {
+    if let Some(unknown) = order.selection.regions.iter().find(|name| !state.regions.contains_key(*name)) {
         return Err(Refusal::RegionUnknown(unknown.clone()));
     }
     for (key, value) in &order.selection.labels {
@@ -200,11 +186,7 @@ fn retire_earlier(state: &mut State, new: &Rollout) {
     }
     let mut ended: Vec<_> = super::all(state).filter(|old| !old.is_open()).collect();
     ended.sort_by_key(|old| Reverse(old.started));
-    let oldest: Vec<RolloutId> = ended
-        .iter()
-        .skip(ENDED_MAX - 1)
-        .map(|old| old.id.clone())
-        .collect();
+    let oldest: Vec<RolloutId> = ended.iter().skip(ENDED_MAX - 1).map(|old| old.id.clone()).collect();
     for id in oldest {
         state.migrations.rollouts.remove(&id);
     }

@@ -38,9 +38,7 @@ impl WaveRule {
     /// Reads `25%`, `region=NAME`, `KEY=VALUE`, `region` or `label:KEY`.
     pub fn parse(text: &str) -> Result<WaveRule, String> {
         let text = text.trim();
-        let (is_label, rest) = text
-            .strip_prefix("label:")
-            .map_or((false, text), |rest| (true, rest));
+        let (is_label, rest) = text.strip_prefix("label:").map_or((false, text), |rest| (true, rest));
         match rest.split_once('=') {
             Some(("region", name)) if !is_label => {
                 Name::parse(name).map(WaveRule::Region).map_err(|e| e.to_string())
@@ -49,9 +47,7 @@ impl WaveRule {
             None if is_label && !rest.is_empty() => Ok(WaveRule::EachValue(rest.to_owned())),
             None if rest.eq_ignore_ascii_case("region") => Ok(WaveRule::EachRegion),
             _ => {
-                let percent = rest
-                    .strip_suffix('%')
-                    .and_then(|number| number.trim().parse().ok());
+                let percent = rest.strip_suffix('%').and_then(|number| number.trim().parse().ok());
                 let percent = percent.filter(|percent| (1..=100).contains(percent));
                 let forms = "a wave is 1% to 100%, region=NAME, KEY=VALUE, region or label:KEY";
                 percent.map(WaveRule::Percent).ok_or_else(|| forms.to_owned())
@@ -76,11 +72,7 @@ pub(super) fn divide<'a>(
     // Ids are random, so the waves are spread over the groups. A canary should have traffic and be free to start.
     tenants.sort_by_key(|tenant| (tenant.status != Status::Active, tenant.operation.is_some()));
     let total = tenants.len();
-    let mut division = Division {
-        waves: Vec::new(),
-        has_canary: false,
-        left: tenants,
-    };
+    let mut division = Division { waves: Vec::new(), has_canary: false, left: tenants };
     match canary {
         Canary::Count(count) => division.take_first("canary".to_owned(), *count as usize),
         Canary::Tenants(ids) => {
@@ -101,10 +93,7 @@ pub(super) fn divide<'a>(
         division.apply(state, rule, total)?;
     }
     if division.waves.len() > WAVES_MAX + 1 {
-        let why = format!(
-            "come to {} waves; at most {WAVES_MAX} are allowed",
-            division.waves.len()
-        );
+        let why = format!("come to {} waves; at most {WAVES_MAX} are allowed", division.waves.len());
         return Err(Refusal::field("waves", why));
     }
     let rest = std::mem::take(&mut division.left);
@@ -117,10 +106,7 @@ impl<'a> Division<'a> {
         match rule {
             WaveRule::Percent(percent) => {
                 let wanted = (total * *percent as usize).div_ceil(100);
-                self.take_first(
-                    format!("{percent}%"),
-                    wanted.saturating_sub(total - self.left.len()),
-                );
+                self.take_first(format!("{percent}%"), wanted.saturating_sub(total - self.left.len()));
             }
             WaveRule::Region(name) if !state.regions.contains_key(name) => {
                 return Err(Refusal::RegionUnknown(name.clone()));
@@ -149,9 +135,7 @@ impl<'a> Division<'a> {
     }
 
     fn take_label(&mut self, key: &str, value: &String) {
-        self.take(format!("{key}={value}"), |tenant| {
-            tenant.labels.get(key) == Some(value)
-        });
+        self.take(format!("{key}={value}"), |tenant| tenant.labels.get(key) == Some(value));
     }
 
     fn take_first(&mut self, name: String, count: usize) {

@@ -39,11 +39,7 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
 /// Whether an offline move begins with `plan_move`: its source lets any tenant create large objects, and its target
 /// would refuse them after writes have been stopped for the whole dump.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
-    let mut members = state
-        .groups
-        .get(&task.from)
-        .into_iter()
-        .flat_map(|group| &group.members);
+    let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
         && task.online.is_some()
         && !task.accept_differences
@@ -54,8 +50,7 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
 
 /// A group that cannot offer large objects to a channel cannot forbid them either.
 fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
-    let is_allowed = state
-        .tenant(tenant)
-        .is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));
+    let is_allowed =
+        state.tenant(tenant).is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));
     !is_allowed && !features::lacks(state, to, Feature::LargeObjects)
 }

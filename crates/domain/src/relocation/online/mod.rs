@@ -121,10 +121,7 @@ impl Options {
 
 impl Online {
     pub(crate) fn new(options: Options) -> Box<Online> {
-        Box::new(Online {
-            options,
-            ..Online::default()
-        })
+        Box::new(Online { options, ..Online::default() })
     }
 
     /// The observed time from the hold to the switch.

@@ -61,10 +61,7 @@ pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
 /// A switch waits for an operation that a person has asked for. A scheduled one gives way.
 pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<String> {
     let other = beside(state, &operation.tenant).find(|other| other.priority != Priority::Background)?;
-    Some(format!(
-        "operation {}, which is using the tenant's database",
-        other.id
-    ))
+    Some(format!("operation {}, which is using the tenant's database", other.id))
 }
 
 /// Call when an operation has been stored, with what it was before.
@@ -88,7 +85,5 @@ pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
 }
 
 fn beside<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = &'a Operation> {
-    state
-        .begun_operations()
-        .filter(move |other| other.tenant == *tenant && runs_beside(other.kind))
+    state.begun_operations().filter(move |other| other.tenant == *tenant && runs_beside(other.kind))
 }

@@ -22,12 +22,8 @@ pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
 const FIXED_PAUSE_MS: u64 = 5_000;
 /// A cautious rate for dumping, loading and comparing, if no drill has measured one.
 const BYTES_PER_MS: u64 = 10_000;
-const SOURCE_STEPS: [Goal; 4] = [
-    Goal::PlanMove,
-    Goal::PublishChanges,
-    Goal::FollowChanges,
-    Goal::UnpublishChanges,
-];
+const SOURCE_STEPS: [Goal; 4] =
+    [Goal::PlanMove, Goal::PublishChanges, Goal::FollowChanges, Goal::UnpublishChanges];
 const TARGET_STEPS: [Goal; 2] = [Goal::AdmitChanges, Goal::FinishCopy];
 
 /// The result of the step `plan_move`.
@@ -66,28 +62,17 @@ pub(crate) struct Objection {
 /// Why a move between two groups cannot be online, as far as State shows.
 pub fn obstacles(state: &State, from: &Name, to: &Name) -> Vec<String> {
     if state.cluster.version < RELEASE_0_3 {
-        return vec![format!(
-            "online moves need cluster version {RELEASE_0_3}; upgrade every registry node"
-        )];
+        return vec![format!("online moves need cluster version {RELEASE_0_3}; upgrade every registry node")];
     }
     let mut found = Vec::new();
-    let sides = [
-        (from, &SOURCE_STEPS[..], Feature::OnlineMovesOut),
-        (to, &TARGET_STEPS[..], Feature::OnlineMovesIn),
-    ];
+    let sides =
+        [(from, &SOURCE_STEPS[..], Feature::OnlineMovesOut), (to, &TARGET_STEPS[..], Feature::OnlineMovesIn)];
     for (name, steps, feature) in sides {
         // A failover may make any member the primary.
-        let mut members = state
-            .groups
-            .get(name)
-            .into_iter()
-            .flat_map(|group| &group.members);
+        let mut members = state.groups.get(name).into_iter().flat_map(|group| &group.members);
         let old = members.find(|member| !steps.iter().all(|goal| supports(member, *goal)));
         found.extend(old.map(|member| {
-            format!(
-                "agent {} of group {name} does not support online moves; upgrade it",
-                member.name
-            )
+            format!("agent {} of group {name} does not support online moves; upgrade it", member.name)
         }));
         found.extend(features::obstacle(state, name, feature));
     }
@@ -116,9 +101,7 @@ pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option
         let at_least = by_size.filter(|_| has_doubled).unwrap_or(0);
         Some(drill.took_ms.saturating_mul(2).max(at_least))
     });
-    by_drill
-        .or(by_size)
-        .map(|copy| copy.saturating_add(FIXED_PAUSE_MS))
+    by_drill.or(by_size).map(|copy| copy.saturating_add(FIXED_PAUSE_MS))
 }
 
 /// The state of a new move. Its plan is set if the registry knows already that it is offline.
@@ -134,10 +117,7 @@ pub(crate) fn begin(
     online.offline_pause_ms = offline_pause_ms(state, &order.tenant, order.measured_bytes);
     let obstacles = obstacles(state, from, to);
     if !options.offline && !obstacles.is_empty() {
-        online.plan = Some(Plan {
-            obstacles,
-            ..Plan::default()
-        });
+        online.plan = Some(Plan { obstacles, ..Plan::default() });
     }
     match online.objection() {
         Some(objection) => Err(Refusal::field(objection.field, objection.why)),
@@ -161,12 +141,7 @@ pub(crate) fn start(
         kind: Kind::PlanMove,
         tenant: order.tenant,
         steps: vec![(Goal::PlanMove, Executor::PrimaryOf(from.clone()))],
-        task: Task::PlanMove(PlanMove {
-            from,
-            to,
-            online,
-            accept_differences: order.accept_differences,
-        }),
+        task: Task::PlanMove(PlanMove { from, to, online, accept_differences: order.accept_differences }),
         turn: SchedulingOptions::default(),
     };
     task::start(state, at, actor, new)
@@ -233,20 +208,13 @@ impl Online {
                 "the pause of an offline move is not known until the tenant's size is; take a backup first{because}"
             ),
         };
-        Some(Objection {
-            code: PAUSE_TOO_LONG,
-            field: "options.max_pause",
-            why,
-        })
+        Some(Objection { code: PAUSE_TOO_LONG, field: "options.max_pause", why })
     }
 }
 
 impl From<Objection> for Next {
     fn from(objection: Objection) -> Next {
-        Next::Fail {
-            code: objection.code,
-            error: objection.why,
-        }
+        Next::Fail { code: objection.code, error: objection.why }
     }
 }
 
@@ -265,8 +233,7 @@ impl Workflow for PlanMove {
         operation: &Operation,
         result: Option<StepResult>,
     ) -> Result<(), Refusal> {
-        self.online
-            .planned(state, &operation.tenant, (&self.from, &self.to), result)
+        self.online.planned(state, &operation.tenant, (&self.from, &self.to), result)
     }
 
     /// It fails where the move would.

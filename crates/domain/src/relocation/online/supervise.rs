@@ -63,10 +63,7 @@ pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation)
     let (_, to) = super::groups(operation)?;
     let is_outage = !switch::is_up(state, to) && state.group(to).is_ok_and(|group| !group.fenced);
     let step = operation.steps.get_mut(operation.cursor)?;
-    if step
-        .started
-        .is_some_and(|started| at.millis_since(started) >= WORKED_MS)
-    {
+    if step.started.is_some_and(|started| at.millis_since(started) >= WORKED_MS) {
         step.first_attempt = step.attempt;
     } else if is_outage {
         let slowest = (step.attempt + 1).saturating_sub(SLOWEST_TRIES);
@@ -86,9 +83,7 @@ pub(crate) fn stalled<'a>(
         let Some((from, _)) = super::groups(operation).filter(|_| super::is_following(operation)) else {
             continue;
         };
-        let is_live = state
-            .group(from)
-            .is_ok_and(|group| liveness.hears(&group.primary, now));
+        let is_live = state.group(from).is_ok_and(|group| liveness.hears(&group.primary, now));
         let progress = liveness.progress_of(operation).filter(|_| is_live);
         let may_switch = switch::waits_for_operator(state, operation, now).is_none();
         let what = match progress.and_then(|progress| progress.moving.as_deref()) {

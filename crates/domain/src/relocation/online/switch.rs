@@ -89,9 +89,7 @@ pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, 
         step.goal == Goal::FollowChanges
             && step.addressee == StepAssignee::Agent(order.agent.clone())
             && (operation.cursor, step.attempt) == (order.step as usize, order.attempt)
-            && operation
-                .group(state)
-                .is_ok_and(|group| group.epoch == order.epoch)
+            && operation.group(state).is_ok_and(|group| group.epoch == order.epoch)
     };
     let known = state.operations.get(&order.operation).map(|known| &**known);
     known.filter(is_open).ok_or_else(|| {
@@ -124,10 +122,7 @@ pub(crate) fn set_hold(state: &mut State, at: Stamp, order: &SetHold) -> Result<
         renewed: None,
         target_epoch: target.map(|group| group.epoch).unwrap_or_default(),
     };
-    let hold = Hold {
-        renewed: Some(at),
-        ..hold_of(&operation).unwrap_or(first)
-    };
+    let hold = Hold { renewed: Some(at), ..hold_of(&operation).unwrap_or(first) };
     if let Some(online) = super::of_mut(&mut operation) {
         online.hold = order.hold.then_some(hold);
     }
@@ -203,9 +198,7 @@ pub(super) fn is_up(state: &State, name: &Name) -> bool {
 /// The last check before the switch. Another primary of the source may never have been closed, and another of the
 /// target may lack the last changes.
 pub(crate) fn confirm(state: &State, closed: Closed, from: &Name, to: &Name) -> Next {
-    let is_same = state
-        .group(from)
-        .is_ok_and(|group| group.epoch == closed.source_epoch);
+    let is_same = state.group(from).is_ok_and(|group| group.epoch == closed.source_epoch);
     if !is_same || !state.has_primary(from) {
         return Next::Fail {
             code: MOVE_GAP,
@@ -214,10 +207,7 @@ pub(crate) fn confirm(state: &State, closed: Closed, from: &Name, to: &Name) -> 
             ),
         };
     }
-    match state
-        .group(to)
-        .is_ok_and(|group| group.epoch == closed.target_epoch && !group.fenced)
-    {
+    match state.group(to).is_ok_and(|group| group.epoch == closed.target_epoch && !group.fenced) {
         true => Next::Advance,
         false => Next::Fail {
             code: SWITCH_FAILED,

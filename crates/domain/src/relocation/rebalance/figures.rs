@@ -65,12 +65,7 @@ pub(super) fn of<'a>(
         .filter(|tenant| tenant.has_database() && destination(state, tenant).is_none());
     let arriving = state
         .begun_operations()
-        .filter_map(|open| {
-            state
-                .tenant(&open.tenant)
-                .ok()
-                .filter(|t| t.operation.as_ref() == Some(&open.id))
-        })
+        .filter_map(|open| state.tenant(&open.tenant).ok().filter(|t| t.operation.as_ref() == Some(&open.id)))
         .filter(|tenant| destination(state, tenant).is_some_and(|to| to == name));
     let (mut tenants, mut arriving_bytes, mut databases) = (Vec::new(), 0_u64, state.databases_in(name));
     for tenant in staying.chain(arriving) {
@@ -120,8 +115,5 @@ fn destination<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Name> {
 
 fn usage_of(tenant: &Tenant, measured: Measurements<'_>) -> Option<Usage> {
     let average = measured.averages.of(&tenant.id, measured.now)?;
-    Some(Usage {
-        bytes: average.size_bytes?,
-        load_ms: (average.query_seconds * 1_000.0).round() as u64,
-    })
+    Some(Usage { bytes: average.size_bytes?, load_ms: (average.query_seconds * 1_000.0).round() as u64 })
 }

@@ -100,13 +100,7 @@ impl<'a> Survey<'a> {
                 Err(why) => left_out.push((group, Err(why))),
             }
         }
-        Survey {
-            state,
-            request,
-            now: measured.now,
-            checked,
-            left_out,
-        }
+        Survey { state, request, now: measured.now, checked, left_out }
     }
 
     /// Searches for the moves.
@@ -128,11 +122,7 @@ impl<'a> Survey<'a> {
         }
         let mut rules = Rules::new(self.state, self.request, self.now);
         let mut check = |tenant: usize, to: usize| {
-            rules.check(
-                rows[tenant],
-                checked[tenants[tenant].group].group,
-                checked[to].group,
-            )
+            rules.check(rows[tenant], checked[tenants[tenant].group].group, checked[to].group)
         };
         let found = search::search(&groups, &tenants, self.request.limits, &mut check);
 
@@ -151,30 +141,17 @@ impl<'a> Survey<'a> {
             let target = &mut balances[step.to].1.after;
             (target.tenants, target.usage) = (target.tenants + 1, target.usage.plus(usage));
         }
-        let uneven = found
-            .uneven
-            .iter()
-            .map(|pair| remaining(&balances, pair))
-            .collect();
+        let uneven = found.uneven.iter().map(|pair| remaining(&balances, pair)).collect();
         let mut groups = self.left_out;
         groups.extend(balances.into_iter().map(|(group, balance)| (group, Ok(balance))));
         groups.sort_by(|a, b| a.0.name.cmp(&b.0.name));
-        Plan {
-            moves,
-            groups,
-            uneven,
-            staying: rules.staying,
-            is_limited: found.is_limited,
-        }
+        Plan { moves, groups, uneven, staying: rules.staying, is_limited: found.is_limited }
     }
 }
 
 fn balance(figures: &Figures<'_>) -> Balance {
     let usages = figures.tenants.iter().map(|(_, usage)| *usage);
-    let totals = Totals {
-        tenants: figures.tenants.len(),
-        usage: usages.fold(Usage::default(), Usage::plus),
-    };
+    let totals = Totals { tenants: figures.tenants.len(), usage: usages.fold(Usage::default(), Usage::plus) };
     Balance {
         before: totals,
         after: totals,

@@ -108,14 +108,10 @@ fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let has_standby = |group: &Group| group.servers(state).count() > 1;
     // A move to a newer version cannot be moved back, so it is for an upgrade to make.
     if from.major_version() != to.major_version() {
-        return Some(format!(
-            "groups {source} and {target} run different major versions of PostgreSQL"
-        ));
+        return Some(format!("groups {source} and {target} run different major versions of PostgreSQL"));
     }
     if has_standby(from) && !has_standby(to) {
-        return Some(format!(
-            "group {source} has a standby, and group {target} has none"
-        ));
+        return Some(format!("group {source} has a standby, and group {target} has none"));
     }
     if from.spans_zones() && !to.spans_zones() {
         return Some(format!("group {source} spans zones, and group {target} does not"));

@@ -105,11 +105,7 @@ pub fn search(groups: &[Group<'_>], tenants: &[Tenant<'_>], limits: Limits, chec
     let mut steps = 0;
     while let Some(step) = search.next_move() {
         if moves.len() >= limits.max_moves || steps >= limits.max_moves * STEPS_PER_MOVE {
-            return Found {
-                moves,
-                is_limited: true,
-                uneven: Vec::new(),
-            };
+            return Found { moves, is_limited: true, uneven: Vec::new() };
         }
         steps += 1;
         search.place(step.tenant, step.to);
@@ -117,11 +113,7 @@ pub fn search(groups: &[Group<'_>], tenants: &[Tenant<'_>], limits: Limits, chec
         moves.extend((step.to != tenants[step.tenant].group).then_some(step));
     }
     moves.retain(|step| !search.undo_if_needless(*step));
-    Found {
-        moves,
-        is_limited: false,
-        uneven: search.uneven(),
-    }
+    Found { moves, is_limited: false, uneven: search.uneven() }
 }
 
 impl Usage {
@@ -151,20 +143,13 @@ impl Usage {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits {
-            tolerance_percent: 20,
-            min_size_gap_bytes: 1 << 30,
-            max_moves: 100,
-        }
+        Limits { tolerance_percent: 20, min_size_gap_bytes: 1 << 30, max_moves: 100 }
     }
 }
 
 impl Limits {
     fn min_gap(self, measure: Measure) -> f64 {
-        let gap = Usage {
-            bytes: self.min_size_gap_bytes,
-            load_ms: MIN_LOAD_GAP_MS,
-        };
+        let gap = Usage { bytes: self.min_size_gap_bytes, load_ms: MIN_LOAD_GAP_MS };
         gap.of(measure)
     }
 
@@ -309,9 +294,7 @@ impl<'a> Search<'a> {
     }
 
     fn admit(&mut self, tenant: usize, to: usize) -> Result<(), String> {
-        let Tenant {
-            group: home, usage, ..
-        } = &self.tenants[tenant];
+        let Tenant { group: home, usage, .. } = &self.tenants[tenant];
         if *home == to {
             return Ok(());
         }
@@ -368,9 +351,7 @@ impl<'a> Search<'a> {
                 let tenants = self.planned[high].tenants.iter();
                 let allowed = tenants.flat_map(|tenant| self.tenants[*tenant].regions);
                 let regions: BTreeSet<&Name> = allowed.chain([self.groups[high].region]).collect();
-                let lowest = order
-                    .iter()
-                    .find(|low| regions.contains(self.groups[**low].region));
+                let lowest = order.iter().find(|low| regions.contains(self.groups[**low].region));
                 let Some(&low) = lowest.filter(|low| self.is_above(high, **low, measure)) else {
                     continue;
                 };

@@ -31,24 +31,11 @@ pub(crate) struct TenantRow<'a>(
 );
 
 /// Id, slug, display name, claims.
-type IdentityColumns<'a> = (
-    Cow<'a, TenantId>,
-    Cow<'a, Slug>,
-    Cow<'a, str>,
-    Cow<'a, Arc<[Claim]>>,
-);
+type IdentityColumns<'a> = (Cow<'a, TenantId>, Cow<'a, Slug>, Cow<'a, str>, Cow<'a, Arc<[Claim]>>);
 
 /// Regions, class, group and placement number; the schema's channel, target, version and checksum.
-type PlacementColumns<'a> = (
-    Cow<'a, [Name]>,
-    Class,
-    Cow<'a, Name>,
-    PlacementNumber,
-    Cow<'a, Name>,
-    u32,
-    u32,
-    Cow<'a, str>,
-);
+type PlacementColumns<'a> =
+    (Cow<'a, [Name]>, Class, Cow<'a, Name>, PlacementNumber, Cow<'a, Name>, u32, u32, Cow<'a, str>);
 
 /// Access mode, allowlist, most connections, settings, labels, legal hold.
 type AccessColumns<'a> = (
@@ -87,25 +74,12 @@ impl<'a> TenantRow<'a> {
             class,
             claims,
             placement: Placement { group, number },
-            schema:
-                Schema {
-                    channel,
-                    target,
-                    applied,
-                    checksum,
-                },
+            schema: Schema { channel, target, applied, checksum },
             allowlist,
             connections_max,
             settings,
             labels,
-            credential:
-                Credential {
-                    version,
-                    active,
-                    a,
-                    b,
-                    rotated,
-                },
+            credential: Credential { version, active, a, b, rotated },
             audit_key,
             legal_hold,
             created,
@@ -118,34 +92,10 @@ impl<'a> TenantRow<'a> {
         } = tenant;
         TenantRow(
             (B(id), B(slug), B(display_name), B(claims)),
-            (
-                B(regions),
-                *class,
-                B(group),
-                *number,
-                B(channel),
-                *target,
-                *applied,
-                B(checksum),
-            ),
-            (
-                *access_mode,
-                B(allowlist),
-                *connections_max,
-                B(settings),
-                B(labels),
-                *legal_hold,
-            ),
+            (B(regions), *class, B(group), *number, B(channel), *target, *applied, B(checksum)),
+            (*access_mode, B(allowlist), *connections_max, B(settings), B(labels), *legal_hold),
             (*version, *active, *rotated, [a, b, audit_key].map(SealedRow::of)),
-            (
-                *status,
-                *created,
-                *updated,
-                *modified,
-                B(operation),
-                B(dispute),
-                B(unready),
-            ),
+            (*status, *created, *updated, *modified, B(operation), B(dispute), B(unready)),
         )
     }
 
@@ -166,10 +116,7 @@ impl<'a> TenantRow<'a> {
             regions: regions.into_owned(),
             class,
             claims: claims.into_owned(),
-            placement: Placement {
-                group: group.into_owned(),
-                number,
-            },
+            placement: Placement { group: group.into_owned(), number },
             schema: Schema {
                 channel: channel.into_owned(),
                 target,
@@ -180,13 +127,7 @@ impl<'a> TenantRow<'a> {
             connections_max,
             settings: settings.into_owned(),
             labels: labels.into_owned(),
-            credential: Credential {
-                version,
-                active,
-                a: a.into_sealed()?,
-                b: b.into_sealed()?,
-                rotated,
-            },
+            credential: Credential { version, active, a: a.into_sealed()?, b: b.into_sealed()?, rotated },
             audit_key: audit_key.into_sealed()?,
             legal_hold,
             created,
@@ -212,25 +153,13 @@ struct SealedRow<'a>(
 
 impl<'a> SealedRow<'a> {
     fn of(sealed: &'a Sealed) -> SealedRow<'a> {
-        let Parts {
-            kid,
-            version,
-            nonce,
-            aad,
-            ciphertext,
-        } = sealed.parts();
+        let Parts { kid, version, nonce, aad, ciphertext } = sealed.parts();
         SealedRow(kid, version, nonce, aad, ciphertext)
     }
 
     fn into_sealed(self) -> Result<Sealed, InvalidPieces> {
         let SealedRow(kid, version, nonce, aad, ciphertext) = self;
-        let parts = Parts {
-            kid,
-            version,
-            nonce,
-            aad,
-            ciphertext,
-        };
+        let parts = Parts { kid, version, nonce, aad, ciphertext };
         Sealed::new(parts).ok_or(InvalidPieces("a sealed secret of gigabytes"))
     }
 }

@@ -125,11 +125,7 @@ fn event_of(operation: &Operation) -> Option<Event<'_>> {
         _ => return None,
     };
     let started = operation.steps.iter().filter_map(|step| step.started).min();
-    let event = Event {
-        began: started.unwrap_or(operation.created),
-        ended: operation.ended?,
-        change,
-    };
+    let event = Event { began: started.unwrap_or(operation.created), ended: operation.ended?, change };
     (operation.status == Status::Done).then_some(event)
 }
 
@@ -150,11 +146,7 @@ fn timeline<'a>(
         .chain(kept.map(|kept| (kept.replaced, Change::Left(&kept.group))));
     let missing: Vec<Event<'a>> = traces
         .filter(|(at, change)| *at >= since && !events.iter().any(|event| event.explains(*at, *change)))
-        .map(|(at, change)| Event {
-            began: at,
-            ended: at,
-            change,
-        })
+        .map(|(at, change)| Event { began: at, ended: at, change })
         .collect();
     events.extend(missing);
     place(tenant.slug.as_str(), &tenant.placement.group, events)
@@ -185,17 +177,9 @@ fn place<'a>(slug: &str, mut group: &'a Name, mut events: Vec<Event<'a>>) -> Vec
             Change::Restored => (Kind::Restore, "restored".to_owned()),
             Change::RestoreUndone => (Kind::Restore, "switched back by the undo of a restore".to_owned()),
         };
-        let mark = Mark {
-            began: event.began,
-            ended: event.ended,
-            kind,
-            description: format!("{slug} was {what}"),
-        };
-        placed.push(Placed {
-            mark,
-            from: group,
-            to,
-        });
+        let mark =
+            Mark { began: event.began, ended: event.ended, kind, description: format!("{slug} was {what}") };
+        placed.push(Placed { mark, from: group, to });
     }
     placed
 }
@@ -250,11 +234,7 @@ mod tests {
     use super::*;
 
     fn event(minute: u64, change: Change<'_>) -> Event<'_> {
-        Event {
-            began: Stamp(minute * 60_000),
-            ended: Stamp(minute * 60_000 + 30_000),
-            change,
-        }
+        Event { began: Stamp(minute * 60_000), ended: Stamp(minute * 60_000 + 30_000), change }
     }
 
     #[test]
@@ -267,10 +247,8 @@ mod tests {
             event(2, Change::Left(&a)),
         ];
         let placed = place("shop", &c, events);
-        let found: Vec<_> = placed
-            .iter()
-            .map(|one| (one.mark.description.as_str(), one.from, one.to))
-            .collect();
+        let found: Vec<_> =
+            placed.iter().map(|one| (one.mark.description.as_str(), one.from, one.to)).collect();
         assert_eq!(
             found,
             [
@@ -293,23 +271,16 @@ mod tests {
     #[test]
     fn a_rollout_to_many_tenants_is_one_mark() {
         let group = Name::parse("vn-1").unwrap();
-        let mut events = [0, 5, 12, 60]
-            .map(|minute| event(minute, Change::Migrated(2)))
-            .to_vec();
+        let mut events = [0, 5, 12, 60].map(|minute| event(minute, Change::Migrated(2))).to_vec();
         events.push(event(6, Change::Restored));
         let marks = place("shop", &group, events).into_iter().map(|one| one.mark);
         let joined = join(marks.collect());
-        let found: Vec<_> = joined
-            .iter()
-            .map(|mark| (mark.ended.0 / 60_000, mark.description.as_str()))
-            .collect();
+        let found: Vec<_> =
+            joined.iter().map(|mark| (mark.ended.0 / 60_000, mark.description.as_str())).collect();
         assert_eq!(
             found,
             [
-                (
-                    12,
-                    "shop was migrated to version 2, and 2 more of this kind followed"
-                ),
+                (12, "shop was migrated to version 2, and 2 more of this kind followed"),
                 (60, "shop was migrated to version 2"),
                 (6, "shop was restored"),
             ]

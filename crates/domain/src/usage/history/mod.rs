@@ -115,10 +115,7 @@ fn together(points: &[Point]) -> Option<Point> {
     };
     let figure = |of: fn(&Point) -> Figure| {
         // Each member counts for the time that it sampled, so a load that went from one to another counts once.
-        let total: f32 = points
-            .iter()
-            .map(|point| of(point).mean * point.length_ms())
-            .sum();
+        let total: f32 = points.iter().map(|point| of(point).mean * point.length_ms()).sum();
         let mean = total / span.length_ms();
         // The members' peaks may be minutes apart, so their sum may never have happened.
         let peak = points.iter().map(|point| of(point).peak).fold(mean, f32::max);
@@ -213,11 +210,8 @@ mod tests {
 
     /// A sample every five seconds, each with this many connections.
     fn sampled(seconds: Range<u64>, connections: u32, is_primary: bool) -> Point {
-        let load = Load {
-            connections,
-            size_bytes: Some(if is_primary { 100 } else { 200 }),
-            ..Load::default()
-        };
+        let load =
+            Load { connections, size_bytes: Some(if is_primary { 100 } else { 200 }), ..Load::default() };
         let mut point = Point::default();
         for second in seconds.step_by(5) {
             point.add(Stamp(START + second * 1_000), &load, is_primary, None);
@@ -228,10 +222,7 @@ mod tests {
     #[test]
     fn a_peak_of_one_sample_stays_visible() {
         let mut point = sampled(0..295, 0, true);
-        let burst = Load {
-            connections: 120,
-            ..Load::default()
-        };
+        let burst = Load { connections: 120, ..Load::default() };
         point.add(Stamp(START + 295_000), &burst, true, Some(0.5));
         let Figure { mean, peak } = point.connections;
         assert_eq!((mean, peak), (2.0, 120.0));

@@ -33,10 +33,7 @@ fn import(world: &TestCluster) -> backup::Command {
 }
 
 fn with_large_objects() -> Push {
-    Push {
-        large_objects: true,
-        ..push_of("a")
-    }
+    Push { large_objects: true, ..push_of("a") }
 }
 
 fn with_channel_settings(search_path: &[&str], history_table: &str) -> Push {
@@ -55,18 +52,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let world = cluster();
     vec![
         ("Backup.Import.database_settings", Command::Backup(import(&world))),
-        (
-            "CreateTenant.database_settings",
-            Command::CreateTenant(with_settings(&world)),
-        ),
-        (
-            "PushSchema.large_objects",
-            Command::PushSchema(with_large_objects()),
-        ),
-        (
-            "PushSchema.settings",
-            Command::PushSchema(with_channel_settings(&["app"], "app.history")),
-        ),
+        ("CreateTenant.database_settings", Command::CreateTenant(with_settings(&world))),
+        ("PushSchema.large_objects", Command::PushSchema(with_large_objects())),
+        ("PushSchema.settings", Command::PushSchema(with_channel_settings(&["app"], "app.history"))),
     ]
 }
 
@@ -74,22 +62,13 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     facts.steps.insert(CAPABILITY.to_owned());
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 #[test]
 fn only_harmless_settings_are_accepted_and_only_at_version_10() {
     assert_eq!(check("TimeZone", "UTC").as_deref(), Ok("timezone"));
-    for name in [
-        "role",
-        "lo_compat_privileges",
-        "temp_file_limit",
-        "app.secret",
-        "",
-    ] {
+    for name in ["role", "lo_compat_privileges", "temp_file_limit", "app.secret", ""] {
         assert_eq!(check(name, "x"), Err(SettingError::Name), "{name}");
     }
     for value in ["a\nrole=postgres", &"a".repeat(256)] {
@@ -137,14 +116,8 @@ fn settings_follow_the_tenant_but_not_to_an_old_agent() {
     assert_eq!(world.finish(&OperationId::from_random(8)), Status::Done);
     let delete = world.start_delete(7, false).unwrap();
     assert_eq!(world.finish(&delete), Status::Done);
-    let undelete = deleted::Undelete {
-        accept_differences: false,
-        tenant: tenant(7),
-        identity: identity(9),
-    };
-    world
-        .backup(backup::Command::Undelete(Box::new(undelete)))
-        .unwrap();
+    let undelete = deleted::Undelete { accept_differences: false, tenant: tenant(7), identity: identity(9) };
+    world.backup(backup::Command::Undelete(Box::new(undelete))).unwrap();
     let found: Vec<_> = world.state.database_settings.iter().collect();
     assert_eq!(found, [(&tenant(8), &settings), (&tenant(9), &settings)]);
 }
@@ -172,38 +145,18 @@ fn a_channel_keeps_allowing_large_objects_and_needs_a_new_agent_for_that() {
 fn a_channel_keeps_its_settings_and_needs_a_new_agent_for_them() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[]);
-    world
-        .push("a", with_channel_settings(&["app"], "app.first"))
-        .unwrap();
-    assert!(
-        world
-            .push("a", with_channel_settings(&[], "app.history"))
-            .unwrap()
-            .changed
-    );
+    world.push("a", with_channel_settings(&["app"], "app.first")).unwrap();
+    assert!(world.push("a", with_channel_settings(&[], "app.history")).unwrap().changed);
     assert!(!world.push("a", push_of("a")).unwrap().changed);
 
     let create = Command::CreateTenant(world.order(1, "hue", "vn", None));
-    assert_refused(
-        world.say(create.clone()).outcome,
-        "too old for a database with settings",
-    );
+    assert_refused(world.say(create.clone()).outcome, "too old for a database with settings");
     upgrade(&mut world, "vn-1");
     world.say(create).outcome.unwrap();
 
-    let moved = world
-        .push("a", with_channel_settings(&[], "app.other"))
-        .unwrap_err();
-    assert!(
-        moved.to_string().contains("because tenant hue uses the channel"),
-        "{moved}"
-    );
-    world
-        .push(
-            "a",
-            with_channel_settings(&["My-App", "2a", "public"], "app.history"),
-        )
-        .unwrap();
+    let moved = world.push("a", with_channel_settings(&[], "app.other")).unwrap_err();
+    assert!(moved.to_string().contains("because tenant hue uses the channel"), "{moved}");
+    world.push("a", with_channel_settings(&["My-App", "2a", "public"], "app.history")).unwrap();
     let settings = &world.state.schemas[&name("ehr")].settings;
     assert_eq!(settings.search_path_value().unwrap(), r#""My-App", "2a", public"#);
     assert_eq!(settings.history_table, "app.history");
@@ -212,10 +165,7 @@ fn a_channel_keeps_its_settings_and_needs_a_new_agent_for_them() {
 #[test]
 fn a_channel_cannot_use_system_schemas_or_odd_names() {
     for bad in ["", "$user", "a,b", "a\"b", "pg_temp", "_reeve", &"a".repeat(64)] {
-        assert!(
-            check_schema(bad).is_err() && check_table(&format!("{bad}.t")).is_err(),
-            "{bad}"
-        );
+        assert!(check_schema(bad).is_err() && check_table(&format!("{bad}.t")).is_err(), "{bad}");
     }
     assert!(check_table("t").is_err() && check_table("a.b.c").is_err());
     assert_eq!(check_table("Kho_hàng.schema_version"), Ok(()));

@@ -30,10 +30,7 @@ fn an_undeleted_tenant_has_its_claims_backups_and_hold_back() {
     let second = world.start_undelete(7, 9).unwrap();
     assert_eq!(world.finish(&second), Status::Done);
     let after = &world.state.tenants[&tenant(9)];
-    assert_eq!(
-        (&after.claims, after.status, after.legal_hold),
-        (&before.claims, Active, true)
-    );
+    assert_eq!((&after.claims, after.status, after.legal_hold), (&before.claims, Active, true));
     assert_eq!(world.catalog(9).latest().unwrap().at.owner, tenant(7));
     assert_eq!(deleted::find(&world.state, "hue"), None);
 }
@@ -43,10 +40,7 @@ fn a_tenant_that_was_suspended_is_undeleted_as_suspended() {
     for skip_backup in [false, true] {
         let mut world = cluster();
         world.back_up(1);
-        let suspend = Command::SuspendTenant {
-            tenant: tenant(1),
-            etag: String::new(),
-        };
+        let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
         world.say(suspend).outcome.unwrap();
         delete(&mut world, 1, skip_backup);
         let undelete = world.start_undelete(1, 7).unwrap();
@@ -58,10 +52,7 @@ fn a_tenant_that_was_suspended_is_undeleted_as_suspended() {
 #[test]
 fn a_tenant_stays_as_it_was_if_its_final_backup_fails() {
     let mut world = cluster();
-    world.say(Command::SuspendTenant {
-        tenant: tenant(2),
-        etag: String::new(),
-    });
+    world.say(Command::SuspendTenant { tenant: tenant(2), etag: String::new() });
     for (number, status) in [(1, Active), (2, Suspended)] {
         let operation = world.start_delete(number, false).unwrap();
         assert_eq!(world.state.tenants[&tenant(number)].status, Deleting);

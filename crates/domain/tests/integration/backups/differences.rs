@@ -14,10 +14,7 @@ pub fn announce_capability(world: &mut TestCluster, agent: &str) {
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     facts.steps.insert(differences::CAPABILITY.to_owned());
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> backup::Command {

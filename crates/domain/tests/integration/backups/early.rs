@@ -13,18 +13,11 @@ use crate::fixture::{TestCluster, name};
 const MINUTE: u64 = 60_000;
 
 fn due(world: &TestCluster) -> Vec<(Kind, TenantId)> {
-    world
-        .due()
-        .into_iter()
-        .map(|due| (due.kind, due.tenant))
-        .collect()
+    world.due().into_iter().map(|due| (due.kind, due.tenant)).collect()
 }
 
 fn onboard(world: &mut TestCluster, number: u64) {
-    world
-        .create(number, &format!("c-{number}"), "vn", None)
-        .outcome
-        .unwrap();
+    world.create(number, &format!("c-{number}"), "vn", None).outcome.unwrap();
     world.finish(&world.operation(number));
 }
 
@@ -49,9 +42,7 @@ fn a_new_tenant_is_backed_up_within_minutes_and_then_at_its_own_time() {
     let mut world = settled();
     onboard(&mut world, 7);
     let next = |world: &TestCluster| {
-        schedule::next_backup(&world.state, &world.state.tenants[&tenant(7)])
-            .unwrap()
-            .0
+        schedule::next_backup(&world.state, &world.state.tenants[&tenant(7)]).unwrap().0
     };
     assert!(due(&world).is_empty() && next(&world) <= world.now + 2 * MINUTE);
     world.now += 2 * MINUTE;
@@ -69,11 +60,7 @@ fn a_new_tenant_is_backed_up_within_minutes_and_then_at_its_own_time() {
 fn the_policy_turns_early_backups_and_drills_off() {
     for (every_ms, drill_every_ms, backups) in [(Some(0), None, 0), (None, Some(0), 1)] {
         let mut world = cluster();
-        let update = Update {
-            every_ms,
-            drill_every_ms,
-            ..Update::default()
-        };
+        let update = Update { every_ms, drill_every_ms, ..Update::default() };
         world.set_policy(update).unwrap();
         world.back_up(1);
         world.now += 30 * MINUTE;

@@ -13,13 +13,7 @@ use crate::fixture::{TestCluster, name};
 
 pub fn start(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
     let (tenant, confirm) = (tenant(number), erase::confirmation(&world.state, &tenant(number)));
-    world.start(|operation| {
-        backup::Command::Erase(erase::Start {
-            tenant,
-            operation,
-            confirm,
-        })
-    })
+    world.start(|operation| backup::Command::Erase(erase::Start { tenant, operation, confirm }))
 }
 
 pub fn delete(world: &mut TestCluster, number: u64, skip_backup: bool) {
@@ -42,9 +36,7 @@ fn fate(world: &TestCluster, number: u64, subject: &str) -> Fate {
         Stamp(world.now),
     );
     let entry = entries.iter().find(|entry| entry.subject.starts_with(subject));
-    entry
-        .unwrap_or_else(|| panic!("no {subject} in {entries:#?}"))
-        .fate
+    entry.unwrap_or_else(|| panic!("no {subject} in {entries:#?}")).fate
 }
 
 #[test]
@@ -58,11 +50,7 @@ fn only_a_deleted_tenant_that_is_neither_held_nor_in_use_is_erased() {
     assert_refused(start(&mut world, 1), "legal hold");
     world.hold(1, false);
     let unconfirmed = world.start(|operation| {
-        backup::Command::Erase(erase::Start {
-            tenant: tenant(1),
-            operation,
-            confirm: "bach-mai".to_owned(),
-        })
+        backup::Command::Erase(erase::Start { tenant: tenant(1), operation, confirm: "bach-mai".to_owned() })
     });
     assert_refused(unconfirmed, "cho-ray");
     let undelete = world.start_undelete(1, 7).unwrap();
@@ -74,11 +62,7 @@ fn only_a_deleted_tenant_that_is_neither_held_nor_in_use_is_erased() {
     // The backups from its first life are stored under the first id.
     delete(&mut world, 7, false);
     run(&mut world, 7);
-    assert!(
-        [1, 7]
-            .iter()
-            .all(|number| erase::is_erased(&world.state, &tenant(*number)))
-    );
+    assert!([1, 7].iter().all(|number| erase::is_erased(&world.state, &tenant(*number))));
     assert!(!erase::is_erased(&world.state, &tenant(2)) && world.state.backups.is_empty());
     assert_eq!(erase::find(&world.state, "cho-ray"), [&tenant(7)]);
     world.state.cluster.version = version::RELEASE_0_1;
@@ -119,10 +103,7 @@ fn a_forgotten_tenant_is_erased_from_every_store_by_its_id() {
     let operation = start(&mut world, 1).unwrap();
     assert_eq!(world.op(&operation).steps.len(), 2);
     world.finish(&operation);
-    assert!(matches!(
-        fate(&world, 1, "backups and key in store eu"),
-        Fate::Gone(_)
-    ));
+    assert!(matches!(fate(&world, 1, "backups and key in store eu"), Fate::Gone(_)));
     assert_eq!(fate(&world, 1, "databases"), Fate::NotChecked);
 }
 
@@ -173,10 +154,7 @@ fn the_wal_archive_remains_until_its_primary_reports_that_it_has_moved_on() {
     let until = erased.plus_millis(16 * DAY);
     assert_eq!(fate(&world, 1, "WAL archive vn-1"), Fate::Remains(Some(until)));
 
-    assert!(matches!(
-        fate(&world, 1, "registry backups"),
-        Fate::Remains(Some(_))
-    ));
+    assert!(matches!(fate(&world, 1, "registry backups"), Fate::Remains(Some(_))));
     world.now = until.0 + DAY;
     assert_eq!(fate(&world, 1, "registry backups"), Fate::NotChecked);
     let stale = report(&world, "vn-1", &[(erased.0, world.now)]);
@@ -189,10 +167,7 @@ fn the_wal_archive_remains_until_its_primary_reports_that_it_has_moved_on() {
 
     // A restored registry does not know the archives that began after its backup.
     let revision = world.state.revision;
-    world.state.leaps.push(RevisionBump {
-        from: revision,
-        to: revision,
-    });
+    world.state.leaps.push(RevisionBump { from: revision, to: revision });
     for subject in ["WAL archive of group vn-1", "what a restore has forgotten"] {
         assert_eq!(fate(&world, 1, subject), Fate::NotChecked);
     }

@@ -31,18 +31,11 @@ fn lose(world: &mut TestCluster) {
 }
 
 fn fence(world: &mut TestCluster, group: &str) {
-    world
-        .say(Command::FenceGroup { group: name(group) })
-        .outcome
-        .unwrap();
+    world.say(Command::FenceGroup { group: name(group) }).outcome.unwrap();
 }
 
 pub fn recovery(method: Method, time_ms: Option<u64>) -> Plan {
-    Plan::Recover(Recovery {
-        to: name("vn-2"),
-        method,
-        micros: time_ms.map(|ms| ms as i64 * 1_000),
-    })
+    Plan::Recover(Recovery { to: name("vn-2"), method, micros: time_ms.map(|ms| ms as i64 * 1_000) })
 }
 
 fn drain(to: &str) -> Plan {
@@ -105,10 +98,7 @@ fn set_up(world: &mut TestCluster, agent: &str, is_up: bool) {
     let mut facts = world.state.groups[&name(agent)].members[0].facts.clone();
     facts.postgres_up = is_up;
     let agent = name(agent);
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 #[test]
@@ -122,10 +112,7 @@ fn a_drain_moves_one_tenant_at_a_time_and_goes_on_after_a_failure() {
     assert_refused(start(&mut world, drain("eu"), &[]), "reeve group progress vn-1");
     let [first] = advance(&mut world).try_into().unwrap();
     world.fail_at(&first, Goal::LoadDatabase, "NO_SPACE");
-    assert_eq!(
-        finish(&mut world),
-        ["bach-mai Move Failed NO_SPACE", "cho-ray Move Done"]
-    );
+    assert_eq!(finish(&mut world), ["bach-mai Move Failed NO_SPACE", "cho-ray Move Done"]);
 
     start(&mut world, drain("eu"), &[]).unwrap();
     assert!(finish(&mut world)[0].contains("does not allow"));
@@ -152,9 +139,7 @@ fn drains_lead_to_an_external_group_and_back_across_a_handover() {
     world.run_until(&first, Goal::LoadDatabase);
     let switchover = Command::ManageReplication(Manage {
         group: name("rds"),
-        action: Action::Switchover {
-            target: name("rds-2"),
-        },
+        action: Action::Switchover { target: name("rds-2") },
         reason: String::new(),
     });
     world.say(switchover).outcome.unwrap();
@@ -171,10 +156,7 @@ fn drains_lead_to_an_external_group_and_back_across_a_handover() {
         plan: drain("vn"),
         tenants: Default::default(),
     });
-    let uncordon = Command::CordonGroup {
-        group: name("vn-1"),
-        cordoned: false,
-    };
+    let uncordon = Command::CordonGroup { group: name("vn-1"), cordoned: false };
     world.say(uncordon).outcome.unwrap();
     world.backup(back).unwrap();
     while let Some(operation) = advance(&mut world).pop() {
@@ -199,16 +181,10 @@ fn a_recovery_replaces_the_drain_of_a_group_that_was_lost() {
     let mut world = archiving();
     start(&mut world, drain("vn-2"), &[]).unwrap();
     advance(&mut world);
-    assert_refused(
-        start(&mut world, recovery(Method::Server, None), &[]),
-        "drain or recovery",
-    );
+    assert_refused(start(&mut world, recovery(Method::Server, None), &[]), "drain or recovery");
     lose(&mut world);
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
-    assert_eq!(
-        finish(&mut world),
-        ["bach-mai Archive Done", "cho-ray Archive Done"]
-    );
+    assert_eq!(finish(&mut world), ["bach-mai Archive Done", "cho-ray Archive Done"]);
 }
 
 #[test]
@@ -216,12 +192,7 @@ fn an_empty_group_takes_over_the_whole_server() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     let preview = evacuation::preview(&world.state, Stamp(world.now), &name("vn-1")).unwrap();
-    assert!(
-        preview
-            .tenants
-            .iter()
-            .all(|e| e.progress == Progress::Waiting && e.to.is_some())
-    );
+    assert!(preview.tenants.iter().all(|e| e.progress == Progress::Waiting && e.to.is_some()));
     let [first] = advance(&mut world).try_into().unwrap();
     assert_eq!(whole_server::tenants(&world.state, &name("vn-1")).count(), 2);
     let fits = group::check_fits(&world.state, &world.state.tenants[&tenant(1)], &name("vn-2"));
@@ -238,22 +209,11 @@ fn an_empty_group_takes_over_the_whole_server() {
     assert_refused(cancel(&mut world), "restored already");
     let [_, second] = advance(&mut world).try_into().unwrap();
     assert!(world.op(&second).is_running(Goal::AdoptDatabase));
-    assert_eq!(
-        finish(&mut world),
-        ["bach-mai Server Done", "cho-ray Server Done"]
-    );
-    assert!(
-        current(&world)
-            .tenants
-            .iter()
-            .all(|entry| entry.data_time.is_some())
-    );
+    assert_eq!(finish(&mut world), ["bach-mai Server Done", "cho-ray Server Done"]);
+    assert!(current(&world).tenants.iter().all(|entry| entry.data_time.is_some()));
     let recovered = &world.state.tenants[&tenant(1)];
     assert!(recovered.has_database());
-    assert_eq!(
-        (group_of(&world, 1), recovered.schema.applied),
-        ("vn-2", LOADED_VERSION)
-    );
+    assert_eq!((group_of(&world, 1), recovered.schema.applied), ("vn-2", LOADED_VERSION));
 }
 
 #[test]
@@ -285,24 +245,14 @@ fn tenants_are_loaded_one_by_one_where_the_server_cannot_be_replaced() {
         start(&mut world, recovery(Method::Server, None), tenants).unwrap();
         let found = current(&world).why_not_server.clone().unwrap_or_default();
         assert!(found.contains(why), "{why}: {found}");
-        assert_eq!(
-            finish(&mut world).last().unwrap(),
-            "cho-ray Archive Done",
-            "{why}"
-        );
+        assert_eq!(finish(&mut world).last().unwrap(), "cho-ray Archive Done", "{why}");
     }
 
     let mut world = archiving();
     world.back_up(1);
-    assert_refused(
-        start(&mut world, recovery(Method::Server, None), &[]),
-        "reeve group fence vn-1",
-    );
+    assert_refused(start(&mut world, recovery(Method::Server, None), &[]), "reeve group fence vn-1");
     fence(&mut world, "vn-1");
-    assert_refused(
-        start(&mut world, recovery(Method::Server, Some(5)), &[]),
-        "has no WAL archive",
-    );
+    assert_refused(start(&mut world, recovery(Method::Server, Some(5)), &[]), "has no WAL archive");
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     let outcomes = finish(&mut world);
     assert!(
@@ -355,10 +305,7 @@ fn a_tenant_that_the_archive_lacks_comes_from_its_backup() {
         let [operation] = advance(&mut world).try_into().unwrap();
         world.fail_at(&operation, Goal::AdoptDatabase, NOT_IN_ARCHIVE);
     }
-    assert_eq!(
-        finish(&mut world),
-        ["bach-mai Server Failed NOT_IN_ARCHIVE", "cho-ray Backup Done"]
-    );
+    assert_eq!(finish(&mut world), ["bach-mai Server Failed NOT_IN_ARCHIVE", "cho-ray Backup Done"]);
     assert_eq!((group_of(&world, 1), group_of(&world, 2)), ("vn-2", "vn-1"));
 }
 
@@ -378,10 +325,7 @@ fn no_tenant_leaves_unless_the_server_was_replaced() {
         assert_eq!(finish(&mut world)[1], "cho-ray Server Waiting");
         assert_eq!(world.state.databases_in(&name("vn-2")), 0);
         start(&mut world, recovery(Method::Server, None), &[]).unwrap();
-        assert_eq!(
-            finish(&mut world),
-            ["bach-mai Server Done", "cho-ray Server Done"]
-        );
+        assert_eq!(finish(&mut world), ["bach-mai Server Done", "cho-ray Server Done"]);
     }
 }
 
@@ -397,21 +341,13 @@ fn a_stuck_replacement_holds_up_the_others_until_its_target_is_fenced() {
     assert_eq!(world.op(&first).status, Status::Stuck);
     assert_eq!(advance(&mut world), [first]);
     fence(&mut world, "vn-2");
-    assert_eq!(
-        finish(&mut world),
-        ["bach-mai Server Failed ", "cho-ray Server Waiting"]
-    );
+    assert_eq!(finish(&mut world), ["bach-mai Server Failed ", "cho-ray Server Waiting"]);
 }
 
 fn give_up(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
     let confirm = world.slug(number);
     world.start(|operation| {
-        Backup::GiveUp(GiveUp {
-            tenant: tenant(number),
-            operation,
-            etag: String::new(),
-            confirm,
-        })
+        Backup::GiveUp(GiveUp { tenant: tenant(number), operation, etag: String::new(), confirm })
     })
 }
 

@@ -44,10 +44,7 @@ pub fn announce(world: &mut TestCluster, agent: &str) {
     let goals = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     facts.steps = goals.map(|goal| goal.as_str().to_owned()).collect();
     facts.steps.insert(backup::store_check::CAPABILITY.to_owned());
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 pub fn folder_store(store: &str, region: &str) -> store::Add {
@@ -115,11 +112,7 @@ impl TestCluster {
 
     pub fn start_backup(&mut self, number: u64) -> Result<OperationId, Refusal> {
         self.start(|operation| {
-            backup::Command::Create(Create {
-                tenant: tenant(number),
-                operation,
-                scheduled: false,
-            })
+            backup::Command::Create(Create { tenant: tenant(number), operation, scheduled: false })
         })
     }
 
@@ -192,11 +185,7 @@ impl TestCluster {
     }
 
     pub fn start_undelete(&mut self, former: u64, new: u64) -> Result<OperationId, Refusal> {
-        let order = Undelete {
-            tenant: tenant(former),
-            identity: identity(new),
-            accept_differences: false,
-        };
+        let order = Undelete { tenant: tenant(former), identity: identity(new), accept_differences: false };
         self.backup(backup::Command::Undelete(Box::new(order)))?;
         Ok(OperationId::from_random(new))
     }
@@ -221,8 +210,7 @@ impl TestCluster {
 
     pub fn hold(&mut self, number: u64, hold: bool) {
         let tenant = tenant(number);
-        self.backup(backup::Command::SetHold(policy::Hold { tenant, hold }))
-            .unwrap();
+        self.backup(backup::Command::SetHold(policy::Hold { tenant, hold })).unwrap();
     }
 
     pub fn set_policy(&mut self, update: policy::Update) -> Result<(), Refusal> {
@@ -267,11 +255,7 @@ impl TestCluster {
             }
             _ => None,
         };
-        Some(Report {
-            agent,
-            result,
-            ..self.report_of(operation, outcome)?
-        })
+        Some(Report { agent, result, ..self.report_of(operation, outcome)? })
     }
 
     /// Lets steps succeed until one with this goal is open.
@@ -293,10 +277,8 @@ impl TestCluster {
     /// Fails the step with this goal, and lets the undo succeed.
     pub fn fail_at(&mut self, operation: &OperationId, goal: Goal, code: &str) {
         self.run_until(operation, goal);
-        let report = Report {
-            code: code.to_owned(),
-            ..self.step_report(operation, Outcome::Failed).unwrap()
-        };
+        let report =
+            Report { code: code.to_owned(), ..self.step_report(operation, Outcome::Failed).unwrap() };
         self.say_report(report).outcome.unwrap();
         assert_eq!(self.finish(operation), Status::Undone);
     }
@@ -310,9 +292,7 @@ impl TestCluster {
         let due = self.due();
         let start = |due: schedule::Due| {
             let id = self.next_operation();
-            self.say_as(Actor::Pilot, Command::Backup(due.command(id.clone())))
-                .outcome
-                .unwrap();
+            self.say_as(Actor::Pilot, Command::Backup(due.command(id.clone()))).outcome.unwrap();
             id
         };
         due.into_iter().map(start).collect()
@@ -331,12 +311,7 @@ impl TestCluster {
             stats: &Default::default(),
             census: &TenantCounts::of(&self.state),
         };
-        let evaluation = evaluate(
-            &self.state,
-            inputs,
-            AgeLimits { credential_ms: 0 },
-            Stamp(self.now),
-        );
+        let evaluation = evaluate(&self.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(self.now));
         let alerts = evaluation.wrong.into_values().filter(|alert| alert.kind == kind);
         alerts.map(|alert| alert.subject).collect()
     }

@@ -36,11 +36,7 @@ fn copy(world: &mut TestCluster, original: u64, time: u64, new: u64) -> Result<O
 }
 
 fn owners_of_point_in_time_backups(world: &TestCluster, number: u64) -> Vec<reeve_domain::TenantId> {
-    let made = world
-        .catalog(number)
-        .backups
-        .iter()
-        .filter(|b| b.kind == Kind::PointInTime);
+    let made = world.catalog(number).backups.iter().filter(|b| b.kind == Kind::PointInTime);
     made.map(|backup| backup.at.owner.clone()).collect()
 }
 
@@ -99,15 +95,9 @@ fn the_window_outlasts_deletions_and_undeletes() {
     let undelete = world.start_undelete(7, 8).unwrap();
     world.finish(&undelete);
     assert_eq!(deleted::find(&world.state, "cho-ray"), None);
-    assert_eq!(
-        window::including_former(&world.state, &tenant(8), Stamp(world.now)).len(),
-        3
-    );
+    assert_eq!(window::including_former(&world.state, &tenant(8), Stamp(world.now)).len(), 3);
 
-    assert_refused(
-        world.start_restore(8, at(first_life + 90_000)),
-        "outside the window",
-    );
+    assert_refused(world.start_restore(8, at(first_life + 90_000)), "outside the window");
     for time in [first_life, second_life] {
         let restore = world.start_restore(8, at(time)).unwrap();
         assert_eq!(world.finish(&restore), Status::Done);

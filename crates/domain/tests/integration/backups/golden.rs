@@ -39,10 +39,7 @@ fn bucket() -> Backup {
 
 fn wal_report() -> Backup {
     let contents = Contents {
-        ranges: vec![Range {
-            from: Stamp(100),
-            until: Stamp(900),
-        }],
+        ranges: vec![Range { from: Stamp(100), until: Stamp(900) }],
         is_growing: true,
         missing: None,
     };
@@ -55,19 +52,13 @@ fn wal_report() -> Backup {
             system_identifier: 1,
             epoch: Epoch(0),
         },
-        news: News::Status {
-            contents: Some(contents),
-            error: None,
-        },
+        news: News::Status { contents: Some(contents), error: None },
     })
 }
 
 fn archives_copied() -> Backup {
     Backup::ReportStoreCopy(store_copy::Report {
-        round: store_copy::Round::Archives {
-            folders: ["vn-1.1.0".to_owned()].into(),
-            as_of: Stamp(100),
-        },
+        round: store_copy::Round::Archives { folders: ["vn-1.1.0".to_owned()].into(), as_of: Stamp(100) },
         ..copied("vn-1", "far", &[], &[])
     })
 }
@@ -78,44 +69,19 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let (confirm, scheduling) = (|| "cho-ray".to_owned(), Default::default());
     let backup = BackupId::of(&operation());
     let mut world = cluster();
-    let checked = store_check::Report {
-        agent: name("vn-1"),
-        check: "1-1".into(),
-        outcome: Default::default(),
-    };
+    let checked =
+        store_check::Report { agent: name("vn-1"), check: "1-1".into(), outcome: Default::default() };
     let orders = [
         ("Backup.AddStore", bucket()),
         ("Backup.CheckStore", Backup::CheckStore(copy("far", "vn", "vn"))),
         ("Backup.ReportStoreCheck", Backup::ReportStoreCheck(checked)),
-        (
-            "Backup.ReportStoreCopy",
-            Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup])),
-        ),
-        (
-            "Backup.RemoveStore",
-            Backup::RemoveStore(store::Remove {
-                name: name("vn"),
-                force: true,
-            }),
-        ),
-        (
-            "Backup.UpdatePolicy",
-            Backup::UpdatePolicy(super::schedule::keep_nothing()),
-        ),
-        (
-            "Backup.SetHold",
-            Backup::SetHold(policy::Hold {
-                tenant: tenant(),
-                hold: true,
-            }),
-        ),
+        ("Backup.ReportStoreCopy", Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup]))),
+        ("Backup.RemoveStore", Backup::RemoveStore(store::Remove { name: name("vn"), force: true })),
+        ("Backup.UpdatePolicy", Backup::UpdatePolicy(super::schedule::keep_nothing())),
+        ("Backup.SetHold", Backup::SetHold(policy::Hold { tenant: tenant(), hold: true })),
         (
             "Backup.Create",
-            Backup::Create(take::Create {
-                tenant: tenant(),
-                operation: operation(),
-                scheduled: true,
-            }),
+            Backup::Create(take::Create { tenant: tenant(), operation: operation(), scheduled: true }),
         ),
         (
             "Backup.Verify",
@@ -129,19 +95,11 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.Expire",
-            Backup::Expire(expire::Start {
-                tenant: tenant(),
-                operation: operation(),
-                group: name("vn-1"),
-            }),
+            Backup::Expire(expire::Start { tenant: tenant(), operation: operation(), group: name("vn-1") }),
         ),
         (
             "Backup.Discard",
-            Backup::Discard(expire::Discard {
-                tenant: tenant(),
-                operation: operation(),
-                confirm: confirm(),
-            }),
+            Backup::Discard(expire::Discard { tenant: tenant(), operation: operation(), confirm: confirm() }),
         ),
         (
             "Backup.Remove",
@@ -219,13 +177,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 accept_differences: false,
             }),
         ),
-        (
-            "Backup.Export",
-            Backup::Export(export::Start {
-                tenant: tenant(),
-                operation: operation(),
-            }),
-        ),
+        ("Backup.Export", Backup::Export(export::Start { tenant: tenant(), operation: operation() })),
         (
             "Backup.Move",
             Backup::Move(relocate::Start {
@@ -251,10 +203,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
         ("Backup.ExportMasked", super::mask::export_masked(1, operation())),
         ("Backup.DraftMaskRules", super::mask::draft(1, operation())),
-        (
-            "Backup.SetCopyExpiry",
-            super::mask::set_expiry(7, Some(DAY), "copy"),
-        ),
+        ("Backup.SetCopyExpiry", super::mask::set_expiry(7, Some(DAY), "copy")),
         ("Backup.ExpireCopy", super::mask::expire(7, operation())),
         ("Backup.ReportWalArchive", wal_report()),
         (
@@ -270,15 +219,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "Backup.AdvanceEvacuation",
-            Backup::AdvanceEvacuation(evacuation::Advance {
-                group: name("vn-1"),
-                operation: operation(),
-            }),
+            Backup::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation: operation() }),
         ),
-        (
-            "Backup.CancelEvacuation",
-            Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") }),
-        ),
+        ("Backup.CancelEvacuation", Backup::CancelEvacuation(evacuation::Cancel { group: name("vn-1") })),
         (
             "Backup.GiveUp",
             Backup::GiveUp(give_up::GiveUp {
@@ -288,10 +231,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 confirm: confirm(),
             }),
         ),
-        (
-            "Backup.PlanMove",
-            Backup::PlanMove(online::order(operation(), online::EVERY_OPTION)),
-        ),
+        ("Backup.PlanMove", Backup::PlanMove(online::order(operation(), online::EVERY_OPTION))),
         ("Backup.Switch", online::switch_request(true)),
         (
             "Backup.SetMoveHold",
@@ -310,10 +250,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
     commands.extend(accepting);
     commands.extend(online::grown_commands());
-    commands.push((
-        "ReportStep.BackupTaken.in_copy",
-        super::store_copies::backup_in_copy(),
-    ));
+    commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));
     commands.push(("Backup.go_live", Command::Backup(super::mask::go_live(7, "copy"))));
 
     let delete = Delete {
@@ -325,20 +262,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         skip_backup: true,
         skip_drill: false,
     };
-    let undrilled = Delete {
-        skip_backup: false,
-        skip_drill: true,
-        ..delete.clone()
-    };
-    let facts = Facts {
-        steps: ["take_backup".to_owned()].into(),
-        ..Facts::default()
-    };
+    let undrilled = Delete { skip_backup: false, skip_drill: true, ..delete.clone() };
+    let facts = Facts { steps: ["take_backup".to_owned()].into(), ..Facts::default() };
     world.back_up(1);
-    let steps = [
-        world.start_backup(2).unwrap(),
-        world.start_restore(1, Point::Latest).unwrap(),
-    ];
+    let steps = [world.start_backup(2).unwrap(), world.start_restore(1, Point::Latest).unwrap()];
     let differing = super::differences::loaded_with_difference(&world, &steps[1]);
     commands.push(("ReportStep.DatabaseLoaded.differences", differing));
     let with_gap = super::differences::loaded_with_gap(&world, &steps[1]);
@@ -349,28 +276,13 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     };
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([
-        (
-            "Backup.AddStore.copy_of",
-            Command::Backup(Backup::AddStore(copy("far", "vn", "vn"))),
-        ),
-        (
-            "Backup.ReportStoreCopy.Archives",
-            Command::Backup(archives_copied()),
-        ),
-        (
-            "Backup.MakeCopy.LatestTime",
-            Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime)),
-        ),
+        ("Backup.AddStore.copy_of", Command::Backup(Backup::AddStore(copy("far", "vn", "vn")))),
+        ("Backup.ReportStoreCopy.Archives", Command::Backup(archives_copied())),
+        ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
-        (
-            "ReportMember.steps",
-            Command::ReportMember(ReportMember {
-                agent: name("vn-1"),
-                facts,
-            }),
-        ),
+        ("ReportMember.steps", Command::ReportMember(ReportMember { agent: name("vn-1"), facts })),
         ("ReportStep.BackupTaken", taken),
         ("ReportStep.DatabaseLoaded", loaded),
     ]);
@@ -382,10 +294,7 @@ fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
     let (file, field) = match &mut order {
         Backup::Restore(order) => ("Backup.Restore.accept_differences", &mut order.accept_differences),
         Backup::Clone(order) => ("Backup.Clone.accept_differences", &mut order.accept_differences),
-        Backup::Undelete(order) => (
-            "Backup.Undelete.accept_differences",
-            &mut order.accept_differences,
-        ),
+        Backup::Undelete(order) => ("Backup.Undelete.accept_differences", &mut order.accept_differences),
         Backup::Import(order) => ("Backup.Import.accept_differences", &mut order.accept_differences),
         Backup::Recover(order) => ("Backup.Recover.accept_differences", &mut order.accept_differences),
         Backup::Move(order) => ("Backup.Move.accept_differences", &mut order.accept_differences),
@@ -425,9 +334,7 @@ fn a_state_with_backups_is_read_as_it_was_written() {
 fn a_state_with_a_check_and_a_copy_is_read_as_it_was_written() {
     let mut world = cluster();
     world.backup(Backup::AddStore(copy("far", "vn", "vn"))).unwrap();
-    world
-        .backup(Backup::CheckStore(folder_store("new", "vn")))
-        .unwrap();
+    world.backup(Backup::CheckStore(folder_store("new", "vn"))).unwrap();
     let backup = world.back_up(1);
     for command in [
         Backup::ReportStoreCheck(answer(&world, "vn-1", &["vn-1"])),
@@ -435,8 +342,5 @@ fn a_state_with_a_check_and_a_copy_is_read_as_it_was_written() {
     ] {
         world.backup(command).unwrap();
     }
-    gold::kept(
-        "state.v10/store_copies",
-        &(world.state.store_checks, world.state.store_copies),
-    );
+    gold::kept("state.v10/store_copies", &(world.state.store_checks, world.state.store_copies));
 }

@@ -24,9 +24,8 @@ pub fn family(world: &TestCluster, number: u64) -> Family {
 fn family_for(world: &TestCluster, number: u64, sees: &dyn Fn(&TenantId) -> bool) -> Family {
     let records = world.applied.iter().filter_map(|applied| applied.record.as_ref());
     let records = records.map(|record| audit::decode(&record.canonical).unwrap());
-    let records: Vec<_> = records
-        .filter_map(|record| Some((TenantId::parse(&record.shard).ok()?, record)))
-        .collect();
+    let records: Vec<_> =
+        records.filter_map(|record| Some((TenantId::parse(&record.shard).ok()?, record))).collect();
     let mut lineage = Lineage::of(&world.state);
     for (id, record) in records.iter().filter(|(_, record)| record.sequence == 1) {
         lineage.add(id, record);
@@ -77,12 +76,8 @@ fn entries(world: &TestCluster, number: u64, family: &Family) -> Vec<Entry> {
 
 #[track_caller]
 fn line(entries: &[Entry], subject: &str, detail: &str) -> Fate {
-    let found = entries
-        .iter()
-        .find(|entry| entry.subject == subject && entry.detail.contains(detail));
-    found
-        .unwrap_or_else(|| panic!("no {subject} with {detail:?} in {entries:#?}"))
-        .fate
+    let found = entries.iter().find(|entry| entry.subject == subject && entry.detail.contains(detail));
+    found.unwrap_or_else(|| panic!("no {subject} with {detail:?} in {entries:#?}")).fate
 }
 
 #[test]
@@ -94,12 +89,7 @@ fn a_receipt_names_every_copy_also_after_the_one_in_between_is_gone() {
     copy(&mut world, 20, 22, "masked", Some(Rule::Null));
     copy(&mut world, 22, 23, "of-masked", None);
     copy(&mut world, 20, 24, "keeps-all", Some(Rule::Keep));
-    let exported = world.start(|operation| {
-        Backup::Export(export::Start {
-            tenant: tenant(20),
-            operation,
-        })
-    });
+    let exported = world.start(|operation| Backup::Export(export::Start { tenant: tenant(20), operation }));
     world.finish(&exported.unwrap());
     delete(&mut world, 20, true);
     run(&mut world, 20);
@@ -144,24 +134,15 @@ fn a_receipt_names_every_copy_also_after_the_one_in_between_is_gone() {
     ] {
         assert_eq!(line(&listed, subject, detail), fate, "{subject}");
     }
-    assert!(matches!(
-        line(&listed, "copy between", "was erased"),
-        Fate::Gone(Some(_))
-    ));
-    assert!(matches!(
-        line(&listed, "copy deleted", "not yet erased"),
-        Fate::Remains(Some(_))
-    ));
+    assert!(matches!(line(&listed, "copy between", "was erased"), Fate::Gone(Some(_))));
+    assert!(matches!(line(&listed, "copy deleted", "not yet erased"), Fate::Remains(Some(_))));
     let remaining = receipt::remaining(&world.state, &world.state.erasures[&tenant(30)], &all);
     assert_eq!(remaining.len(), 7, "{remaining:#?}");
 
     let hidden = entries(&world, 30, &family_for(&world, 30, &|id| *id != tenant(24)));
     assert_eq!(line(&hidden, "copy (hidden)", "may not see"), remains);
     let text = format!("{hidden:?}");
-    assert!(
-        !text.contains("keeps-all") && !text.contains(tenant(24).as_str()),
-        "{text}"
-    );
+    assert!(!text.contains("keeps-all") && !text.contains(tenant(24).as_str()), "{text}");
 }
 
 #[test]
@@ -178,20 +159,12 @@ fn what_a_copy_of_a_copy_has_stored_counts_for_residency() {
     let checked = report(&world, true, &Default::default(), &family(&world, 1));
     for kind in ["clone", "replaced database", "backups"] {
         let mut places = checked.locations.iter();
-        assert!(
-            places.any(|place| place.kind == kind && place.detail.contains("second")),
-            "{kind}"
-        );
+        assert!(places.any(|place| place.kind == kind && place.detail.contains("second")), "{kind}");
     }
     assert_line(&checked.checks, "residency", Outcome::Passed, "allowed regions");
 
     world.state.backup_stores[&name("far")].region = name("eu");
     delete(&mut world, 21, true);
     let checks = report(&world, true, &Default::default(), &family(&world, 1)).checks;
-    assert_line(
-        &checks,
-        "residency",
-        Outcome::Failed,
-        "backups far is in region eu",
-    );
+    assert_line(&checks, "residency", Outcome::Failed, "backups far is in region eu");
 }

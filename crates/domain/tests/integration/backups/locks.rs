@@ -38,10 +38,7 @@ fn a_scheduled_backup_gives_way_to_a_restore() {
     world.back_up(1);
     world.now += DAY + HOUR;
     let started = world.start_due();
-    let scheduled = started
-        .iter()
-        .find(|id| world.op(id).tenant == tenant(1))
-        .unwrap();
+    let scheduled = started.iter().find(|id| world.op(id).tenant == tenant(1)).unwrap();
     let restore = world.start_restore(1, Point::Latest).unwrap();
     assert_eq!(world.finish(scheduled), Status::Undone);
     assert_eq!(world.op(scheduled).reason, PREEMPTED);

@@ -20,42 +20,20 @@ pub fn announce_capability(world: &mut TestCluster, agent: &str) {
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
     facts.steps.insert(mask::CAPABILITY.to_owned());
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// With every kind of rule that release 0.2 has.
 fn request() -> mask::Request {
-    let shift = Rule::Shift {
-        days: 30,
-        by: Some("id".to_owned()),
-        bounded: false,
-    };
-    let rules = [
-        Rule::Keep,
-        Rule::Null,
-        Rule::Constant("x".to_owned()),
-        Rule::Hash,
-        shift,
-    ];
-    let rules = rules
-        .into_iter()
-        .chain(Fake::ALL.map(Rule::Fake).into_iter().take(8));
-    let columns = rules
-        .enumerate()
-        .map(|(number, rule)| (format!("c{number}"), rule));
+    let shift = Rule::Shift { days: 30, by: Some("id".to_owned()), bounded: false };
+    let rules = [Rule::Keep, Rule::Null, Rule::Constant("x".to_owned()), Rule::Hash, shift];
+    let rules = rules.into_iter().chain(Fake::ALL.map(Rule::Fake).into_iter().take(8));
+    let columns = rules.enumerate().map(|(number, rule)| (format!("c{number}"), rule));
     let tables = [
         ("public.log".to_owned(), TableRule::Empty),
         ("public.patient".to_owned(), TableRule::Columns(columns.collect())),
     ];
-    mask::Request {
-        rules: Rules {
-            tables: tables.into(),
-        },
-        key: Some(sealed("mask_key")),
-    }
+    mask::Request { rules: Rules { tables: tables.into() }, key: Some(sealed("mask_key")) }
 }
 
 /// A masked copy that expires after a day.
@@ -133,20 +111,11 @@ fn new_rules_need_release_0_3_and_count_as_plain_if_they_may_hide_nothing() {
         let rule = Rule::parse(word, value, days, "").unwrap();
         assert_eq!(rule.fields(), (word, value.to_owned(), days, ""));
         let table = TableRule::Columns([("c".to_owned(), rule)].into());
-        let rules = Rules {
-            tables: [("s.t".to_owned(), table)].into(),
-        };
-        assert_eq!(
-            (rules.needs_release_0_3(), rules.keep_everything()),
-            (is_new, is_plain),
-            "{value}"
-        );
+        let rules = Rules { tables: [("s.t".to_owned(), table)].into() };
+        assert_eq!((rules.needs_release_0_3(), rules.keep_everything()), (is_new, is_plain), "{value}");
         let operation = cluster().next_operation();
-        let mut commands = [
-            make_copy(1, 7, Point::Latest),
-            export_masked(1, operation.clone()),
-            draft(1, operation),
-        ];
+        let mut commands =
+            [make_copy(1, 7, Point::Latest), export_masked(1, operation.clone()), draft(1, operation)];
         for command in &mut commands {
             match command {
                 Backup::MakeCopy(order) => order.mask.as_mut().unwrap().rules = rules.clone(),
@@ -156,14 +125,7 @@ fn new_rules_need_release_0_3_and_count_as_plain_if_they_may_hide_nothing() {
             }
         }
         let needs = commands.map(|command| version::since(&Command::Backup(command)));
-        assert_eq!(
-            needs,
-            [if is_new {
-                version::RELEASE_0_3
-            } else {
-                version::RELEASE_0_2
-            }; 3]
-        );
+        assert_eq!(needs, [if is_new { version::RELEASE_0_3 } else { version::RELEASE_0_2 }; 3]);
     }
 }
 
@@ -194,11 +156,8 @@ fn an_agent_that_cannot_mask_is_refused() {
     let mut world = cluster();
     world.back_up(1);
     let operation = world.next_operation();
-    for command in [
-        make_copy(1, 7, Point::Latest),
-        export_masked(1, operation.clone()),
-        draft(1, operation),
-    ] {
+    for command in [make_copy(1, 7, Point::Latest), export_masked(1, operation.clone()), draft(1, operation)]
+    {
         assert!(matches!(world.backup(command), Err(Refusal::AgentTooOld { .. })));
     }
     assert!(world.state.masks.is_empty() && world.state.find_tenant("copy").is_err());
@@ -210,27 +169,15 @@ fn a_key_is_rotated_while_it_is_needed_and_then_forgotten() {
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     let export = world.start(|operation| export_masked(2, operation)).unwrap();
     let mut rotated = world.state.clone();
-    let reseal = |old: &Sealed| {
-        Sealed::new(Parts {
-            kid: "k2",
-            ..old.parts()
-        })
-    };
+    let reseal = |old: &Sealed| Sealed::new(Parts { kid: "k2", ..old.parts() });
     let order = rewrap::plan(&rotated, "k2", Some(&tenant(u64::from(u32::MAX))), reseal);
     rewrap::apply(&mut rotated, &order, world.state.revision);
-    assert_eq!(
-        Vec::from_iter(envelopes::count(&rotated.masks)),
-        [("k2".to_owned(), 2)]
-    );
+    assert_eq!(Vec::from_iter(envelopes::count(&rotated.masks)), [("k2".to_owned(), 2)]);
 
     world.finish(&export);
     world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
     assert!(world.state.masks.is_empty() && envelopes::count(&world.state.operations).is_empty());
-    assert_eq!(
-        world.catalog(1).restore_failure,
-        None,
-        "the rules failed, not the backup"
-    );
+    assert_eq!(world.catalog(1).restore_failure, None, "the rules failed, not the backup");
 }
 
 #[test]
@@ -251,10 +198,7 @@ fn rules_leave_the_state_when_their_operation_ends_once_every_node_knows_that() 
 #[test]
 fn only_a_copy_expires_and_a_legal_hold_wins() {
     let mut world = able_to_mask();
-    assert_refused(
-        world.backup(set_expiry(1, Some(DAY), "cho-ray")),
-        "only a copy can expire",
-    );
+    assert_refused(world.backup(set_expiry(1, Some(DAY), "cho-ray")), "only a copy can expire");
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     let is_due =
         |world: &TestCluster, days| copy::due(&world.state, Stamp(world.now + days * DAY)).count() == 1;
@@ -267,10 +211,7 @@ fn only_a_copy_expires_and_a_legal_hold_wins() {
 
     world.backup(set_expiry(7, None, "")).unwrap();
     assert!(!is_due(&world, 9) && is_backed_up(&world));
-    assert!(matches!(
-        world.backup(set_expiry(7, Some(HOUR), "")),
-        Err(Refusal::ConfirmationMissing(_))
-    ));
+    assert!(matches!(world.backup(set_expiry(7, Some(HOUR), "")), Err(Refusal::ConfirmationMissing(_))));
     world.backup(set_expiry(7, Some(HOUR), "copy")).unwrap();
     world.now += DAY;
     world.hold(7, true);
@@ -318,8 +259,5 @@ fn wal_is_never_replayed_on_the_host_of_a_masked_copy() {
     world.backup(make_copy(1, 7, wal_archive::at(time))).unwrap();
     world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
     world.say(Command::FenceGroup { group: name("vn-1") });
-    assert_refused(
-        world.backup(make_copy(1, 8, wal_archive::at(time))),
-        "unmasked rows",
-    );
+    assert_refused(world.backup(make_copy(1, 8, wal_archive::at(time))), "unmasked rows");
 }

@@ -34,16 +34,9 @@ const AUTOMATIC: Options = Options {
     transaction_wait_ms: None,
     online_only: false,
 };
-const MANUAL: Options = Options {
-    switch_mode: SwitchMode::Manual,
-    ..AUTOMATIC
-};
-pub const EVERY_OPTION: Options = Options {
-    max_pause_ms: Some(60_000),
-    transaction_wait_ms: Some(500),
-    online_only: true,
-    ..MANUAL
-};
+const MANUAL: Options = Options { switch_mode: SwitchMode::Manual, ..AUTOMATIC };
+pub const EVERY_OPTION: Options =
+    Options { max_pause_ms: Some(60_000), transaction_wait_ms: Some(500), online_only: true, ..MANUAL };
 
 pub fn order(operation: OperationId, options: Options) -> relocate::Start {
     relocate::Start {
@@ -58,10 +51,7 @@ pub fn order(operation: OperationId, options: Options) -> relocate::Start {
 }
 
 pub fn switch_request(force: bool) -> backup::Command {
-    backup::Command::Switch(switch::Request {
-        tenant: tenant(1),
-        force,
-    })
+    backup::Command::Switch(switch::Request { tenant: tenant(1), force })
 }
 
 fn drain(options: Options) -> backup::Command {
@@ -91,10 +81,7 @@ pub fn grown_commands() -> Vec<(&'static str, Command)> {
     let mut commands = vec![
         ("Backup.Move.options", Command::Backup(moving)),
         ("Backup.Evacuate.options", Command::Backup(drain(EVERY_OPTION))),
-        (
-            "Backup.Import.follow",
-            Command::Backup(import(&world, SwitchMode::Now)),
-        ),
+        ("Backup.Import.follow", Command::Backup(import(&world, SwitchMode::Now))),
     ];
     let id = start(&mut world, AUTOMATIC).unwrap();
     for (file, goal) in [
@@ -103,10 +90,7 @@ pub fn grown_commands() -> Vec<(&'static str, Command)> {
         ("ReportStep.BackupTaken.slot_lsn", Goal::TakeBackup),
     ] {
         world.run_until(&id, goal);
-        commands.push((
-            file,
-            Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap()),
-        ));
+        commands.push((file, Command::ReportStep(world.step_report(&id, Outcome::Done).unwrap())));
     }
     commands
 }
@@ -168,10 +152,7 @@ fn report_facts(world: &mut TestCluster, agent: &str, change: impl FnOnce(&mut F
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     change(&mut facts);
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// Both agents send heartbeats, and list the open attempt.
@@ -204,21 +185,13 @@ fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applie
 }
 
 fn due_for_tenant(world: &TestCluster) -> Vec<(Kind, String)> {
-    let due = schedule::plan(
-        &world.state,
-        &world.liveness_of(&["vn-1", "vn-2"]),
-        Stamp(world.now),
-    );
+    let due = schedule::plan(&world.state, &world.liveness_of(&["vn-1", "vn-2"]), Stamp(world.now));
     let own = due.into_iter().filter(|due| due.tenant == tenant(1));
     own.map(|due| (due.kind, due.group.to_string())).collect()
 }
 
 fn start_scheduled_backup(world: &mut TestCluster) -> OperationId {
-    let due = schedule::Due {
-        kind: Kind::Backup,
-        tenant: tenant(1),
-        group: name("vn-1"),
-    };
+    let due = schedule::Due { kind: Kind::Backup, tenant: tenant(1), group: name("vn-1") };
     world.start(|operation| due.command(operation)).unwrap()
 }
 
@@ -243,10 +216,7 @@ fn clients_are_held_only_from_the_hold_to_the_switch() {
     world.now += 200;
     let switched = watched(&step(&mut world, &id, Outcome::Done)).clone();
     assert!(switched.serves() && !switched.is_switching());
-    assert_eq!(
-        (switched.group, switched.number),
-        (name("vn-2"), before.number.next())
-    );
+    assert_eq!((switched.group, switched.number), (name("vn-2"), before.number.next()));
     assert_eq!(online::of(world.op(&id)).unwrap().paused_ms(), Some(500));
     assert_refused(world.cancel(&id).outcome, "move it back");
     assert_eq!(world.finish(&id), Status::Done);
@@ -271,28 +241,17 @@ fn a_step_without_its_result_is_refused() {
 #[test]
 fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
     fn external_with(world: &mut TestCluster, group: &str) {
-        world
-            .state
-            .external_groups
-            .insert(name(group), ExternalGroup::default());
+        world.state.external_groups.insert(name(group), ExternalGroup::default());
         report_facts(world, group, |facts| facts.external = external::facts().external);
     }
     type Cause = fn(&mut TestCluster);
     let causes: [(Cause, &str); 5] = [
         (
-            |world| {
-                report_facts(world, "vn-1", |facts| {
-                    facts.steps.retain(|step| step != "follow_changes")
-                })
-            },
+            |world| report_facts(world, "vn-1", |facts| facts.steps.retain(|step| step != "follow_changes")),
             "agent vn-1",
         ),
         (
-            |world| {
-                report_facts(world, "vn-2", |facts| {
-                    facts.steps.retain(|step| step != "finish_copy")
-                })
-            },
+            |world| report_facts(world, "vn-2", |facts| facts.steps.retain(|step| step != "finish_copy")),
             "agent vn-2",
         ),
         (
@@ -303,11 +262,7 @@ fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
                     message: String::new(),
                 };
                 report_facts(world, "vn-1", |facts| {
-                    facts
-                        .config
-                        .get_or_insert_default()
-                        .settings
-                        .insert("wal_level".into(), level);
+                    facts.config.get_or_insert_default().settings.insert("wal_level".into(), level);
                 });
             },
             "wal_level = replica",
@@ -319,20 +274,11 @@ fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
         let mut world = archiving();
         cause(&mut world);
         assert_refused(start(&mut world, MANUAL), obstacle);
-        let limit = |ms| Options {
-            max_pause_ms: Some(ms),
-            ..AUTOMATIC
-        };
-        assert_refused(
-            start(&mut world, limit(1_500)),
-            "about 25 s, and the limit is 1.5 s",
-        );
+        let limit = |ms| Options { max_pause_ms: Some(ms), ..AUTOMATIC };
+        assert_refused(start(&mut world, limit(1_500)), "about 25 s, and the limit is 1.5 s");
         let id = start(&mut world, limit(25_000)).unwrap();
         let plan = online::of(world.op(&id)).unwrap().plan.clone().unwrap();
-        assert!(
-            plan.obstacles.len() == 1 && plan.obstacles[0].contains(obstacle),
-            "{plan:?}"
-        );
+        assert!(plan.obstacles.len() == 1 && plan.obstacles[0].contains(obstacle), "{plan:?}");
         assert!(world.op(&id).step(Goal::FreezeWrites).is_some());
         assert_eq!(world.finish(&id), Status::Done);
     }
@@ -341,22 +287,12 @@ fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
 #[test]
 fn a_limit_refuses_an_offline_move_of_unknown_length() {
     let mut world = archiving();
-    let options = Options {
-        offline: true,
-        max_pause_ms: Some(HOUR),
-        ..AUTOMATIC
-    };
+    let options = Options { offline: true, max_pause_ms: Some(HOUR), ..AUTOMATIC };
     let unmeasured = |operation| {
-        backup::Command::Move(relocate::Start {
-            measured_bytes: None,
-            ..order(operation, options)
-        })
+        backup::Command::Move(relocate::Start { measured_bytes: None, ..order(operation, options) })
     };
     assert_refused(world.start(unmeasured), "not known");
-    let both = Options {
-        offline: true,
-        ..MANUAL
-    };
+    let both = Options { offline: true, ..MANUAL };
     assert_refused(start(&mut world, both), "manual switch");
     world.back_up(1);
     world.start(unmeasured).unwrap();
@@ -364,14 +300,8 @@ fn a_limit_refuses_an_offline_move_of_unknown_length() {
 
 #[test]
 fn the_plan_decides_between_online_offline_and_failure() {
-    let limit = Options {
-        max_pause_ms: Some(1_000),
-        ..AUTOMATIC
-    };
-    let online_only = Options {
-        online_only: true,
-        ..AUTOMATIC
-    };
+    let limit = Options { max_pause_ms: Some(1_000), ..AUTOMATIC };
+    let online_only = Options { online_only: true, ..AUTOMATIC };
     for (options, has_obstacle, pause_ms, expected) in [
         (online_only, false, 900, Ok(Goal::FollowChanges)),
         (online_only, true, 0, Err(plan::ONLINE_NOT_POSSIBLE)),
@@ -406,10 +336,7 @@ fn the_plan_decides_between_online_offline_and_failure() {
                 let ended = world.op(&id);
                 assert_eq!((ended.status, ended.reason.as_str()), (Status::Undone, code));
                 assert_eq!(ended.detail.contains("no free slot"), has_obstacle);
-                assert!(
-                    !world.state.backups.contains_key(&tenant(1)),
-                    "no backup has failed"
-                );
+                assert!(!world.state.backups.contains_key(&tenant(1)), "no backup has failed");
             }
         }
     }
@@ -419,9 +346,7 @@ fn the_plan_decides_between_online_offline_and_failure() {
 fn a_plan_locks_nothing_and_stops_no_backup() {
     let mut world = archiving();
     let backup = start_scheduled_backup(&mut world);
-    let id = world
-        .start(|operation| backup::Command::PlanMove(order(operation, AUTOMATIC)))
-        .unwrap();
+    let id = world.start(|operation| backup::Command::PlanMove(order(operation, AUTOMATIC))).unwrap();
     assert!(world.op(&backup).is_running(Goal::TakeBackup) && world.op(&id).is_running(Goal::PlanMove));
     assert_eq!(world.finish(&backup), Status::Done);
     let moving = start(&mut world, AUTOMATIC).unwrap();
@@ -438,15 +363,9 @@ fn the_switch_waits_for_its_window_or_its_operator() {
         (SwitchMode::Manual, "reeve tenant switch cho-ray"),
         (SwitchMode::Now, ""),
     ] {
-        let (mut world, id) = following(Options {
-            switch_mode,
-            ..AUTOMATIC
-        });
+        let (mut world, id) = following(Options { switch_mode, ..AUTOMATIC });
         let window = Window::parse("02:00-03:00").unwrap();
-        world
-            .say(set_policy("vn-1", vec![Edit::Window(Some(window))]))
-            .outcome
-            .unwrap();
+        world.say(set_policy("vn-1", vec![Edit::Window(Some(window))])).outcome.unwrap();
         assert!(waits_for(&world, &id).contains(expected));
         set_hold(&mut world, &id, true);
         assert_eq!(resolution(&world).is_switching(), expected.is_empty());
@@ -456,10 +375,7 @@ fn the_switch_waits_for_its_window_or_its_operator() {
         set_hold(&mut world, &id, true);
         world.now += 1_000;
         // A switch that has begun goes on when its window ends.
-        assert_eq!(
-            waits_for(&world, &id).is_empty(),
-            switch_mode != SwitchMode::Manual
-        );
+        assert_eq!(waits_for(&world, &id).is_empty(), switch_mode != SwitchMode::Manual);
         set_hold(&mut world, &id, false);
 
         world.backup(switch_request(true)).unwrap();
@@ -478,14 +394,8 @@ fn only_the_open_attempt_can_hold() {
     let earlier = hold_order(&world, &id, true);
     step(&mut world, &id, Outcome::Retry);
     let open = hold_order(&world, &id, true);
-    let of_target = SetHold {
-        agent: name("vn-2"),
-        ..open.clone()
-    };
-    let of_other_epoch = SetHold {
-        epoch: open.epoch.next(),
-        ..open
-    };
+    let of_target = SetHold { agent: name("vn-2"), ..open.clone() };
+    let of_other_epoch = SetHold { epoch: open.epoch.next(), ..open };
     for order in [earlier, of_target, of_other_epoch] {
         assert_refused(world.backup(backup::Command::SetMoveHold(order)), "is not open");
     }
@@ -497,11 +407,7 @@ fn every_way_out_of_the_pause_ends_the_hold() {
     type Exit = fn(&mut TestCluster, &OperationId) -> Applied;
     let exits: [(Exit, Status, &str); 8] = [
         (|world, id| step(world, id, Outcome::Retry), Status::Running, ""),
-        (
-            |world, id| step(world, id, Outcome::Failed),
-            Status::Undoing,
-            "42P01",
-        ),
+        (|world, id| step(world, id, Outcome::Failed), Status::Undoing, "42P01"),
         (|world, id| world.cancel(id), Status::Undoing, "CANCELLED"),
         (
             |world, id| {
@@ -564,11 +470,7 @@ fn every_way_out_of_the_pause_ends_the_hold() {
         let applied = exit(&mut world, &id);
         let resolved = watched(&applied);
         assert!(resolved.serves() && resolved.group == name("vn-1"), "{case}");
-        assert_eq!(
-            (world.op(&id).status, world.op(&id).reason.as_str()),
-            (status, reason),
-            "{case}"
-        );
+        assert_eq!((world.op(&id).status, world.op(&id).reason.as_str()), (status, reason), "{case}");
     }
 }
 
@@ -580,10 +482,7 @@ fn undo_frees_the_source_before_it_needs_the_target() {
     for goal in [Goal::FollowChanges, Goal::TakeBackup, Goal::PublishChanges] {
         let (open, direction) = world.op(&id).open_step().unwrap();
         let source = StepAssignee::Agent(name("vn-1"));
-        assert_eq!(
-            (open.goal, direction, &open.addressee),
-            (goal, Direction::Undo, &source)
-        );
+        assert_eq!((open.goal, direction, &open.addressee), (goal, Direction::Undo, &source));
         step(&mut world, &id, Outcome::Done);
     }
     // The target stays down.
@@ -605,10 +504,7 @@ fn following_outlasts_restarts_and_an_outage_of_the_target_but_not_a_lasting_err
         step(&mut world, &id, Outcome::Retry);
     }
     let open = world.op(&id).step(Goal::FollowChanges).unwrap();
-    assert_eq!(
-        (open.state, open.started),
-        (StepState::Open, Some(Stamp(world.now + 8_000)))
-    );
+    assert_eq!((open.state, open.started), (StepState::Open, Some(Stamp(world.now + 8_000))));
     world.up("vn-2", true);
     for _ in 0..20 {
         if world.op(&id).is_running(Goal::FollowChanges) {
@@ -693,24 +589,15 @@ fn a_suspension_carries_over_and_a_leaked_password_gets_advice() {
         },
         leaked: true,
         grace_ms: 60_000,
-        turn: reeve_domain::operation::SchedulingOptions {
-            queue: true,
-            ..Default::default()
-        },
+        turn: reeve_domain::operation::SchedulingOptions { queue: true, ..Default::default() },
     };
     let advice = format!("reeve op cancel {id}");
     assert_refused(world.say(Command::RotateCredential(leaked)).outcome, &advice);
-    let suspend = Command::SuspendTenant {
-        tenant: tenant(1),
-        etag: String::new(),
-    };
+    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
     world.say(suspend).outcome.unwrap();
     assert_eq!(world.finish(&id), Status::Done);
     let moved = resolution(&world);
-    assert_eq!(
-        (moved.group, moved.status),
-        (name("vn-2"), tenants::Status::Suspended)
-    );
+    assert_eq!((moved.group, moved.status), (name("vn-2"), tenants::Status::Suspended));
 }
 
 #[test]
@@ -758,12 +645,7 @@ fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
 #[test]
 fn a_move_is_stalled_only_if_it_gets_no_closer_to_a_switch_that_is_allowed() {
     let progress = |phase, remaining_ms, switch_attempts| {
-        Some(MoveProgress {
-            phase: Some(phase),
-            remaining_ms,
-            switch_attempts,
-            ..MoveProgress::default()
-        })
+        Some(MoveProgress { phase: Some(phase), remaining_ms, switch_attempts, ..MoveProgress::default() })
     };
     for (options, moving, expected) in [
         (MANUAL, progress(Phase::Ready, None, 0), ""),
@@ -779,16 +661,8 @@ fn a_move_is_stalled_only_if_it_gets_no_closer_to_a_switch_that_is_allowed() {
             stats: &Default::default(),
             census: &TenantCounts::of(&world.state),
         };
-        let found = evaluate(
-            &world.state,
-            inputs,
-            AgeLimits { credential_ms: 0 },
-            Stamp(world.now),
-        );
-        let stalled = found
-            .wrong
-            .into_values()
-            .find(|one| one.kind == alert::Kind::MoveStalled);
+        let found = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now));
+        let stalled = found.wrong.into_values().find(|one| one.kind == alert::Kind::MoveStalled);
         let wanted = (!expected.is_empty()).then(|| format!("{id} of {} {expected}", tenant(1)));
         assert_eq!(stalled.map(|one| one.detail), wanted);
     }
@@ -801,18 +675,12 @@ fn a_drain_moves_each_tenant_with_its_options() {
     assert_refused(world.backup(drain(AUTOMATIC)), "already");
     for _ in 0..2 {
         let advance = |operation| {
-            backup::Command::AdvanceEvacuation(evacuation::Advance {
-                group: name("vn-1"),
-                operation,
-            })
+            backup::Command::AdvanceEvacuation(evacuation::Advance { group: name("vn-1"), operation })
         };
         let id = world.start(advance).unwrap();
         let known = online::of(world.op(&id)).unwrap();
         assert_eq!(known.options, MANUAL);
-        assert_eq!(
-            known.offline_pause_ms,
-            (world.op(&id).tenant == tenant(1)).then_some(25_000)
-        );
+        assert_eq!(known.offline_pause_ms, (world.op(&id).tenant == tenant(1)).then_some(25_000));
         world.run_until(&id, Goal::FollowChanges);
         assert_eq!(world.finish(&id), Status::Done);
     }
@@ -826,18 +694,12 @@ fn an_import_that_follows_is_activated_after_its_copy_is_finished() {
     let id = world.operation(9);
     world.run_until(&id, Goal::ReceiveChanges);
     assert_eq!(waits_for(&world, &id), "`reeve tenant switch imported`");
-    let request = switch::Request {
-        tenant: tenant(9),
-        force: false,
-    };
+    let request = switch::Request { tenant: tenant(9), force: false };
     world.backup(backup::Command::Switch(request)).unwrap();
     assert_eq!(waits_for(&world, &id), "");
     world.run_until(&id, Goal::FinishCopy);
     assert!(world.op(&id).step(Goal::SwapDatabase).is_none());
     assert_eq!(world.finish(&id), Status::Done);
     let imported = &world.state.tenants[&tenant(9)];
-    assert_eq!(
-        (imported.status, imported.schema.applied),
-        (tenants::Status::Active, LOADED_VERSION)
-    );
+    assert_eq!((imported.status, imported.schema.applied), (tenants::Status::Active, LOADED_VERSION));
 }

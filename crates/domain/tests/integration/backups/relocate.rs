@@ -96,43 +96,20 @@ fn the_undo_of_a_restore_has_its_own_mark() {
     let undo = world.start_undo(1).unwrap();
     assert_eq!(world.finish(&undo), Status::Done);
     let (found, _) = marks::of_tenant(&world.state, &world.state.tenants[&tenant(1)], Stamp(0));
-    let what = found
-        .iter()
-        .filter_map(|mark| mark.description.split(" was ").nth(1));
-    assert_eq!(
-        Vec::from_iter(what),
-        ["restored", "switched back by the undo of a restore"]
-    );
+    let what = found.iter().filter_map(|mark| mark.description.split(" was ").nth(1));
+    assert_eq!(Vec::from_iter(what), ["restored", "switched back by the undo of a restore"]);
 }
 
 #[test]
 fn health_says_that_an_offline_move_refuses_writes_until_its_switch() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
-    for (goal, is_frozen) in [
-        (Goal::OpenDoors, false),
-        (Goal::LoadDatabase, true),
-        (Goal::DropRoles, false),
-    ] {
+    for (goal, is_frozen) in [(Goal::OpenDoors, false), (Goal::LoadDatabase, true), (Goal::DropRoles, false)]
+    {
         world.run_until(&moved, goal);
-        let (own, limits) = (
-            &world.state.tenants[&tenant(1)],
-            health::AgeLimits { credential_ms: 0 },
-        );
-        let all = health::conditions(
-            &world.state,
-            own,
-            &Default::default(),
-            None,
-            limits,
-            Stamp(world.now),
-        );
-        assert_eq!(
-            all[0].message.contains("writes are refused"),
-            is_frozen,
-            "{:?}",
-            all[0]
-        );
+        let (own, limits) = (&world.state.tenants[&tenant(1)], health::AgeLimits { credential_ms: 0 });
+        let all = health::conditions(&world.state, own, &Default::default(), None, limits, Stamp(world.now));
+        assert_eq!(all[0].message.contains("writes are refused"), is_frozen, "{:?}", all[0]);
     }
 }
 

@@ -33,10 +33,7 @@ fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
     // While one is being removed, the other is the only one.
     let failed = world.start_remove(1, &new, false).unwrap();
     assert_refused(world.start_remove(1, &old, false), "only usable backup");
-    assert_refused(
-        world.start_restore(1, Point::Backup(new.clone())),
-        "has no backup",
-    );
+    assert_refused(world.start_restore(1, Point::Backup(new.clone())), "has no backup");
     world.fail_at(&failed, Goal::DeleteBackups, "BACKUP_STORE");
     let again = world.start_remove(1, &new, false).unwrap();
     assert_eq!(world.finish(&again), Status::Done);

@@ -49,10 +49,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
     let mut world = cluster();
     let foreign = world.back_up(2);
     assert_refused(world.start_restore(1, Point::Latest), "no verified backup");
-    assert_refused(
-        world.start_restore(1, Point::Backup(foreign)),
-        "cho-ray has no backup",
-    );
+    assert_refused(world.start_restore(1, Point::Backup(foreign)), "cho-ray has no backup");
     let unconfirmed = world.start(|operation| {
         backup::Command::Restore(Replace {
             tenant: tenant(2),
@@ -102,18 +99,11 @@ fn replaced_databases_are_limited_and_can_be_discarded() {
     let mut world = cluster();
     world.back_up(1);
     let discard = |operation| {
-        backup::Command::Discard(expire::Discard {
-            tenant: tenant(1),
-            operation,
-            confirm: "cho-ray".into(),
-        })
+        backup::Command::Discard(expire::Discard { tenant: tenant(1), operation, confirm: "cho-ray".into() })
     };
     assert_refused(world.start(discard), "no replaced database");
     (0..KEPT_MAX).for_each(|_| restored(&mut world));
-    assert_refused(
-        world.start_restore(1, Point::Latest),
-        "reeve restore discard cho-ray",
-    );
+    assert_refused(world.start_restore(1, Point::Latest), "reeve restore discard cho-ray");
     world.hold(1, true);
     assert_refused(world.start(discard), "legal hold");
     world.hold(1, false);

@@ -25,12 +25,7 @@ pub fn keep_nothing() -> Update {
 }
 
 fn ids(world: &TestCluster, number: u64) -> Vec<BackupId> {
-    world
-        .catalog(number)
-        .backups
-        .iter()
-        .map(|b| b.at.id.clone())
-        .collect()
+    world.catalog(number).backups.iter().map(|b| b.at.id.clone()).collect()
 }
 
 fn due_kinds(world: &TestCluster) -> Vec<Kind> {
@@ -40,11 +35,7 @@ fn due_kinds(world: &TestCluster) -> Vec<Kind> {
 #[test]
 fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
     let mut world = cluster();
-    let yearly = Update {
-        tenant: Some(tenant(1)),
-        yearly: Some(10),
-        ..Update::default()
-    };
+    let yearly = Update { tenant: Some(tenant(1)), yearly: Some(10), ..Update::default() };
     world.set_policy(yearly).unwrap();
     // From 1 January 1970 to Monday 20 December 1971, in half days.
     while world.now < 718 * DAY + 12 * HOUR {
@@ -54,16 +45,10 @@ fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
     }
     let count = |number, label: &str| {
         let reviewed = retention::review(&world.state, &tenant(number), Stamp(world.now));
-        reviewed
-            .iter()
-            .filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label)
-            .count()
+        reviewed.iter().filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label).count()
     };
     // The current month and 12 before it; of the last 7 days, the first of this week is a weekly one.
-    assert_eq!(
-        ["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)),
-        [0, 13, 5, 6, 0]
-    );
+    assert_eq!(["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)), [0, 13, 5, 6, 0]);
     assert_eq!(["yearly", "monthly"].map(|label| count(1, label)), [2, 12]);
     let drill = world.catalog(1).drill.as_ref().unwrap();
     assert!(drill.error.is_none() && world.now - drill.at.0 <= 30 * DAY);
@@ -73,10 +58,7 @@ fn two_years_of_the_schedule_keep_days_weeks_months_and_years() {
 fn backups_are_spread_over_the_day_and_limited_on_a_group() {
     let mut world = cluster();
     for number in (1..=48u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
-        world
-            .create(number, &format!("c-{number}"), "vn", None)
-            .outcome
-            .unwrap();
+        world.create(number, &format!("c-{number}"), "vn", None).outcome.unwrap();
         world.finish(&world.operation(number));
         world.back_up(number);
     }
@@ -92,19 +74,13 @@ fn backups_are_spread_over_the_day_and_limited_on_a_group() {
     assert_eq!(due_kinds(&world), [Kind::Backup, Kind::Backup, Kind::Drill]);
     world.start_due();
     assert_eq!(world.due(), []);
-    assert_eq!(
-        schedule::plan(&cluster().state, &world.liveness_of(&[]), Stamp(world.now)),
-        []
-    );
+    assert_eq!(schedule::plan(&cluster().state, &world.liveness_of(&[]), Stamp(world.now)), []);
 }
 
 #[test]
 fn a_failed_backup_is_retried_later_alerts_and_is_cleaned_up() {
     let mut world = cluster();
-    let no_drills = Update {
-        drill_every_ms: Some(0),
-        ..Update::default()
-    };
+    let no_drills = Update { drill_every_ms: Some(0), ..Update::default() };
     world.set_policy(no_drills).unwrap();
     world.now += 2 * DAY;
     for operation in world.start_due() {
@@ -232,19 +208,13 @@ fn a_backup_that_is_being_deleted_cannot_be_restored_and_a_failed_expiry_waits()
     assert!(world.due().is_empty() && world.catalog(1).expiry_failure.is_some());
     world.now += 6 * HOUR;
     world.run_schedule();
-    assert_eq!(
-        (ids(&world, 1).len(), &world.catalog(1).expiry_failure),
-        (1, &None)
-    );
+    assert_eq!((ids(&world, 1).len(), &world.catalog(1).expiry_failure), (1, &None));
 }
 
 #[test]
 fn drills_go_oldest_first_and_a_failed_one_alerts_until_one_passes() {
     let mut world = cluster();
-    let no_backups = Update {
-        every_ms: Some(0),
-        ..Update::default()
-    };
+    let no_backups = Update { every_ms: Some(0), ..Update::default() };
     world.set_policy(no_backups).unwrap();
     for number in [2, 1] {
         world.back_up(number);
@@ -252,10 +222,7 @@ fn drills_go_oldest_first_and_a_failed_one_alerts_until_one_passes() {
     }
     world.now += 2 * DAY;
     let drills = world.start_due();
-    assert_eq!(
-        drills.iter().map(|id| &world.op(id).tenant).collect::<Vec<_>>(),
-        [&tenant(2)]
-    );
+    assert_eq!(drills.iter().map(|id| &world.op(id).tenant).collect::<Vec<_>>(), [&tenant(2)]);
     world.fail_at(&drills[0], Goal::LoadDatabase, "VERIFY_FAILED");
     assert_eq!(world.alerting(Alert::RestoreDrillFailed), ["vn-1"]);
     world.run_schedule();
@@ -278,11 +245,7 @@ fn drills_go_oldest_first_and_a_failed_one_alerts_until_one_passes() {
 #[test]
 fn a_policy_is_bounded_and_a_reset_goes_back_to_the_default() {
     let mut world = cluster();
-    let every = |every_ms| Update {
-        tenant: Some(tenant(1)),
-        every_ms: Some(every_ms),
-        ..Update::default()
-    };
+    let every = |every_ms| Update { tenant: Some(tenant(1)), every_ms: Some(every_ms), ..Update::default() };
     assert_refused(world.set_policy(every(999)), "from 1 second");
     assert_refused(world.set_policy(every(60_000)), "at most 1000");
     world.set_policy(every(HOUR)).unwrap();
@@ -290,11 +253,7 @@ fn a_policy_is_bounded_and_a_reset_goes_back_to_the_default() {
     let intervals = |world: &TestCluster| [1, 2].map(|n| policy::of(&world.state, &tenant(n)).every_ms);
     assert_eq!(intervals(&world), [HOUR, 0]);
     for tenant in [Some(tenant(1)), None] {
-        let reset = Update {
-            tenant,
-            reset: true,
-            ..Update::default()
-        };
+        let reset = Update { tenant, reset: true, ..Update::default() };
         world.set_policy(reset).unwrap();
     }
     assert_eq!(policy::of(&world.state, &tenant(1)), Policy::default());

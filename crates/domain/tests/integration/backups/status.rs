@@ -36,10 +36,9 @@ fn only_a_drill_marks_a_backup_as_restored() {
 
 #[test]
 fn a_failed_restore_alerts_until_a_restore_or_a_drill_succeeds() {
-    for (goal, marked, is_drill) in [
-        (Goal::LoadDatabase, "failed", false),
-        (Goal::SwapDatabase, "read back", true),
-    ] {
+    for (goal, marked, is_drill) in
+        [(Goal::LoadDatabase, "failed", false), (Goal::SwapDatabase, "read back", true)]
+    {
         let mut world = cluster();
         world.back_up(1);
         let cancelled = world.start_restore(1, Point::Latest).unwrap();

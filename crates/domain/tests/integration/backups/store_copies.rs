@@ -14,11 +14,7 @@ use super::wal_archive::{archiving, at, report, send};
 use crate::fixture::{TestCluster, name};
 
 pub fn copy(store: &str, of: &str, region: &str) -> store::Add {
-    store::Add {
-        pitr_days: None,
-        copy_of: Some(name(of)),
-        ..folder_store(store, region)
-    }
+    store::Add { pitr_days: None, copy_of: Some(name(of)), ..folder_store(store, region) }
 }
 
 pub fn copied(agent: &str, store: &str, copied: &[&BackupId], lost: &[&BackupId]) -> Report {
@@ -26,10 +22,7 @@ pub fn copied(agent: &str, store: &str, copied: &[&BackupId], lost: &[&BackupId]
     Report {
         agent: name(agent),
         store: name(store),
-        round: Round::Backups {
-            copied: set(copied),
-            lost: set(lost),
-        },
+        round: Round::Backups { copied: set(copied), lost: set(lost) },
         error: None,
     }
 }
@@ -38,10 +31,7 @@ pub fn answer(world: &TestCluster, agent: &str, seen: &[&str]) -> store_check::R
     store_check::Report {
         agent: name(agent),
         check: world.state.store_checks.values().next().unwrap().id.clone(),
-        outcome: Outcome {
-            seen: seen.iter().map(|member| name(member)).collect(),
-            ..Default::default()
-        },
+        outcome: Outcome { seen: seen.iter().map(|member| name(member)).collect(), ..Default::default() },
     }
 }
 
@@ -63,12 +53,7 @@ fn with_copy() -> TestCluster {
 }
 
 fn lag(world: &TestCluster) -> Lag {
-    store_copy::lag(
-        &world.state,
-        &world.state.backup_stores[&name("far")],
-        Stamp(world.now),
-    )
-    .unwrap()
+    store_copy::lag(&world.state, &world.state.backup_stores[&name("far")], Stamp(world.now)).unwrap()
 }
 
 /// The backups and the number of archives that an agent should copy.
@@ -86,10 +71,7 @@ fn archive(world: &mut TestCluster, group: &str) -> Report {
     let folders = BTreeSet::from([archived.archive.folder()]);
     send(world, archived);
     let as_of = Stamp(world.now);
-    Report {
-        round: Round::Archives { folders, as_of },
-        ..copied(group, "far", &[], &[])
-    }
+    Report { round: Round::Archives { folders, as_of }, ..copied(group, "far", &[], &[]) }
 }
 
 fn say(world: &mut TestCluster, report: Report) {
@@ -107,18 +89,12 @@ fn a_check_changes_no_store_and_passes_if_members_share_the_place() {
     for (seen, passes) in [(&["vn-1"][..], true), (&[], false)] {
         let mut world = archiving();
         let stores = world.state.backup_stores.clone();
-        world
-            .backup(Command::CheckStore(folder_store("new", "vn")))
-            .unwrap();
+        world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
         assert!(!is_asked(&world, "eu-1"));
-        world
-            .backup(Command::ReportStoreCheck(answer(&world, "vn-1", &[])))
-            .unwrap();
+        world.backup(Command::ReportStoreCheck(answer(&world, "vn-1", &[]))).unwrap();
         assert_eq!(verdicts(&world, &[]), [Verdict::Passed, Verdict::Pending]);
         assert!(is_asked(&world, "vn-1"), "its marker must stay");
-        world
-            .backup(Command::ReportStoreCheck(answer(&world, "vn-2", seen)))
-            .unwrap();
+        world.backup(Command::ReportStoreCheck(answer(&world, "vn-2", seen))).unwrap();
         for verdict in verdicts(&world, &[]) {
             assert_eq!(verdict == Verdict::Passed, passes, "{verdict:?}");
         }
@@ -133,36 +109,27 @@ fn a_check_changes_no_store_and_passes_if_members_share_the_place() {
 fn a_member_that_is_old_silent_or_late_is_not_checked() {
     let mut world = archiving();
     world.up("vn-1", true);
-    world
-        .backup(Command::CheckStore(folder_store("new", "vn")))
-        .unwrap();
+    world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
     let shown = |world: &TestCluster, heard| format!("{:?}", verdicts(world, heard));
     assert!(shown(&world, &[]).contains("too old") && !is_asked(&world, "vn-1"));
     world.now += 20_000;
     assert!(shown(&world, &["vn-2"]).contains("Pending"));
     assert!(shown(&world, &[]).contains("NotChecked(\"its agent sends no heartbeats"));
     world.now += store_check::TIMEOUT_MS;
-    world
-        .backup(Command::ReportStoreCheck(answer(&world, "vn-2", &[])))
-        .unwrap();
+    world.backup(Command::ReportStoreCheck(answer(&world, "vn-2", &[]))).unwrap();
     assert!(shown(&world, &["vn-2"]).contains("NotChecked(\"its agent did not answer"));
 }
 
 #[test]
 fn a_members_first_answer_counts() {
     let mut world = archiving();
-    world
-        .backup(Command::CheckStore(folder_store("new", "vn")))
-        .unwrap();
+    world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
     let [mut failed, mut skipped, again] = ["vn-1", "vn-2", "vn-1"].map(|agent| answer(&world, agent, &[]));
     (failed.outcome.error, skipped.outcome.skipped) = (Some("full".into()), Some("empty".into()));
     for report in [failed, again, skipped] {
         world.backup(Command::ReportStoreCheck(report)).unwrap();
     }
-    let expected = [
-        Verdict::Failed("full".into()),
-        Verdict::NotChecked("empty".into()),
-    ];
+    let expected = [Verdict::Failed("full".into()), Verdict::NotChecked("empty".into())];
     assert_eq!(verdicts(&world, &[]), expected);
 }
 
@@ -177,36 +144,18 @@ fn a_copy_has_one_original_in_its_region_and_a_place_of_its_own() {
         (copy("x", "wal", "vn"), "has a copy already"),
         (copy("far", "vn", "vn"), "exists already"),
         (copy("vn", "wal", "vn"), "exists already"),
-        (
-            store::Add {
-                url,
-                ..copy("x", "vn", "vn")
-            },
-            "a place of its own",
-        ),
-        (
-            store::Add {
-                pitr_days,
-                ..folder_store("far", "vn")
-            },
-            "window of its original",
-        ),
+        (store::Add { url, ..copy("x", "vn", "vn") }, "a place of its own"),
+        (store::Add { pitr_days, ..folder_store("far", "vn") }, "window of its original"),
     ] {
         assert_refused(world.backup(Command::AddStore(order)), why);
     }
     // New settings leave it a copy, with the window of its original.
     for (store, pitr_days) in [("far", None), ("wal", pitr_days)] {
-        let order = store::Add {
-            pitr_days,
-            ..folder_store(store, "vn")
-        };
+        let order = store::Add { pitr_days, ..folder_store(store, "vn") };
         world.backup(Command::AddStore(order)).unwrap();
     }
     assert_eq!(world.state.backup_stores[&name("far")].pitr_days, 3);
-    assert_eq!(
-        store::current(&world.state, &name("vn")).unwrap().name,
-        name("wal")
-    );
+    assert_eq!(store::current(&world.state, &name("vn")).unwrap().name, name("wal"));
     world.up("vn-2", true);
     assert_refused(world.backup(Command::AddStore(copy("x", "vn", "vn"))), "vn-2");
 }
@@ -251,13 +200,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
     let idle = copied("vn-1", "far", &[], &[]);
     assert!(!store_copy::is_news(&world.state, &idle));
     let error = Some("it is full".to_owned());
-    say(
-        &mut world,
-        Report {
-            error,
-            ..idle.clone()
-        },
-    );
+    say(&mut world, Report { error, ..idle.clone() });
     assert!(alerts(&world));
     say(&mut world, idle);
 
@@ -269,10 +212,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
     assert!(alerts(&world), "its primary has stopped copying");
 
     say(&mut world, copied("vn-1", "far", &[], &[&first]));
-    assert_eq!(
-        (lag(&world).pending_backups, lag(&world).pending_archives),
-        (2, 1)
-    );
+    assert_eq!((lag(&world).pending_backups, lag(&world).pending_archives), (2, 1));
 }
 
 #[test]
@@ -288,30 +228,16 @@ fn a_copy_takes_the_place_of_its_original_with_what_has_reached_it() {
     without_copy.state = world.state.clone();
     without_copy.serial = world.serial;
     without_copy.backup(remove("far", false)).unwrap();
-    assert!(
-        without_copy
-            .catalog(1)
-            .backups
-            .iter()
-            .all(|backup| !backup.copied)
-    );
+    assert!(without_copy.catalog(1).backups.iter().all(|backup| !backup.copied));
 
     assert_refused(world.backup(remove("wal", false)), "far is its copy");
     world.backup(remove("wal", true)).unwrap();
     let backups = world.catalog(1).backups.iter();
-    let backups: Vec<_> = backups
-        .map(|b| (b.at.store.as_str(), &b.at.id, b.copied))
-        .collect();
+    let backups: Vec<_> = backups.map(|b| (b.at.store.as_str(), &b.at.id, b.copied)).collect();
     assert_eq!(backups, [("far", &kept, false)]);
-    assert_eq!(
-        wal_archive::of(&world.state, &name("vn-1"))[0].at.store,
-        name("far")
-    );
+    assert_eq!(wal_archive::of(&world.state, &name("vn-1"))[0].at.store, name("far"));
     assert_eq!(wal_archive::of(&world.state, &name("vn-2")), []);
-    assert_eq!(
-        store::current(&world.state, &name("vn")).unwrap().name,
-        name("far")
-    );
+    assert_eq!(store::current(&world.state, &name("vn")).unwrap().name, name("far"));
 }
 
 /// Starts a restore to a time, and returns the report that its backup went to the copy.

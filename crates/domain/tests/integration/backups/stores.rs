@@ -8,10 +8,7 @@ use super::fixture::*;
 use crate::fixture::name;
 
 fn remove(store: &str, force: bool) -> Command {
-    Command::RemoveStore(store::Remove {
-        name: name(store),
-        force,
-    })
+    Command::RemoveStore(store::Remove { name: name(store), force })
 }
 
 #[test]
@@ -32,26 +29,15 @@ fn new_backups_go_to_the_store_that_was_added_last() {
     // Changing the settings of the first does not make it current again.
     world.backup(add_store("vn", "vn")).unwrap();
     world.back_up(1);
-    let stores: Vec<&str> = world
-        .catalog(1)
-        .backups
-        .iter()
-        .map(|b| b.at.store.as_str())
-        .collect();
+    let stores: Vec<&str> = world.catalog(1).backups.iter().map(|b| b.at.store.as_str()).collect();
     assert_eq!(stores, ["vn", "second"]);
 }
 
 #[test]
 fn a_store_cannot_change_its_place() {
     let mut world = cluster();
-    let elsewhere = store::Add {
-        url: "file:///elsewhere".into(),
-        ..folder_store("vn", "vn")
-    };
-    let too_long = store::Add {
-        pitr_days: Some(367),
-        ..folder_store("eu", "eu")
-    };
+    let elsewhere = store::Add { url: "file:///elsewhere".into(), ..folder_store("vn", "vn") };
+    let too_long = store::Add { pitr_days: Some(367), ..folder_store("eu", "eu") };
     assert_refused(world.backup(Command::AddStore(elsewhere)), "file:///mnt/vn");
     assert_refused(world.backup(add_store("vn", "eu")), "file:///mnt/vn");
     assert_refused(world.backup(add_store("mars", "mars")), "mars");
@@ -78,11 +64,8 @@ fn an_agent_gets_a_backup_only_while_it_has_a_step_for_it() {
     let mut world = cluster();
     let operation = world.start_backup(1).unwrap();
     let state = world.state.clone();
-    let owners = |agent| -> Vec<_> {
-        backup::open_to(&state, &name(agent))
-            .map(|b| b.owner.clone())
-            .collect()
-    };
+    let owners =
+        |agent| -> Vec<_> { backup::open_to(&state, &name(agent)).map(|b| b.owner.clone()).collect() };
     assert_eq!(owners("vn-1"), [tenant(1)]);
     assert_eq!(owners("eu-1"), []);
     let without_result = world.report(&operation, Outcome::Done).unwrap();

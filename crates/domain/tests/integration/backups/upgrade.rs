@@ -29,11 +29,7 @@ fn upgrade(to: &str, wave_size: u32, trial_only: bool) -> Backup {
         options: None,
         measured_bytes: Default::default(),
         group: name("vn-1"),
-        plan: Plan::Upgrade(Upgrade {
-            to: name(to),
-            wave_size,
-            trial_only,
-        }),
+        plan: Plan::Upgrade(Upgrade { to: name(to), wave_size, trial_only }),
         accept_differences: false,
         tenants: Vec::new(),
     })
@@ -42,16 +38,10 @@ fn upgrade(to: &str, wave_size: u32, trial_only: bool) -> Backup {
 pub fn golden_commands() -> [(&'static str, Command); 2] {
     let report = ReportMember {
         agent: name("vn-1"),
-        facts: Facts {
-            software: Some(installed()),
-            ..Facts::default()
-        },
+        facts: Facts { software: Some(installed()), ..Facts::default() },
     };
     [
-        (
-            "Backup.Evacuate.Upgrade",
-            Command::Backup(upgrade("vn-2", 4, false)),
-        ),
+        ("Backup.Evacuate.Upgrade", Command::Backup(upgrade("vn-2", 4, false))),
         ("ReportMember.software", Command::ReportMember(report)),
     ]
 }
@@ -60,10 +50,7 @@ fn report(world: &mut TestCluster, agent: &str, version: &str, software: Option<
     let agent = name(agent);
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
     (facts.postgres_version, facts.software) = (version.to_owned(), software);
-    world
-        .say(Command::ReportMember(ReportMember { agent, facts }))
-        .outcome
-        .unwrap();
+    world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
 /// vn-1 runs PostgreSQL 15 with bach-mai (2) and cho-ray (1), and vn-2 runs 18. The region archives WAL.
@@ -76,10 +63,7 @@ fn two_versions() -> TestCluster {
 
 fn cordon(world: &mut TestCluster, group: &str, cordoned: bool) {
     let group = name(group);
-    world
-        .say(Command::CordonGroup { group, cordoned })
-        .outcome
-        .unwrap();
+    world.say(Command::CordonGroup { group, cordoned }).outcome.unwrap();
 }
 
 fn current(world: &TestCluster) -> &Evacuation {
@@ -144,10 +128,7 @@ fn an_upgrade_refuses_a_target_that_no_tenant_could_use_and_warns_of_the_rest() 
     let mut world = two_versions();
     assert_refused(world.backup(upgrade("vn-1", 4, false)), "the group itself");
     assert_refused(world.backup(upgrade("vn-2", 65, false)), "1 to 64");
-    let old_pgbackrest = Software {
-        pgbackrest_error: "pgBackRest 2.45 is too old".into(),
-        ..installed()
-    };
+    let old_pgbackrest = Software { pgbackrest_error: "pgBackRest 2.45 is too old".into(), ..installed() };
     for (version, software, expected) in [
         ("14.9", Some(installed()), "cannot load a dump of version 15"),
         ("18.1", None, "upgrade the agent"),
@@ -166,15 +147,10 @@ fn an_upgrade_refuses_a_target_that_no_tenant_could_use_and_warns_of_the_rest() 
     report(&mut world, "vn-2", "18.1", Some(other));
     world.backup(upgrade("vn-2", 4, true)).unwrap();
     let checks = current(&world).checks.iter();
-    let checks: Vec<_> = checks
-        .map(|check| (check.is_warning, check.detail.as_str()))
-        .collect();
+    let checks: Vec<_> = checks.map(|check| (check.is_warning, check.detail.as_str())).collect();
     let expected = [
         (false, "PostgreSQL 15 to 18"),
-        (
-            true,
-            "not installed or not allowed: hstore on vn-2; other versions: citext 1.6 to 1.8",
-        ),
+        (true, "not installed or not allowed: hstore on vn-2; other versions: citext 1.6 to 1.8"),
         (
             true,
             "ICU 153.120 to none, libc 2.36 on both; indexes are built anew, and text may sort differently",
@@ -206,24 +182,14 @@ fn an_upgrade_moves_in_waves_after_every_trial_has_passed_and_stops_at_a_failure
     while !finish_wave(&mut world).is_empty() {}
     let tenants = &current(&world).tenants;
     assert!(current(&world).ended.is_some() && tenants.iter().all(|entry| entry.method == Method::Trial));
-    assert_eq!(
-        tenants
-            .iter()
-            .filter(|entry| entry.progress == Progress::Done)
-            .count(),
-        4
-    );
+    assert_eq!(tenants.iter().filter(|entry| entry.progress == Progress::Done).count(), 4);
 
     world.backup(upgrade("vn-2", 2, false)).unwrap();
     let sizes = [(); 4].map(|()| finish_wave(&mut world).len());
     assert_eq!(sizes, [2, 2, 1, 1], "three rounds of trials, and the first move");
     let [second, third] = advance(&mut world).try_into().unwrap();
     world.finish(&second);
-    assert_eq!(
-        advance(&mut world),
-        std::slice::from_ref(&third),
-        "the next wave waits"
-    );
+    assert_eq!(advance(&mut world), std::slice::from_ref(&third), "the next wave waits");
     world.fail_at(&third, Goal::LoadDatabase, "NO_SPACE");
     assert!(advance(&mut world).is_empty());
     assert_eq!(current(&world).stopped.as_deref(), Some("the move of hue failed"));
@@ -255,12 +221,7 @@ fn a_tenant_goes_back_to_the_older_version_while_its_source_is_kept() {
     assert_eq!(world.op(&back).backups()[0].id, moved);
     assert_eq!(world.finish(&back), Status::Done);
     assert_eq!(group_of(&world, 1), "vn-1");
-    let kept: Vec<_> = world
-        .catalog(1)
-        .kept
-        .iter()
-        .map(|kept| kept.group.as_str())
-        .collect();
+    let kept: Vec<_> = world.catalog(1).kept.iter().map(|kept| kept.group.as_str()).collect();
     assert_eq!(kept, ["vn-1", "vn-2"]);
     assert_refused(start_move_back(&mut world, "cho-ray", false), "no kept source");
 }
@@ -273,10 +234,7 @@ fn members_with_different_collation_versions_raise_an_alert_and_are_no_target() 
         (None, None),
         (Some(("", "")), None),
         (Some(("153.120", "2.41")), Some("libc 2.36 on vn-2, 2.41 on vn-3")),
-        (
-            Some(("153.128", "2.36")),
-            Some("ICU 153.120 on vn-2, 153.128 on vn-3"),
-        ),
+        (Some(("153.128", "2.36")), Some("ICU 153.120 on vn-2, 153.128 on vn-3")),
     ];
     for (versions, expected) in cases {
         let group = world.state.groups.get_mut(&name("vn-2")).unwrap();
@@ -293,8 +251,5 @@ fn members_with_different_collation_versions_raise_an_alert_and_are_no_target() 
         let alerting = world.alerting(alert::Kind::CollationVersionsDiffer);
         assert_eq!(alerting, Vec::from_iter(expected.map(|_| "vn-2")));
     }
-    assert_refused(
-        world.backup(upgrade("vn-2", 4, false)),
-        "different collation versions",
-    );
+    assert_refused(world.backup(upgrade("vn-2", 4, false)), "different collation versions");
 }

@@ -21,31 +21,18 @@ pub fn archiving() -> TestCluster {
 }
 
 fn add_store(world: &mut TestCluster, store: &str) {
-    let add = store::Add {
-        pitr_days: Some(7),
-        ..folder_store(store, "vn")
-    };
+    let add = store::Add { pitr_days: Some(7), ..folder_store(store, "vn") };
     world.backup(backup::Command::AddStore(add)).unwrap();
 }
 
 /// Of a group's primary, whose archive grows. The ranges are in milliseconds.
 pub fn report(world: &TestCluster, group: &str, ranges: &[(u64, u64)]) -> Report {
-    let ranges = ranges.iter().map(|(from, until)| Range {
-        from: Stamp(*from),
-        until: Stamp(*until),
-    });
-    let contents = Contents {
-        ranges: ranges.collect(),
-        is_growing: true,
-        missing: None,
-    };
+    let ranges = ranges.iter().map(|(from, until)| Range { from: Stamp(*from), until: Stamp(*until) });
+    let contents = Contents { ranges: ranges.collect(), is_growing: true, missing: None };
     Report {
         agent: name(group),
         archive: wal_archive::wanted(&world.state, &world.state.groups[&name(group)], 42).unwrap(),
-        news: News::Status {
-            contents: Some(contents),
-            error: None,
-        },
+        news: News::Status { contents: Some(contents), error: None },
     }
 }
 
@@ -74,16 +61,10 @@ pub fn archive_of(world: &mut TestCluster, operation: &OperationId) -> Option<Ar
 fn only_times_in_the_window_are_accepted() {
     let mut world = archiving();
     let start = world.now;
-    assert_refused(
-        world.start_restore(1, at(start)),
-        "has not finished a base backup",
-    );
+    assert_refused(world.start_restore(1, at(start)), "has not finished a base backup");
     assert_refused(world.start_restore(3, at(start)), "no backup store");
     world.now += 4 * HOUR;
-    let ranges = [
-        (start + HOUR, start + 2 * HOUR),
-        (start + 3 * HOUR, start + 3 * HOUR),
-    ];
+    let ranges = [(start + HOUR, start + 2 * HOUR), (start + 3 * HOUR, start + 3 * HOUR)];
     let listed = report(&world, "vn-1", &ranges);
     send(&mut world, listed.clone());
     for time in [start + HOUR, start + 2 * HOUR, world.now] {
@@ -119,25 +100,12 @@ fn growth_is_logged_seldom_and_trouble_at_once() {
     send(&mut world, first);
     let grown = report(&world, "vn-1", &[(start, start + 1)]);
     assert!(!wal_archive::is_news(&world.state, &grown, Stamp(world.now)));
-    assert!(wal_archive::is_news(
-        &world.state,
-        &grown,
-        Stamp(world.now + REFRESH_MS)
-    ));
+    assert!(wal_archive::is_news(&world.state, &grown, Stamp(world.now + REFRESH_MS)));
 
-    let with = |contents, error| Report {
-        news: News::Status { contents, error },
-        ..grown.clone()
-    };
-    let gap = Contents {
-        missing: Some("000000010000000000000007".to_owned()),
-        ..Contents::default()
-    };
+    let with = |contents, error| Report { news: News::Status { contents, error }, ..grown.clone() };
+    let gap = Contents { missing: Some("000000010000000000000007".to_owned()), ..Contents::default() };
     for (trouble, kind) in [
-        (
-            with(None, Some("the store is down".to_owned())),
-            Kind::WalArchiveStalled,
-        ),
+        (with(None, Some("the store is down".to_owned())), Kind::WalArchiveStalled),
         (with(Some(gap), None), Kind::WalSegmentMissing),
     ] {
         assert!(world.alerting(kind).is_empty());
@@ -151,31 +119,17 @@ fn growth_is_logged_seldom_and_trouble_at_once() {
     send(&mut world, with(None, Some("it is too old".to_owned())));
     let other = with(None, Some("the store is down".to_owned()));
     assert!(!wal_archive::is_news(&world.state, &other, Stamp(world.now)));
-    assert!(wal_archive::is_news(
-        &world.state,
-        &other,
-        Stamp(world.now + 30_000)
-    ));
+    assert!(wal_archive::is_news(&world.state, &other, Stamp(world.now + 30_000)));
     let News::Status { contents, .. } = grown.news.clone() else {
         unreachable!();
     };
-    send(
-        &mut world,
-        with(contents, Some("a base backup failed".to_owned())),
-    );
+    send(&mut world, with(contents, Some("a base backup failed".to_owned())));
     let News::Status { contents, .. } = report(&world, "vn-1", &[(start, start + 2)]).news else {
         unreachable!();
     };
     let longer = with(contents, Some("a base backup failed".to_owned()));
-    assert!(wal_archive::is_news(
-        &world.state,
-        &longer,
-        Stamp(world.now + 30_000)
-    ));
-    let foreign = Report {
-        agent: name("vn-2"),
-        ..grown
-    };
+    assert!(wal_archive::is_news(&world.state, &longer, Stamp(world.now + 30_000)));
+    let foreign = Report { agent: name("vn-2"), ..grown };
     assert!(world.backup(backup::Command::ReportWalArchive(foreign)).is_err());
 }
 
@@ -196,15 +150,9 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
     assert_eq!(expired(&world), None);
     world.now += 2 * DAY;
     assert_eq!(expired(&world).as_ref(), Some(&former.archive));
-    let deleted = Report {
-        news: News::Deleted,
-        ..former
-    };
+    let deleted = Report { news: News::Deleted, ..former };
     send(&mut world, deleted);
-    assert_refused(
-        world.start_restore(1, at(start + 5)),
-        "cannot be restored to any time",
-    );
+    assert_refused(world.start_restore(1, at(start + 5)), "cannot be restored to any time");
 }
 
 /// The time that a restore of tenant 1 replays to, and whether the end of the archive will do.
@@ -223,10 +171,7 @@ fn target_of(world: &mut TestCluster, point: Point) -> (Option<i64>, bool) {
 #[test]
 fn a_former_archive_is_read_beyond_its_last_report_until_its_end_is_known() {
     let mut world = archiving();
-    assert_refused(
-        world.start_restore(1, Point::LatestTime),
-        "cannot be restored to any time",
-    );
+    assert_refused(world.start_restore(1, Point::LatestTime), "cannot be restored to any time");
     let start = world.now;
     let former = report(&world, "vn-1", &[(start, start + 10)]);
     send(&mut world, former.clone());
@@ -239,11 +184,7 @@ fn a_former_archive_is_read_beyond_its_last_report_until_its_end_is_known() {
     assert_eq!(archive_of(&mut world, &operation).as_ref(), Some(&former.archive));
     assert_eq!(target_of(&mut world, Point::LatestTime), (None, false));
 
-    if let News::Status {
-        contents: Some(contents),
-        ..
-    } = &mut last.news
-    {
+    if let News::Status { contents: Some(contents), .. } = &mut last.news {
         contents.is_growing = false;
     }
     assert!(wal_archive::is_news(&world.state, &last, Stamp(world.now)));
@@ -275,10 +216,6 @@ fn a_lost_group_is_recovered_from_a_backup_only_if_that_is_newer() {
             })
         };
         let operation = world.start(recover).unwrap();
-        assert_eq!(
-            archive_of(&mut world, &operation).is_some(),
-            is_from_archive,
-            "{number}"
-        );
+        assert_eq!(archive_of(&mut world, &operation).is_some(), is_from_archive, "{number}");
     }
 }

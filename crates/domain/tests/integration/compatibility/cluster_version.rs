@@ -14,9 +14,7 @@ use crate::fixture::config::configure;
 use crate::fixture::{ADMIN, TestCluster};
 
 fn known(of: &[(u64, u32, u32)]) -> BTreeMap<NodeId, Versions> {
-    of.iter()
-        .map(|(id, min, max)| (NodeId(*id), Versions { min: *min, max: *max }))
-        .collect()
+    of.iter().map(|(id, min, max)| (NodeId(*id), Versions { min: *min, max: *max })).collect()
 }
 
 /// Three nodes on the roll.
@@ -32,11 +30,8 @@ fn three() -> TestCluster {
 
 fn join(world: &mut TestCluster, token: &str, port: u8, known: Versions) -> Applied {
     world.mint(token, Role::Node, "node", None);
-    let node = NodeAddresses {
-        api: format!("127.0.0.1:740{port}"),
-        peer: format!("127.0.0.1:741{port}"),
-        known,
-    };
+    let node =
+        NodeAddresses { api: format!("127.0.0.1:740{port}"), peer: format!("127.0.0.1:741{port}"), known };
     let order = RedeemToken {
         id: TokenId::parse(token).unwrap(),
         secret_hash: [9; 32],
@@ -85,19 +80,9 @@ fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() 
 fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
     let state = three().state;
     let wait = |reason| VersionDecision::Wait(reason);
-    assert_eq!(
-        plan(&state, &known(&[(1, 8, 8), (2, 8, 8), (3, 8, 8)])),
-        VersionDecision::Current
-    );
-    assert_eq!(
-        plan(&state, &known(&[])),
-        VersionDecision::Current,
-        "nobody knows more"
-    );
-    assert_eq!(
-        plan(&state, &known(&[(1, 8, 9), (2, 8, 9)])),
-        wait(Reason::Silent(vec![NodeId(3)]))
-    );
+    assert_eq!(plan(&state, &known(&[(1, 8, 8), (2, 8, 8), (3, 8, 8)])), VersionDecision::Current);
+    assert_eq!(plan(&state, &known(&[])), VersionDecision::Current, "nobody knows more");
+    assert_eq!(plan(&state, &known(&[(1, 8, 9), (2, 8, 9)])), wait(Reason::Silent(vec![NodeId(3)])));
     assert_eq!(
         plan(&state, &known(&[(1, 8, 9), (2, 8, 8), (3, 8, 9)])),
         wait(Reason::Behind(vec![NodeId(2)]))
@@ -114,10 +99,7 @@ fn the_version_waits_for_every_node_and_rises_to_what_all_know() {
     let versions = known(&[(1, 8, 9), (2, 8, 11), (3, 8, 10)]);
     assert_eq!(
         plan(&state, &versions),
-        VersionDecision::Raise(RaiseVersion {
-            to: 9,
-            known: versions.clone()
-        })
+        VersionDecision::Raise(RaiseVersion { to: 9, known: versions.clone() })
     );
     let off_the_roll = known(&[(1, 8, 9), (2, 8, 9), (3, 8, 9), (9, 8, 8)]);
     assert!(
@@ -160,17 +142,10 @@ fn a_node_comes_in_only_with_a_program_that_can_read_the_log() {
     for (n, (min, max)) in versions.into_iter().enumerate() {
         let refused = join(&mut world, &format!("00000000001{n}"), 5, Versions { min, max });
         let known = Versions { min, max };
-        assert_eq!(
-            refused.outcome,
-            Err(Refusal::ProgramVersionUnfit { known, is: 9 })
-        );
+        assert_eq!(refused.outcome, Err(Refusal::ProgramVersionUnfit { known, is: 9 }));
     }
     assert_eq!(world.state.nodes.len(), 3);
-    assert!(
-        join(&mut world, "00000000001f", 5, Versions { min: 8, max: 9 })
-            .outcome
-            .is_ok()
-    );
+    assert!(join(&mut world, "00000000001f", 5, Versions { min: 8, max: 9 }).outcome.is_ok());
 }
 
 #[test]

@@ -40,13 +40,8 @@ fn commands() -> Vec<Command> {
     let token = TokenId::parse("00000000000a").unwrap();
     let mut create = TestCluster::default().order(1, "cho-ray", "vn", Some("cho-ray.ehr.vn"));
     create.claims.push(Claim::header("X-Tenant: cho-ray").unwrap());
-    create
-        .claims
-        .push(Claim::subject("https://id.example|42").unwrap());
-    create.allowlist = vec![
-        Cidr::parse("10.1.0.0/16").unwrap(),
-        Cidr::parse("2001:db8::/32").unwrap(),
-    ];
+    create.claims.push(Claim::subject("https://id.example|42").unwrap());
+    create.allowlist = vec![Cidr::parse("10.1.0.0/16").unwrap(), Cidr::parse("2001:db8::/32").unwrap()];
     create.settings = BTreeMap::from([
         ("beds".into(), Setting::Int(900)),
         ("lang".into(), Setting::Text("vi".into())),
@@ -54,12 +49,7 @@ fn commands() -> Vec<Command> {
     ]);
     create.labels = BTreeMap::from([("tier".into(), "gold".into())]);
     let facts = Facts {
-        endpoints: [Endpoint {
-            network: "default".into(),
-            host: "vn-1.db".into(),
-            port: 5432,
-        }]
-        .into(),
+        endpoints: [Endpoint { network: "default".into(), host: "vn-1.db".into(), port: 5432 }].into(),
         postgres_version: "15.18".into(),
         postgres_up: true,
         system_identifier: "7301".into(),
@@ -74,20 +64,14 @@ fn commands() -> Vec<Command> {
             root_ca_key: None,
             issuing_key: sealed("issuing"),
             audit_key: sealed("audit/fleet"),
-            regions: vec![Region {
-                name: name("vn"),
-                display_name: "Việt Nam".into(),
-            }],
+            regions: vec![Region { name: name("vn"), display_name: "Việt Nam".into() }],
             admin: ADMIN.into(),
             node: NodeId(1),
             api_address: "127.0.0.1:7400".into(),
             peer_address: "127.0.0.1:7401".into(),
             version: version::FIRST,
         }),
-        Command::CreateRegion(Region {
-            name: name("eu"),
-            display_name: "Europe".into(),
-        }),
+        Command::CreateRegion(Region { name: name("eu"), display_name: "Europe".into() }),
         Command::MintToken(MintToken {
             id: token.clone(),
             secret_hash: [9; 32],
@@ -112,9 +96,7 @@ fn commands() -> Vec<Command> {
             expect: JoinKind::Node,
             external: false,
         }),
-        Command::RevokePrincipal {
-            principal: "spiffe://hospital/person/vera".into(),
-        },
+        Command::RevokePrincipal { principal: "spiffe://hospital/person/vera".into() },
         Command::RemoveNode { node: NodeId(3) },
         Command::CreateTenant(create),
         Command::UpdateTenant(Update {
@@ -125,14 +107,8 @@ fn commands() -> Vec<Command> {
             settings: None,
             claims: None,
         }),
-        Command::SuspendTenant {
-            tenant: tenant.clone(),
-            etag: String::new(),
-        },
-        Command::ResumeTenant {
-            tenant: tenant.clone(),
-            etag: String::new(),
-        },
+        Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() },
+        Command::ResumeTenant { tenant: tenant.clone(), etag: String::new() },
         Command::DeleteTenant(Delete {
             tenant: tenant.clone(),
             operation: operation.clone(),
@@ -142,19 +118,13 @@ fn commands() -> Vec<Command> {
             skip_backup: false,
             skip_drill: false,
         }),
-        Command::ReportMember(ReportMember {
-            agent: name("vn-1"),
-            facts,
-        }),
+        Command::ReportMember(ReportMember { agent: name("vn-1"), facts }),
         Command::FenceGroup { group: name("vn-1") },
         Command::UnfenceGroup { group: name("vn-1") },
         crate::ca::commands().remove(0).1,
         crate::encryption::commands().remove(0).1,
         crate::checkpoints::commands().remove(0).1,
-        Command::CordonGroup {
-            group: name("vn-1"),
-            cordoned: true,
-        },
+        Command::CordonGroup { group: name("vn-1"), cordoned: true },
         crate::offline::set("vn-1", 60_000, &["ehr"]),
         crate::integrity::command("vn-1", &["server"], &["t_000000000001"]),
         crate::tenants::silence::command(&["vn-1"], &["vn-2"]),
@@ -179,10 +149,7 @@ fn commands() -> Vec<Command> {
             attempt: 1,
             direction: Direction::Forward,
         }),
-        Command::CancelOperation(Cancel {
-            operation,
-            reason: "by mistake".into(),
-        }),
+        Command::CancelOperation(Cancel { operation, reason: "by mistake".into() }),
         Command::Witness(AuditOnly {
             action: "credential.read".into(),
             resource: format!("tenant/{tenant}"),
@@ -233,9 +200,7 @@ fn commands() -> Vec<Command> {
                 detail: "28P01".into(),
             }],
         }),
-        Command::BeginOperation(StartOperation {
-            operation: OperationId::from_random(5),
-        }),
+        Command::BeginOperation(StartOperation { operation: OperationId::from_random(5) }),
         Command::ReportAlerts(ReportAlerts {
             raised: vec![RaisedAlert {
                 tenants: Vec::new(),
@@ -246,9 +211,7 @@ fn commands() -> Vec<Command> {
             }],
             resolved: vec![AlertId::from_random(3)],
         }),
-        Command::NoteTold(MarkDelivered {
-            through: Revision(12),
-        }),
+        Command::NoteTold(MarkDelivered { through: Revision(12) }),
         Command::AcknowledgeAlert(alert::Acknowledge {
             alert: AlertId::from_random(3),
             note: "on my way".into(),
@@ -284,10 +247,7 @@ fn commands() -> Vec<Command> {
             ..push_of("")
         }),
         Command::SetOperationLimits(SetLimits {
-            limits: Limits {
-                per_server: 4,
-                per_region: 32,
-            },
+            limits: Limits { per_server: 4, per_region: 32 },
             instead_of: Some(Limits::default()),
         }),
         Command::RotateCredential(Rotate {
@@ -318,91 +278,36 @@ fn commands() -> Vec<Command> {
 }
 
 fn advance(transition: Transition) -> Command {
-    Command::AdvanceReplication(Advance {
-        group: name("vn-1"),
-        planned_at: Revision(7),
-        transition,
-    })
+    Command::AdvanceReplication(Advance { group: name("vn-1"), planned_at: Revision(7), transition })
 }
 
 /// The transitions and actions that have fields.
 fn replication() -> Vec<(&'static str, Command)> {
-    let promote = Transition::Promote {
-        candidate: name("vn-2"),
-        position: Lsn(500),
-        quorum: quorum(&["vn-3"]),
-    };
-    let adopt = Transition::Adopt {
-        primary: name("vn-2"),
-        epoch: Epoch(3),
-    };
-    let failover = Action::Failover {
-        target: Some(name("vn-2")),
-        accept_data_loss: true,
-    };
+    let promote =
+        Transition::Promote { candidate: name("vn-2"), position: Lsn(500), quorum: quorum(&["vn-3"]) };
+    let adopt = Transition::Adopt { primary: name("vn-2"), epoch: Epoch(3) };
+    let failover = Action::Failover { target: Some(name("vn-2")), accept_data_loss: true };
     vec![
         ("AdvanceReplication.Promote", advance(promote)),
-        (
-            "AdvanceReplication.Open",
-            advance(Transition::Open { timeline: 2 }),
-        ),
-        (
-            "AdvanceReplication.ChangeQuorum",
-            advance(Transition::ChangeQuorum(quorum(&["vn-2"]))),
-        ),
-        (
-            "AdvanceReplication.SetReadable",
-            advance(Transition::SetReadable([name("vn-2")].into())),
-        ),
+        ("AdvanceReplication.Open", advance(Transition::Open { timeline: 2 })),
+        ("AdvanceReplication.ChangeQuorum", advance(Transition::ChangeQuorum(quorum(&["vn-2"])))),
+        ("AdvanceReplication.SetReadable", advance(Transition::SetReadable([name("vn-2")].into()))),
         ("AdvanceReplication.Adopt", advance(adopt)),
-        (
-            "AdvanceReplication.AbandonEpoch",
-            advance(Transition::AbandonEpoch(Epoch(3))),
-        ),
-        (
-            "AdvanceReplication.Distrust",
-            advance(Transition::Distrust([name("vn-2")].into())),
-        ),
-        (
-            "AdvanceReplication.AwaitMembers",
-            advance(Transition::AwaitMembers([name("vn-4")].into())),
-        ),
+        ("AdvanceReplication.AbandonEpoch", advance(Transition::AbandonEpoch(Epoch(3)))),
+        ("AdvanceReplication.Distrust", advance(Transition::Distrust([name("vn-2")].into()))),
+        ("AdvanceReplication.AwaitMembers", advance(Transition::AwaitMembers([name("vn-4")].into()))),
         (
             "AdvanceReplication.SwitchOverForUpdate",
             advance(Transition::SwitchOverForUpdate { target: name("vn-2") }),
         ),
-        (
-            "ManageReplication.ForceDurability",
-            manage(Action::ForceDurability(Some(Durability::Available))),
-        ),
-        (
-            "AdvanceReplication.ConfirmLease",
-            advance(Transition::ConfirmLease { length_ms: 1_000 }),
-        ),
-        (
-            "ManageReplication.SetLease",
-            manage(Action::SetLease { length_ms: 1_000 }),
-        ),
+        ("ManageReplication.ForceDurability", manage(Action::ForceDurability(Some(Durability::Available)))),
+        ("AdvanceReplication.ConfirmLease", advance(Transition::ConfirmLease { length_ms: 1_000 })),
+        ("ManageReplication.SetLease", manage(Action::SetLease { length_ms: 1_000 })),
         ("ManageReplication.Failover", manage(failover)),
-        (
-            "ManageReplication.Pause",
-            manage(Action::Pause { duration_ms: 60_000 }),
-        ),
-        (
-            "ManageReplication.SetDurability",
-            manage(Action::SetDurability(Some(Durability::Strict))),
-        ),
-        (
-            "ManageReplication.RemoveMember",
-            manage(Action::RemoveMember(name("vn-2"))),
-        ),
-        (
-            "ManageReplication.DismissWal",
-            manage(Action::DismissWal {
-                member: name("vn-2"),
-                end: Lsn(500),
-            }),
-        ),
+        ("ManageReplication.Pause", manage(Action::Pause { duration_ms: 60_000 })),
+        ("ManageReplication.SetDurability", manage(Action::SetDurability(Some(Durability::Strict)))),
+        ("ManageReplication.RemoveMember", manage(Action::RemoveMember(name("vn-2")))),
+        ("ManageReplication.DismissWal", manage(Action::DismissWal { member: name("vn-2"), end: Lsn(500) })),
         ("ManageReplication.Reinit", manage(Action::Reinit(name("vn-2")))),
     ]
 }
@@ -413,60 +318,31 @@ fn grown() -> Vec<(&'static str, Command)> {
         Command::Found(found) => Some(Command::Found(Founding { version: 2, ..found })),
         _ => None,
     });
-    let scheduling = SchedulingOptions {
-        queue: true,
-        priority: Priority::Urgent,
-    };
+    let scheduling = SchedulingOptions { queue: true, priority: Priority::Urgent };
     let turned = commands().into_iter().filter_map(|command| match command {
-        Command::CreateTenant(order) => Some((
-            "CreateTenant.turn",
-            Command::CreateTenant(Create {
-                turn: scheduling,
-                ..order
-            }),
-        )),
-        Command::DeleteTenant(order) => Some((
-            "DeleteTenant.turn",
-            Command::DeleteTenant(Delete {
-                turn: scheduling,
-                ..order
-            }),
-        )),
-        Command::ScanTenant(order) => Some((
-            "ScanTenant.turn",
-            Command::ScanTenant(Scan {
-                turn: scheduling,
-                ..order
-            }),
-        )),
-        Command::SetAllowlist(order) => Some((
-            "SetAllowlist.turn",
-            Command::SetAllowlist(SetAllowlist {
-                turn: scheduling,
-                ..order
-            }),
-        )),
-        Command::RotateCredential(order) => Some((
-            "RotateCredential.turn",
-            Command::RotateCredential(Rotate {
-                turn: scheduling,
-                ..order
-            }),
-        )),
+        Command::CreateTenant(order) => {
+            Some(("CreateTenant.turn", Command::CreateTenant(Create { turn: scheduling, ..order })))
+        }
+        Command::DeleteTenant(order) => {
+            Some(("DeleteTenant.turn", Command::DeleteTenant(Delete { turn: scheduling, ..order })))
+        }
+        Command::ScanTenant(order) => {
+            Some(("ScanTenant.turn", Command::ScanTenant(Scan { turn: scheduling, ..order })))
+        }
+        Command::SetAllowlist(order) => {
+            Some(("SetAllowlist.turn", Command::SetAllowlist(SetAllowlist { turn: scheduling, ..order })))
+        }
+        Command::RotateCredential(order) => {
+            Some(("RotateCredential.turn", Command::RotateCredential(Rotate { turn: scheduling, ..order })))
+        }
         _ => None,
     });
     let ends_all = commands().into_iter().find_map(|command| match command {
-        Command::SetAllowlist(order) => Some(Command::SetAllowlist(SetAllowlist {
-            ends_all: true,
-            ..order
-        })),
+        Command::SetAllowlist(order) => Some(Command::SetAllowlist(SetAllowlist { ends_all: true, ..order })),
         _ => None,
     });
     let former = commands().into_iter().find_map(|command| match command {
-        Command::MintToken(order) => Some(Command::MintToken(MintToken {
-            former: Some(NodeId(2)),
-            ..order
-        })),
+        Command::MintToken(order) => Some(Command::MintToken(MintToken { former: Some(NodeId(2)), ..order })),
         _ => None,
     });
     let unusable = commands().into_iter().find_map(|command| match command {
@@ -496,10 +372,7 @@ fn grown() -> Vec<(&'static str, Command)> {
         resource: format!("principal/{ADMIN}"),
         tenant: None,
         detail: "serial 01 client".into(),
-        validity: Some(Validity {
-            issued: Stamp(1_000),
-            expires: Stamp(2_000),
-        }),
+        validity: Some(Validity { issued: Stamp(1_000), expires: Stamp(2_000) }),
     });
     let mut grown: Vec<_> = turned.collect();
     grown.push(("Witness.validity", certificate));
@@ -567,10 +440,7 @@ fn grown() -> Vec<(&'static str, Command)> {
     }));
     grown.extend(crate::fixture::external::commands());
     let slow = vec![reeve_domain::group::policy::Edit::SlowStatements(Some(500))];
-    grown.push((
-        "SetGroupPolicy.slow_statements",
-        crate::fixture::standbys::set_policy("vn-1", slow),
-    ));
+    grown.push(("SetGroupPolicy.slow_statements", crate::fixture::standbys::set_policy("vn-1", slow)));
     grown.extend(commands().into_iter().find_map(|command| match command {
         Command::ReportAlerts(mut order) => {
             order.raised[0].tenants = [1, 2].map(reeve_domain::TenantId::from_random).to_vec();
@@ -593,10 +463,7 @@ fn entry(command: Command) -> Entry {
         actor: Actor::Principal(ADMIN.into()),
         principal_rev: 2,
         policy_rev: 1,
-        request: Some(Key {
-            id: RequestId::parse("r-1").unwrap(),
-            hash: [7; 32],
-        }),
+        request: Some(Key { id: RequestId::parse("r-1").unwrap(), hash: [7; 32] }),
         seed: Seed {
             salt: [5; 16],
             personal: Some(sealed("audit/fleet")),
@@ -619,10 +486,7 @@ fn every_released_command_is_read_as_it_was_written() {
         gold::check(&format!("v1/{variant}"), &entry(command));
         names.insert(variant);
     }
-    let known: BTreeSet<String> = gold::variants::<Command>()
-        .into_iter()
-        .map(str::to_owned)
-        .collect();
+    let known: BTreeSet<String> = gold::variants::<Command>().into_iter().map(str::to_owned).collect();
     assert_eq!(names, known, "a command without its golden file");
     let files = std::fs::read_dir(gold::folder().join("v1")).unwrap().count();
     assert_eq!(files, names.len(), "a golden file without its command");
@@ -642,10 +506,7 @@ fn every_field_and_variant_says_since_which_version_it_may_be_written() {
         known.insert(what.to_owned(), since.parse().unwrap());
     }
     let mut written: BTreeMap<String, u32> = BTreeMap::new();
-    for command in commands()
-        .into_iter()
-        .chain(grown().into_iter().map(|(_, command)| command))
-    {
+    for command in commands().into_iter().chain(grown().into_iter().map(|(_, command)| command)) {
         let since = version::since(&command);
         for path in gold::paths(&entry(command)) {
             let least = written.entry(path).or_insert(since);
@@ -660,26 +521,18 @@ fn every_field_and_variant_says_since_which_version_it_may_be_written() {
         written.keys().for_each(|what| {
             known.entry(what.clone()).or_insert(newest);
         });
-        let lines: Vec<String> = known
-            .iter()
-            .map(|(what, since)| format!("{since} {what}"))
-            .collect();
+        let lines: Vec<String> = known.iter().map(|(what, since)| format!("{since} {what}")).collect();
         std::fs::write(&path, lines.join("\n") + "\n").unwrap();
     }
     for (what, proposed) in &written {
-        let since = known
-            .get(what)
-            .unwrap_or_else(|| panic!("{what} has no line in since.txt"));
+        let since = known.get(what).unwrap_or_else(|| panic!("{what} has no line in since.txt"));
         assert!(
             since <= proposed,
             "{what} is of version {since}, and version::since lets its command in at {proposed}"
         );
     }
     let gone: Vec<&String> = known.keys().filter(|what| !written.contains_key(*what)).collect();
-    assert!(
-        gone.is_empty(),
-        "old logs hold {gone:?}, and nothing reads it any more"
-    );
+    assert!(gone.is_empty(), "old logs hold {gone:?}, and nothing reads it any more");
 }
 
 fn variants() -> Vec<String> {
@@ -745,47 +598,23 @@ fn an_update_and_a_revocation_do_what_they_say() {
             claims: None,
         })
     };
-    assert!(
-        world.say(update(etag.clone(), 100)).outcome.is_err(),
-        "too many labels"
-    );
+    assert!(world.say(update(etag.clone(), 100)).outcome.is_err(), "too many labels");
     assert!(world.say(update(etag.clone(), 2)).outcome.is_ok());
     assert!(world.say(update(etag, 2)).outcome.is_err(), "a stale etag");
     let changed = &world.state.tenants[&tenant];
-    assert_eq!(
-        (changed.display_name.as_str(), changed.labels.len()),
-        ("Chợ Rẫy", 2)
-    );
+    assert_eq!((changed.display_name.as_str(), changed.labels.len()), ("Chợ Rẫy", 2));
 
-    let region = Region {
-        name: name("eu"),
-        display_name: String::new(),
-    };
+    let region = Region { name: name("eu"), display_name: String::new() };
     assert!(world.say(Command::CreateRegion(region.clone())).outcome.is_ok());
     assert!(world.say(Command::CreateRegion(region)).outcome.is_err());
-    assert!(
-        world
-            .say(Command::RemoveNode { node: NodeId(9) })
-            .outcome
-            .is_err()
-    );
-    assert!(
-        world
-            .say(Command::RemoveNode { node: NodeId(1) })
-            .outcome
-            .is_err(),
-        "the only node"
-    );
+    assert!(world.say(Command::RemoveNode { node: NodeId(9) }).outcome.is_err());
+    assert!(world.say(Command::RemoveNode { node: NodeId(1) }).outcome.is_err(), "the only node");
 
     // A revocation between asking and deciding holds.
     world.mint("00000000000a", Role::Admin, "bo", None);
     world.redeem("00000000000a", 9, 1, JoinKind::ServiceOrPerson);
     let bo = "spiffe://hospital/person/bo";
-    let late = world.entry(
-        Actor::Principal(bo.into()),
-        None,
-        Command::FenceGroup { group: name("vn-1") },
-    );
+    let late = world.entry(Actor::Principal(bo.into()), None, Command::FenceGroup { group: name("vn-1") });
     world.say(Command::RevokePrincipal { principal: bo.into() });
     let applied = world.run(late);
     assert_eq!(
@@ -793,12 +622,7 @@ fn an_update_and_a_revocation_do_what_they_say() {
         format!("the rights of {bo} have changed; sign in again")
     );
     let stranger = Actor::Principal("spiffe://hospital/person/eve".into());
-    assert!(
-        world
-            .say_as(stranger, Command::FenceGroup { group: name("vn-1") })
-            .outcome
-            .is_err()
-    );
+    assert!(world.say_as(stranger, Command::FenceGroup { group: name("vn-1") }).outcome.is_err());
     let second = world.found(&["us"]);
     assert!(second.outcome.is_err(), "a cluster is founded once");
 }

@@ -28,12 +28,9 @@ use crate::gold;
 fn busy() -> State {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     // One tenant is served, one is coming, one is gone, one turned back and is stuck.
-    for (serial, slug, region) in [
-        (1, "cho-ray", "vn"),
-        (2, "bach-mai", "eu"),
-        (3, "hue", "vn"),
-        (4, "da-nang", "eu"),
-    ] {
+    for (serial, slug, region) in
+        [(1, "cho-ray", "vn"), (2, "bach-mai", "eu"), (3, "hue", "vn"), (4, "da-nang", "eu")]
+    {
         world.create(serial, slug, region, Some(&format!("{slug}.ehr.vn")));
     }
     for serial in [1, 3] {
@@ -45,30 +42,9 @@ fn busy() -> State {
     world.delete(5, "hue", "hue");
     while world.report(&world.operation(5), Outcome::Done).is_some() {}
     let tenant = TenantId::from_random(1);
-    world.ask(
-        "r-1",
-        1,
-        Command::SuspendTenant {
-            tenant: tenant.clone(),
-            etag: String::new(),
-        },
-    );
-    world.ask(
-        "r-2",
-        2,
-        Command::ResumeTenant {
-            tenant: tenant.clone(),
-            etag: String::new(),
-        },
-    );
-    world.ask(
-        "r-3",
-        3,
-        Command::CreateRegion(Region {
-            name: name("eu"),
-            display_name: String::new(),
-        }),
-    );
+    world.ask("r-1", 1, Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() });
+    world.ask("r-2", 2, Command::ResumeTenant { tenant: tenant.clone(), etag: String::new() });
+    world.ask("r-3", 3, Command::CreateRegion(Region { name: name("eu"), display_name: String::new() }));
     world.say(Command::FenceGroup { group: name("eu-1") });
     world.up("vn-1", false);
     world.mint("00000000000b", Role::Node, "node", None);
@@ -148,25 +124,16 @@ fn busy() -> State {
         }
     }
     world.say(Command::SetOperationLimits(SetLimits {
-        limits: Limits {
-            per_server: 4,
-            per_region: 32,
-        },
+        limits: Limits { per_server: 4, per_region: 32 },
         instead_of: None,
     }));
     world.say(Command::ScanTenant(Scan {
         tenant: tenant.clone(),
         operation: OperationId::from_random(9),
-        turn: SchedulingOptions {
-            queue: true,
-            priority: Priority::Urgent,
-        },
+        turn: SchedulingOptions { queue: true, priority: Priority::Urgent },
     }));
-    let turned = ReadinessChange {
-        tenant: tenant.clone(),
-        cause: Some(Cause::TurnedAway),
-        detail: "28P01".into(),
-    };
+    let turned =
+        ReadinessChange { tenant: tenant.clone(), cause: Some(Cause::TurnedAway), detail: "28P01".into() };
     world.say(Command::ReportReadiness(ReportReadiness {
         agent: name("vn-1"),
         epoch: Epoch(1),
@@ -179,10 +146,7 @@ fn busy() -> State {
         count: 1,
         detail: "of group vn-1".into(),
     };
-    let report = ReportAlerts {
-        raised: vec![raised.clone()],
-        resolved: Vec::new(),
-    };
+    let report = ReportAlerts { raised: vec![raised.clone()], resolved: Vec::new() };
     world.say_as(Actor::Pilot, Command::ReportAlerts(report));
     world.say(Command::AcknowledgeAlert(alert::Acknowledge {
         alert: raised.id(),
@@ -191,18 +155,12 @@ fn busy() -> State {
     }));
     let through = world.state.revision;
     world.say_as(Actor::Pilot, Command::NoteTold(MarkDelivered { through }));
-    let over = ReportAlerts {
-        raised: Vec::new(),
-        resolved: vec![raised.id()],
-    };
+    let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
     // The golden files predate the record of who invited whom, which the replayed log covers.
     world.state.identities = Default::default();
-    world.state.leaps.push(RevisionBump {
-        from: Revision(2),
-        to: Revision(3),
-    });
+    world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
 }
 
@@ -211,10 +169,7 @@ fn busy() -> State {
 fn a_state_with_every_noun_in_it_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
     let (now, state) = (busy(), gold::kept("state.v4/busy", &busy()));
-    let new: Vec<String> = gold::paths(&now)
-        .difference(&gold::paths(&state))
-        .cloned()
-        .collect();
+    let new: Vec<String> = gold::paths(&now).difference(&gold::paths(&state)).cloned().collect();
     assert!(
         new.is_empty(),
         "no golden State holds {new:?}; add one beside `busy`, and think of the cluster version"
@@ -333,10 +288,7 @@ fn a_state_with_schemas_is_read_as_it_was_written() {
 
 #[test]
 fn a_state_with_certificate_expiries_is_read_as_it_was_written() {
-    let validity = reeve_domain::access::Validity {
-        issued: Stamp(1_000),
-        expires: Stamp(2_000),
-    };
+    let validity = reeve_domain::access::Validity { issued: Stamp(1_000), expires: Stamp(2_000) };
     let mut state = State::default();
     state.certificates.insert(fixture::ADMIN.to_owned(), validity);
     gold::check("state.v9/certificates", &state);
@@ -377,10 +329,7 @@ fn a_state_with_a_short_lease_and_an_unconfirmed_admission_is_read_as_it_was_wri
     world.promote();
     let state = gold::kept("state.v10/openings", &world.state);
     assert!(!state.openings.is_empty());
-    assert_eq!(
-        (state.openings, state.replication),
-        (world.state.openings, world.state.replication)
-    );
+    assert_eq!((state.openings, state.replication), (world.state.openings, world.state.replication));
 }
 
 #[test]
@@ -399,12 +348,7 @@ fn every_event_is_read_as_it_was_written() {
         number: PlacementNumber(2),
         role: "t_1_a".into(),
         credential_version: 4,
-        write: [Endpoint {
-            network: "default".into(),
-            host: "vn-1.db".into(),
-            port: 5432,
-        }]
-        .into(),
+        write: [Endpoint { network: "default".into(), host: "vn-1.db".into(), port: 5432 }].into(),
         schema_version: 6,
         claims: [Claim::Slug(Slug::parse("cho-ray").unwrap())].into(),
         modified: Revision(7),
@@ -412,11 +356,7 @@ fn every_event_is_read_as_it_was_written() {
         settings: Default::default(),
     };
     let unready = Resolution {
-        unready: Some(Box::new(Unready {
-            since: Stamp(8),
-            cause: Cause::Full,
-            detail: "53300".into(),
-        })),
+        unready: Some(Box::new(Unready { since: Stamp(8), cause: Cause::Full, detail: "53300".into() })),
         ..resolution.clone()
     };
     gold::check("event.v4/Resolves", &Event::Resolves(Box::new(unready)));
@@ -454,10 +394,7 @@ fn every_answer_is_read_as_it_was_written() {
             Answer::Region(name("vn")),
             Answer::Group(name("vn-1")),
             Answer::Principal("spiffe://hospital/svc/portal".into()),
-            Answer::Witnessed {
-                shard: "fleet".into(),
-                sequence: 9,
-            },
+            Answer::Witnessed { shard: "fleet".into(), sequence: 9 },
             Answer::Alert(AlertId::from_random(3)),
             Answer::Schema(Box::default()),
             Answer::Rollout(RolloutId::from_random(1)),
@@ -477,23 +414,13 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::TooManyRequestsRemembered,
             Refusal::field("slug", "is empty"),
             Refusal::TenantNotFound(text()),
-            Refusal::WrongState {
-                tenant: text(),
-                state: text(),
-                next: text(),
-            },
+            Refusal::WrongState { tenant: text(), state: text(), next: text() },
             Refusal::ClaimTaken(Claim::Slug(Slug::parse("hue").unwrap())),
             Refusal::RegionUnknown(name("vn")),
-            Refusal::NoCapacity {
-                region: name("vn"),
-                class: text(),
-            },
+            Refusal::NoCapacity { region: name("vn"), class: text() },
             Refusal::GroupNotFound(text()),
             Refusal::OperationNotFound(text()),
-            Refusal::OperationInProgress {
-                tenant,
-                operation: operation.clone(),
-            },
+            Refusal::OperationInProgress { tenant, operation: operation.clone() },
             Refusal::OperationEnded(operation),
             Refusal::EtagMismatch(text()),
             Refusal::ConfirmationMissing(text()),
@@ -509,16 +436,8 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::Keys(text()),
             Refusal::NodeNotFound(9),
             Refusal::DiskFull(text()),
-            Refusal::ClusterVersionTooLow {
-                command: text(),
-                needs: 2,
-                is: 1,
-                behind: text(),
-            },
-            Refusal::ProgramVersionUnfit {
-                known: Versions { min: 1, max: 1 },
-                is: 2,
-            },
+            Refusal::ClusterVersionTooLow { command: text(), needs: 2, is: 1, behind: text() },
+            Refusal::ProgramVersionUnfit { known: Versions { min: 1, max: 1 }, is: 2 },
             Refusal::PolicyChanged,
             Refusal::PolicyNotFound(text()),
             Refusal::ApprovalNotFound(text()),
@@ -528,23 +447,13 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::AlertNotFound(text()),
             Refusal::StoreNotFound(text()),
             Refusal::BackupNotFound(text()),
-            Refusal::AgentTooOld {
-                agent: name("vn-1"),
-                step: text(),
-            },
+            Refusal::AgentTooOld { agent: name("vn-1"), step: text() },
             Refusal::CaState(text()),
             Refusal::StreamNotFound(text()),
             Refusal::RolloutNotFound(text()),
             Refusal::MaintenanceNotFound(text()),
-            Refusal::RolloutState {
-                rollout: RolloutId::from_random(1),
-                state: text(),
-                next: text(),
-            },
-            Refusal::QueueFull {
-                of: text(),
-                max: 1_000,
-            },
+            Refusal::RolloutState { rollout: RolloutId::from_random(1), state: text(), next: text() },
+            Refusal::QueueFull { of: text(), max: 1_000 },
             Refusal::NotIsolated {
                 tenant: TenantId::from_random(1),
                 finding: FindingId::from_random(3),
@@ -557,8 +466,5 @@ fn every_refusal_is_read_as_it_was_written() {
 #[test]
 fn every_actor_is_read_as_it_was_written() {
     let principal = Actor::Principal(fixture::ADMIN.into());
-    gold::check_all(
-        "actor.v1",
-        &[Actor::Founder, Actor::Pilot, Actor::Joiner, principal],
-    );
+    gold::check_all("actor.v1", &[Actor::Founder, Actor::Pilot, Actor::Joiner, principal]);
 }

@@ -51,17 +51,10 @@ fn many() -> State {
         id: reeve_domain::RequestId::parse(&format!("r-{}", number * 37 % 200)).unwrap(),
         hash: [1; 32],
     };
-    let known = state
-        .requests
-        .recall(fixture::ADMIN, &key(1))
-        .unwrap()
-        .unwrap()
-        .clone();
+    let known = state.requests.recall(fixture::ADMIN, &key(1)).unwrap().unwrap().clone();
     for number in 0..200 {
         let who = ["ann", "anna", "bo"][number as usize % 3];
-        state
-            .requests
-            .remember(Stamp(number / 7), who, &key(number), known.clone());
+        state.requests.remember(Stamp(number / 7), who, &key(number), known.clone());
     }
     state
 }
@@ -78,11 +71,7 @@ fn pieces_that_come_twice_or_lack_an_end_make_no_state() {
     let pieces = cut(&many());
     let (end, others) = pieces.split_last().unwrap();
     assert_eq!(gather(others), Ok(None));
-    assert!(
-        gather(&pieces[1..])
-            .unwrap_err()
-            .contains("first piece is missing")
-    );
+    assert!(gather(&pieces[1..]).unwrap_err().contains("first piece is missing"));
     for (at, twice) in others.iter().enumerate() {
         let gathered = gather(others.iter().chain([twice, end]));
         assert!(gathered.is_err(), "piece {at}");

@@ -34,10 +34,7 @@ fn a_kept_log_makes_the_state_that_it_has_always_made() {
         std::fs::write(path(newest), replay(&log).join("\n") + "\n").unwrap();
     }
     for version in Versions::KNOWN.min..=newest {
-        assert!(
-            path(version).exists(),
-            "version {version} has no log; `UPDATE=1` writes the newest"
-        );
+        assert!(path(version).exists(), "version {version} has no log; `UPDATE=1` writes the newest");
         let log = log(version);
         let then = std::fs::read_to_string(path(version)).unwrap();
         let now = replay(&log);
@@ -68,9 +65,7 @@ fn the_newest_log_has_every_command_and_every_refusal_that_is_remembered() {
     let commands: BTreeSet<String> = log.iter().map(|e| version::name(&e.command)).collect();
     assert_eq!(commands, names(gold::variants::<Command>()));
     let mut state = State::default();
-    let refused = log
-        .iter()
-        .filter_map(|entry| apply(&mut state, entry).outcome.err());
+    let refused = log.iter().filter_map(|entry| apply(&mut state, entry).outcome.err());
     let refused: BTreeSet<String> = refused.map(|refusal| gold::variant_name(&refusal)).collect();
     let mut all = names(gold::variants::<Refusal>());
     all.retain(|refusal| !UNKEPT.contains(&refusal.as_str()));

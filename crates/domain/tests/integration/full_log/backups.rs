@@ -33,9 +33,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&erasure);
     let failed = world.start_restore(90, Point::Latest).unwrap();
     world.fail_at(&failed, Goal::LoadDatabase, "LOAD_FAILED");
-    world
-        .backup(Command::CheckStore(copy("far", "eu", "eu")))
-        .unwrap();
+    world.backup(Command::CheckStore(copy("far", "eu", "eu"))).unwrap();
     for command in [
         Command::ReportStoreCheck(answer(world, "eu-1", &[])),
         Command::AddStore(copy("far", "eu", "eu")),
@@ -46,13 +44,8 @@ pub fn life_cycle(world: &mut TestCluster) {
     let restore = world.start_restore(90, Point::Latest).unwrap();
     world.finish(&restore);
     differences::announce_capability(world, "eu-1");
-    let accepting = world
-        .start(|operation| differences::restore_accepting(90, "lyon", operation))
-        .unwrap();
-    world
-        .say(differences::loaded_with_difference(world, &accepting))
-        .outcome
-        .unwrap();
+    let accepting = world.start(|operation| differences::restore_accepting(90, "lyon", operation)).unwrap();
+    world.say(differences::loaded_with_difference(world, &accepting)).outcome.unwrap();
     world.finish(&accepting);
     mask::announce_capability(world, "eu-1");
     world.backup(mask::make_copy(90, 88, Point::Latest)).unwrap();

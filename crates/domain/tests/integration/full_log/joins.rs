@@ -17,20 +17,9 @@ use crate::fixture::{ADMIN, TestCluster, name};
 pub fn founded() -> TestCluster {
     let mut other = TestCluster::default();
     other.found(&["vn", "eu"]);
-    let Command::Found(found) = other.log.remove(0).command else {
-        panic!("it was not founded")
-    };
-    let (newest, mut world) = (
-        Versions::KNOWN.max,
-        TestCluster {
-            now: 1_000,
-            ..TestCluster::default()
-        },
-    );
-    let found = BootstrapCluster {
-        version: newest - 1,
-        ..found
-    };
+    let Command::Found(found) = other.log.remove(0).command else { panic!("it was not founded") };
+    let (newest, mut world) = (Versions::KNOWN.max, TestCluster { now: 1_000, ..TestCluster::default() });
+    let found = BootstrapCluster { version: newest - 1, ..found };
     world.say_as(Actor::Founder, Command::Found(found));
     for to in [newest, newest + 1] {
         let known = BTreeMap::from([(NodeId(1), Versions { min: 1, max: newest })]);
@@ -47,10 +36,7 @@ pub fn joins(world: &mut TestCluster) {
         world.up(&agent, true);
     }
     for region in ["eu", "us"] {
-        world.say(Command::CreateRegion(Region {
-            name: name(region),
-            display_name: String::new(),
-        }));
+        world.say(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
     }
     // The only node stays.
     for node in [1, 9] {
@@ -68,13 +54,8 @@ pub fn joins(world: &mut TestCluster) {
         };
         world.say_as(Actor::Joiner, Command::RedeemToken(order));
     };
-    let at = |known| {
-        Some(NodeAddresses {
-            api: "127.0.0.1:7410".into(),
-            peer: "127.0.0.1:7411".into(),
-            known,
-        })
-    };
+    let at =
+        |known| Some(NodeAddresses { api: "127.0.0.1:7410".into(), peer: "127.0.0.1:7411".into(), known });
     node(world, "0000000000b1", None);
     node(world, "0000000000b2", at(Versions { min: 1, max: 1 }));
     node(world, "0000000000b3", at(Versions::KNOWN));
@@ -107,20 +88,8 @@ pub fn joins(world: &mut TestCluster) {
         world.redeem("0000000000c1", secret, csr, JoinKind::ServiceOrPerson);
     }
     let odd = [
-        (
-            "0000000000c2",
-            Role::Operator,
-            "ann",
-            None,
-            JoinKind::ServiceOrPerson,
-        ),
-        (
-            "0000000000c3",
-            Role::Agent,
-            "vn-1",
-            Some("elsewhere"),
-            JoinKind::Agent,
-        ),
+        ("0000000000c2", Role::Operator, "ann", None, JoinKind::ServiceOrPerson),
+        ("0000000000c3", Role::Agent, "vn-1", Some("elsewhere"), JoinKind::Agent),
         ("0000000000c4", Role::Agent, "vn-2", Some("vn-1"), JoinKind::Agent),
     ];
     for (id, role, who, group, expect) in odd {
@@ -136,25 +105,12 @@ pub fn joins(world: &mut TestCluster) {
     world.redeem("0000000000c5", 9, 1, JoinKind::ServiceOrPerson);
     world.mint("0000000000c6", Role::Service, "desk", None);
     world.redeem("0000000000c6", 9, 1, JoinKind::ServiceOrPerson);
-    for who in [
-        "spiffe://hospital/svc/desk",
-        "spiffe://hospital/svc/nobody",
-        ADMIN,
-    ] {
-        world.say(Command::RevokePrincipal {
-            principal: who.into(),
-        });
+    for who in ["spiffe://hospital/svc/desk", "spiffe://hospital/svc/nobody", ADMIN] {
+        world.say(Command::RevokePrincipal { principal: who.into() });
     }
-    let endpoint = Endpoint {
-        network: "default".into(),
-        host: "vn-1.db".into(),
-        port: 5432,
-    };
+    let endpoint = Endpoint { network: "default".into(), host: "vn-1.db".into(), port: 5432 };
     for (agent, count) in [("vn-1", 17), ("vn-9", 1)] {
-        let facts = Facts {
-            endpoints: vec![endpoint.clone(); count].into(),
-            ..Facts::default()
-        };
+        let facts = Facts { endpoints: vec![endpoint.clone(); count].into(), ..Facts::default() };
         let agent = name(agent);
         world.say(Command::ReportMember(ReportMember { agent, facts }));
     }

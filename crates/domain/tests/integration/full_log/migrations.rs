@@ -34,8 +34,5 @@ pub fn code(world: &mut TestCluster) {
         next.create.channel = name("code");
         world.say(Command::Migration(Order::BuildTemplate(next)));
     }
-    while world
-        .report(&world.operation(850), Outcome::Done)
-        .is_some_and(|applied| applied.outcome.is_ok())
-    {}
+    while world.report(&world.operation(850), Outcome::Done).is_some_and(|applied| applied.outcome.is_ok()) {}
 }

@@ -24,10 +24,7 @@ use crate::fixture::config::configure;
 use crate::fixture::schema::{migrations, push_of};
 use crate::fixture::{TestCluster, name, sealed};
 
-const QUEUED: SchedulingOptions = SchedulingOptions {
-    queue: true,
-    priority: Priority::Normal,
-};
+const QUEUED: SchedulingOptions = SchedulingOptions { queue: true, priority: Priority::Normal };
 
 /// The log. Everything is asked under an id, so that State remembers how it was answered.
 pub fn entries() -> Vec<Entry> {
@@ -127,10 +124,7 @@ fn tenants(world: &mut TestCluster) {
     world.now += 10_000;
     while let Some(report) = world.report_of(&operation(1), Outcome::Done) {
         // Only one of its steps has a schema to tell of.
-        let odd = Report {
-            schema_checksum: "x".repeat(129),
-            ..report.clone()
-        };
+        let odd = Report { schema_checksum: "x".repeat(129), ..report.clone() };
         if world.say_report(odd).outcome.is_err() {
             world.say_report(report);
         }
@@ -142,12 +136,8 @@ fn tenants(world: &mut TestCluster) {
     world.create(3, "hue", "eu", None);
     world.cancel(&operation(3));
     world.report(&operation(3), Outcome::Failed);
-    let retry = |serial| {
-        Command::RetryOperation(Retry {
-            operation: operation(serial),
-            reason: "looked at".into(),
-        })
-    };
+    let retry =
+        |serial| Command::RetryOperation(Retry { operation: operation(serial), reason: "looked at".into() });
     for serial in [3, 3, 1] {
         world.say(retry(serial));
     }
@@ -192,40 +182,21 @@ fn tenants(world: &mut TestCluster) {
 /// Who has to wait, for whom, and who may not.
 fn queued_operations(world: &mut TestCluster) {
     let limits = |world: &mut TestCluster, per_server, per_region, instead_of| {
-        let limits = Limits {
-            per_server,
-            per_region,
-        };
+        let limits = Limits { per_server, per_region };
         world.say(Command::SetOperationLimits(SetLimits { limits, instead_of }));
     };
     limits(world, 0, 1, None);
-    limits(
-        world,
-        1,
-        1,
-        Some(Limits {
-            per_server: 3,
-            per_region: 3,
-        }),
-    );
+    limits(world, 1, 1, Some(Limits { per_server: 3, per_region: 3 }));
     limits(world, 1, 1, None);
     world.create(10, "da-nang", "vn", None);
     world.create(11, "vinh", "vn", None);
-    let begin = |serial| {
-        Command::BeginOperation(StartOperation {
-            operation: operation(serial),
-        })
-    };
+    let begin = |serial| Command::BeginOperation(StartOperation { operation: operation(serial) });
     world.say_as(Actor::Pilot, begin(11));
     limits(world, 8, 1, None);
     world.say_as(Actor::Pilot, begin(11));
     limits(world, 8, 64, None);
     let scan = |serial, scheduling| {
-        Command::ScanTenant(Scan {
-            tenant: tenant(10),
-            operation: operation(serial),
-            turn: scheduling,
-        })
+        Command::ScanTenant(Scan { tenant: tenant(10), operation: operation(serial), turn: scheduling })
     };
     world.say(scan(20, SchedulingOptions::default()));
     world.say(scan(10, QUEUED));
@@ -280,11 +251,7 @@ fn credentials(world: &mut TestCluster) {
             tenant: tenant(1),
             operation: operation(serial),
             etag: String::new(),
-            next: NextCredential {
-                version,
-                slot: slot(version),
-                sealed: sealed("next"),
-            },
+            next: NextCredential { version, slot: slot(version), sealed: sealed("next") },
             leaked,
             grace_ms,
             turn: QUEUED,
@@ -333,31 +300,18 @@ fn walls(world: &mut TestCluster) {
     };
     world.find("vn-1", vec![found.clone()]);
     let (id, etag) = (tenant(1), String::new());
-    world.say(Command::SuspendTenant {
-        tenant: id.clone(),
-        etag: etag.clone(),
-    });
+    world.say(Command::SuspendTenant { tenant: id.clone(), etag: etag.clone() });
     world.say(Command::ResumeTenant { tenant: id, etag });
     let findings: Vec<_> = world.state.findings.keys().cloned().collect();
-    let long = Finding {
-        subject: "x".repeat(2_000),
-        ..found
-    };
+    let long = Finding { subject: "x".repeat(2_000), ..found };
     for (opened, closed) in [(vec![], findings), (vec![long], vec![])] {
         let agent = name("eu-1");
-        world.say(Command::ReportFindings(ReportFindings {
-            agent,
-            opened,
-            closed,
-        }));
+        world.say(Command::ReportFindings(ReportFindings { agent, opened, closed }));
     }
     world.find("vn-1", vec![]);
     for (agent, epoch) in [("vn-1", 1), ("vn-1", 7), ("vn-9", 1)] {
-        let turned = ReadinessChange {
-            tenant: tenant(11),
-            cause: Some(Cause::TurnedAway),
-            detail: "28P01".into(),
-        };
+        let turned =
+            ReadinessChange { tenant: tenant(11), cause: Some(Cause::TurnedAway), detail: "28P01".into() };
         world.say(Command::ReportReadiness(ReportReadiness {
             agent: name(agent),
             epoch: Epoch(epoch),
@@ -396,18 +350,10 @@ fn alerts(world: &mut TestCluster) {
 }
 
 fn schemas(world: &mut TestCluster) {
-    let shop = |versions| Push {
-        channel: name("shop"),
-        seeds: Some(migrations("s")),
-        ..push_of(versions)
-    };
+    let shop = |versions| Push { channel: name("shop"), seeds: Some(migrations("s")), ..push_of(versions) };
     let create = |world: &mut TestCluster, serial: u64, channel, target| {
         let order = world.order(serial, &format!("shop-{serial}"), "vn", None);
-        world.say(Command::CreateTenant(Create {
-            channel: name(channel),
-            target,
-            ..order
-        }));
+        world.say(Command::CreateTenant(Create { channel: name(channel), target, ..order }));
     };
     // Accepted or refused, each answer is part of the kept State.
     for versions in ["a c", "a c", "a2 c", "a", "a b c", "a c d"] {
@@ -420,13 +366,7 @@ fn schemas(world: &mut TestCluster) {
     }
     world.now += UNUSED_KEEP_MS;
     for versions in ["a2 c", "a c2"] {
-        let _ = world.push(
-            "c2",
-            Push {
-                replace: true,
-                ..shop(versions)
-            },
-        );
+        let _ = world.push("c2", Push { replace: true, ..shop(versions) });
     }
     world.up("vn-1", true);
 }
@@ -451,10 +391,7 @@ fn ends(world: &mut TestCluster) {
     world.create(50, "paris", "eu", None);
     world.say(Command::UnfenceGroup { group: name("eu-1") });
     for cordoned in [true, false] {
-        world.say(Command::CordonGroup {
-            group: name("eu-1"),
-            cordoned,
-        });
+        world.say(Command::CordonGroup { group: name("eu-1"), cordoned });
     }
     world.say(crate::tenants::silence::command(&["eu-1"], &[]));
     world.create(50, "paris", "eu", None);
@@ -481,9 +418,6 @@ fn ends(world: &mut TestCluster) {
     world.say(delete("vinh", 51));
     world.cancel(&operation(51));
     world.report(&operation(51), Outcome::Failed);
-    world.say(Command::RetryOperation(Retry {
-        operation: operation(51),
-        reason: String::new(),
-    }));
+    world.say(Command::RetryOperation(Retry { operation: operation(51), reason: String::new() }));
     done(world, 51);
 }

@@ -25,10 +25,7 @@ pub fn failover(world: &mut TestCluster) {
     for action in [
         Action::Pause { duration_ms: 60_000 },
         Action::Reinit(name("vn-3")),
-        Action::DismissWal {
-            member: name("vn-1"),
-            end: Lsn(500),
-        },
+        Action::DismissWal { member: name("vn-1"), end: Lsn(500) },
         Action::RemoveMember(name("vn-2")),
         Action::RemoveMember(name("vn-1")),
     ] {

@@ -68,10 +68,7 @@ pub fn variant_name<T: Debug>(value: &T) -> String {
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
-    digits
-        .chunks(2)
-        .map(|d| u8::from_str_radix(std::str::from_utf8(d).unwrap(), 16).unwrap())
-        .collect()
+    digits.chunks(2).map(|d| u8::from_str_radix(std::str::from_utf8(d).unwrap(), 16).unwrap()).collect()
 }
 
 /// The names of all variants, as bytes have them. What only rehearsals know was never written.
@@ -134,11 +131,7 @@ impl Tree {
                 for (key, value) in all {
                     let Tree::Leaf(key) = key else { continue };
                     let key = key.as_deref().unwrap_or("*");
-                    let path = if at.is_empty() {
-                        key.to_owned()
-                    } else {
-                        format!("{at}.{key}")
-                    };
+                    let path = if at.is_empty() { key.to_owned() } else { format!("{at}.{key}") };
                     value.walk(&path, paths);
                     paths.insert(path);
                 }

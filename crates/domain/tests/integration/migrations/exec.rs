@@ -16,20 +16,13 @@ use crate::fixture::{TestCluster, name};
 pub fn build(world: &TestCluster, serial: u64, version: &str) -> Order {
     let mut create = world.order(serial, &format!("template-{serial}"), "vn", None);
     create.regions.clear();
-    let template = Template {
-        version: version.into(),
-        extensions: vec!["vector".into()],
-    };
+    let template = Template { version: version.into(), extensions: vec!["vector".into()] };
     Order::BuildTemplate(Box::new(Build { create, template }))
 }
 
 pub fn order(serial: u64, version: &str) -> Exec {
     Exec {
-        start: Start {
-            id: RolloutId::from_random(serial),
-            version: version.into(),
-            ..one_wave()
-        },
+        start: Start { id: RolloutId::from_random(serial), version: version.into(), ..one_wave() },
         template: Some(file(version)),
         jobs: 8,
         skip_failed: false,
@@ -54,9 +47,7 @@ fn empty() -> TestCluster {
 fn with_tenants() -> TestCluster {
     let mut world = empty();
     for serial in 1..=6 {
-        exec(&mut world, order(serial, &format!("r{serial}")))
-            .outcome
-            .unwrap();
+        exec(&mut world, order(serial, &format!("r{serial}"))).outcome.unwrap();
     }
     for number in 1..=3 {
         onboard(&mut world, number, "vn");
@@ -70,10 +61,7 @@ fn refusal(applied: Applied) -> String {
 
 /// Fails the open step, and finishes the undo.
 fn fail_with(world: &mut TestCluster, operation: &OperationId, code: &str) {
-    let report = Report {
-        code: code.into(),
-        ..world.report_of(operation, Outcome::Failed).unwrap()
-    };
+    let report = Report { code: code.into(), ..world.report_of(operation, Outcome::Failed).unwrap() };
     world.say_report(report).outcome.unwrap();
     while world.report(operation, Outcome::Done).is_some() {}
 }
@@ -86,10 +74,7 @@ fn holder(world: &TestCluster, tenant: &TenantId) -> OperationId {
 fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
     for failing in 0..=9 {
         let mut world = empty();
-        world
-            .say(Command::Migration(build(&world, 50, "r1")))
-            .outcome
-            .unwrap();
+        world.say(Command::Migration(build(&world, 50, "r1"))).outcome.unwrap();
         let id = world.operation(50);
         for _ in 0..failing {
             assert!(!world.state.tenants[&tenant(50)].has_database());
@@ -103,10 +88,7 @@ fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
             }
         };
         assert_eq!(world.state.operations[&id].status, expected, "{failing}");
-        assert!(
-            world.state.tenants.is_empty() && world.state.schemas.is_empty(),
-            "{failing}"
-        );
+        assert!(world.state.tenants.is_empty() && world.state.schemas.is_empty(), "{failing}");
     }
 }
 
@@ -114,10 +96,7 @@ fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
 fn a_template_goes_where_the_channel_has_tenants_and_needs_a_new_agent() {
     let mut world = with_tenants();
     assert!(refusal(world.say(Command::Migration(build(&world, 50, "r6")))).contains("name a new version"));
-    world
-        .say(Command::Migration(build(&world, 50, "r7")))
-        .outcome
-        .unwrap();
+    world.say(Command::Migration(build(&world, 50, "r7"))).outcome.unwrap();
     assert_eq!(world.state.tenants[&tenant(50)].placement.group, name("vn-1"));
     announce(&mut world, "vn-1", &["change_schema"]);
     assert!(refusal(world.say(Command::Migration(build(&world, 51, "r7")))).contains("run_command"));
@@ -129,29 +108,17 @@ fn a_template_goes_where_the_channel_has_tenants_and_needs_a_new_agent() {
 fn a_rollout_runs_no_more_commands_than_its_jobs_and_pauses_without_its_runner() {
     let mut world = with_tenants();
     // It is the seventh version, whatever its name looks like.
-    let two_jobs = |serial| Exec {
-        jobs: 2,
-        ..order(serial, "v2")
-    };
+    let two_jobs = |serial| Exec { jobs: 2, ..order(serial, "v2") };
     exec(&mut world, two_jobs(7)).outcome.unwrap();
     let started = round(&mut world);
     assert_eq!((started.len(), round(&mut world).len()), (2, 0));
-    assert!(
-        world
-            .state
-            .holder(&started[0])
-            .unwrap()
-            .is_running(Goal::RunCommand)
-    );
+    assert!(world.state.holder(&started[0]).unwrap().is_running(Goal::RunCommand));
     succeed(&mut world, &started[0]);
 
     let waiting = holder(&world, &started[1]);
     fail_with(&mut world, &waiting, NO_RUNNER);
     let paused = latest(&world);
-    assert!(
-        paused.status == Status::Halted && paused.failures.is_empty(),
-        "{paused:?}"
-    );
+    assert!(paused.status == Status::Halted && paused.failures.is_empty(), "{paused:?}");
     assert!(refusal(exec(&mut world, order(8, "r8"))).contains("one rollout at a time"));
     assert!(
         refusal(world.say(Command::Migration(build(&world, 50, "r8")))).contains("one rollout at a time")
@@ -167,41 +134,17 @@ fn a_rollout_runs_no_more_commands_than_its_jobs_and_pauses_without_its_runner()
 #[test]
 fn a_failed_command_counts_against_the_budget_and_can_be_skipped() {
     let mut world = with_tenants();
-    exec(
-        &mut world,
-        Exec {
-            jobs: 1,
-            ..order(7, "r7")
-        },
-    )
-    .outcome
-    .unwrap();
+    exec(&mut world, Exec { jobs: 1, ..order(7, "r7") }).outcome.unwrap();
     let started = round(&mut world);
     let failing = holder(&world, &started[0]);
     fail_with(&mut world, &failing, "COMMAND_FAILED");
     assert!(latest(&world).detail.contains("failure budget"));
     assert_eq!(latest(&world).failures[&started[0]].detail, "it broke");
-    exec(
-        &mut world,
-        Exec {
-            skip_failed: true,
-            ..order(8, "r7")
-        },
-    )
-    .outcome
-    .unwrap();
+    exec(&mut world, Exec { skip_failed: true, ..order(8, "r7") }).outcome.unwrap();
     run_to_end(&mut world);
     assert_eq!(versions(&world), [6, 7, 7]);
 
-    exec(
-        &mut world,
-        Exec {
-            template: None,
-            ..order(9, "r7")
-        },
-    )
-    .outcome
-    .unwrap();
+    exec(&mut world, Exec { template: None, ..order(9, "r7") }).outcome.unwrap();
     run_to_end(&mut world);
     assert_eq!(versions(&world), [7, 7, 7]);
 }
@@ -215,10 +158,7 @@ fn for_new_tenants(world: &TestCluster) -> u32 {
 fn an_aborted_version_serves_neither_new_tenants_nor_the_next_template() {
     for migrated in [0, 1] {
         let mut world = with_tenants();
-        let one_job = Exec {
-            jobs: 1,
-            ..order(7, "r7")
-        };
+        let one_job = Exec { jobs: 1, ..order(7, "r7") };
         exec(&mut world, one_job).outcome.unwrap();
         for _ in 0..migrated {
             let started = round(&mut world);
@@ -229,10 +169,7 @@ fn an_aborted_version_serves_neither_new_tenants_nor_the_next_template() {
         assert_eq!(for_new_tenants(&world), 6);
         assert!(refusal(exec(&mut world, order(8, "r7"))).contains("was aborted"));
 
-        world
-            .say(Command::Migration(build(&world, 50, "r8")))
-            .outcome
-            .unwrap();
+        world.say(Command::Migration(build(&world, 50, "r8"))).outcome.unwrap();
         assert_eq!(for_onboarding(&world.state, &world.state.tenants[&tenant(50)]), 6);
         while world.report(&world.operation(50), Outcome::Done).is_some() {}
         exec(&mut world, order(8, "r8")).outcome.unwrap();
@@ -263,16 +200,11 @@ fn a_version_that_failed_in_every_tenant_serves_new_ones_only_after_a_retry() {
 fn only_the_newest_dumps_and_those_in_use_are_kept() {
     let mut world = with_tenants();
     for serial in 7..=12 {
-        exec(&mut world, order(serial, &format!("r{serial}")))
-            .outcome
-            .unwrap();
+        exec(&mut world, order(serial, &format!("r{serial}"))).outcome.unwrap();
         manage(&mut world, Action::Abort).outcome.unwrap();
     }
     let versions = world.state.schemas[&name("ehr")].versions.iter();
-    let kept: Vec<&str> = versions
-        .filter(|one| !one.file.chunks.is_empty())
-        .map(|one| &*one.name)
-        .collect();
+    let kept: Vec<&str> = versions.filter(|one| !one.file.chunks.is_empty()).map(|one| &*one.name).collect();
     assert_eq!(kept, ["r6", "r8", "r9", "r10", "r11", "r12"]);
 }
 
@@ -290,23 +222,11 @@ fn code_and_sql_files_do_not_mix() {
     let advice = "reeve rollout exec ehr --name r6";
     assert!(refusal(world.say(Command::Migration(Order::Migrate(migrate)))).contains(advice));
     assert!(refusal(start(&mut world, one_wave())).contains(advice));
-    assert!(
-        world
-            .push("a", push_of("a"))
-            .unwrap_err()
-            .to_string()
-            .contains(advice)
-    );
+    assert!(world.push("a", push_of("a")).unwrap_err().to_string().contains(advice));
     assert!(refusal(exec(&mut world, order(7, "r2"))).contains("an earlier version"));
-    let without = Exec {
-        template: None,
-        ..order(7, "r7")
-    };
+    let without = Exec { template: None, ..order(7, "r7") };
     assert!(refusal(exec(&mut world, without)).contains("is required"));
-    let lost = Exec {
-        template: Some(file("lost")),
-        ..order(7, "r7")
-    };
+    let lost = Exec { template: Some(file("lost")), ..order(7, "r7") };
     assert!(refusal(exec(&mut world, lost)).contains("is not uploaded"));
 
     assert!(refusal(exec(&mut cluster(), order(7, "r7"))).contains("a channel of SQL files"));

@@ -76,10 +76,7 @@ pub fn start(world: &mut TestCluster, order: Start) -> Applied {
 
 pub fn manage(world: &mut TestCluster, action: Action) -> Applied {
     let rollout = "ehr".to_owned();
-    world.say(Command::Migration(Order::ManageRollout(Manage {
-        rollout,
-        action,
-    })))
+    world.say(Command::Migration(Order::ManageRollout(Manage { rollout, action })))
 }
 
 pub fn latest(world: &TestCluster) -> &Rollout {
@@ -87,21 +84,13 @@ pub fn latest(world: &TestCluster) -> &Rollout {
 }
 
 pub fn decide(world: &TestCluster, agents: &[&str]) -> Decision {
-    plan(
-        &world.state,
-        latest(world),
-        &world.liveness_of(agents),
-        Stamp(world.now),
-    )
+    plan(&world.state, latest(world), &world.liveness_of(agents), Stamp(world.now))
 }
 
 pub fn advance(world: &mut TestCluster, next: Move) {
     let rollout = latest(world).id.clone();
     let order = Order::AdvanceRollout(Advance { rollout, next });
-    world
-        .say_as(Actor::Pilot, Command::Migration(order))
-        .outcome
-        .unwrap();
+    world.say_as(Actor::Pilot, Command::Migration(order)).outcome.unwrap();
 }
 
 pub fn new_operation(world: &TestCluster) -> OperationId {
@@ -135,10 +124,7 @@ pub fn run_to_end(world: &mut TestCluster) {
 }
 
 pub fn report(world: &mut TestCluster, operation: &OperationId, result: StepResult) {
-    let report = Report {
-        result: Some(result),
-        ..world.report_of(operation, Outcome::Done).unwrap()
-    };
+    let report = Report { result: Some(result), ..world.report_of(operation, Outcome::Done).unwrap() };
     world.say_report(report).outcome.unwrap();
 }
 
@@ -165,12 +151,7 @@ pub fn fail(world: &mut TestCluster, tenant: &TenantId) {
 }
 
 pub fn versions(world: &TestCluster) -> Vec<u32> {
-    world
-        .state
-        .tenants
-        .values()
-        .map(|tenant| tenant.schema.applied)
-        .collect()
+    world.state.tenants.values().map(|tenant| tenant.schema.applied).collect()
 }
 
 pub fn is_alerting(world: &TestCluster, kind: alert::Kind) -> bool {
@@ -179,11 +160,6 @@ pub fn is_alerting(world: &TestCluster, kind: alert::Kind) -> bool {
         stats: &Default::default(),
         census: &TenantCounts::of(&world.state),
     };
-    let evaluation = evaluate(
-        &world.state,
-        inputs,
-        AgeLimits { credential_ms: 0 },
-        Stamp(world.now),
-    );
+    let evaluation = evaluate(&world.state, inputs, AgeLimits { credential_ms: 0 }, Stamp(world.now));
     evaluation.wrong.values().any(|alert| alert.kind == kind)
 }

@@ -22,55 +22,30 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         repair: Some(Repair::Retry),
         turn: SchedulingOptions::default(),
     };
-    let pin = migrate::Pin {
-        tenant: tenant.clone(),
-        version: "6".into(),
-        unpin: false,
-    };
+    let pin = migrate::Pin { tenant: tenant.clone(), version: "6".into(), unpin: false };
     let change = change_channel::Request {
         tenant: tenant.clone(),
         operation: operation.clone(),
         channel: name("beta"),
     };
-    let check = drift::Start {
-        tenant: tenant.clone(),
-        operation: operation.clone(),
-    };
-    let start = Start {
-        waves: vec![WaveRule::Percent(10), WaveRule::EachRegion],
-        ..one_wave()
-    };
+    let check = drift::Start { tenant: tenant.clone(), operation: operation.clone() };
+    let start = Start { waves: vec![WaveRule::Percent(10), WaveRule::EachRegion], ..one_wave() };
     let manage = Manage {
         rollout: "ehr".into(),
-        action: Action::Resume {
-            skip_failed: true,
-            max_failures: Some(Budget::Percent(2)),
-        },
+        action: Action::Resume { skip_failed: true, max_failures: Some(Budget::Percent(2)) },
     };
-    let advance = Advance {
-        rollout: start.id.clone(),
-        next: Move::Migrate { tenant, operation },
-    };
+    let advance = Advance { rollout: start.id.clone(), next: Move::Migrate { tenant, operation } };
     let orders = [
         ("Migration.Migrate", Order::Migrate(migrate)),
         ("Migration.Pin", Order::Pin(pin)),
         ("Migration.ChangeChannel", Order::ChangeChannel(change)),
-        (
-            "Migration.RequestDriftChecks",
-            Order::RequestDriftChecks(drift::Request::Channel(name("ehr"))),
-        ),
+        ("Migration.RequestDriftChecks", Order::RequestDriftChecks(drift::Request::Channel(name("ehr")))),
         ("Migration.StartDriftCheck", Order::StartDriftCheck(check)),
         ("Migration.StartRollout", Order::StartRollout(Box::new(start))),
         ("Migration.ManageRollout", Order::ManageRollout(manage)),
         ("Migration.AdvanceRollout", Order::AdvanceRollout(advance)),
-        (
-            "Migration.BuildTemplate",
-            super::exec::build(&cluster(), 50, "1.0"),
-        ),
-        (
-            "Migration.ExecRollout",
-            Order::ExecRollout(Box::new(super::exec::order(1, "1.0"))),
-        ),
+        ("Migration.BuildTemplate", super::exec::build(&cluster(), 50, "1.0")),
+        ("Migration.ExecRollout", Order::ExecRollout(Box::new(super::exec::order(1, "1.0")))),
     ];
     orders
         .map(|(file, order)| (file, Command::Migration(order)))
@@ -84,10 +59,7 @@ fn a_state_with_a_rollout_is_read_as_it_was_written() {
     let mut world = cluster();
     let check = start_check(&mut world, 6);
     report(&mut world, &check, found(1));
-    let order = Start {
-        canary: Canary::Count(3),
-        ..one_wave()
-    };
+    let order = Start { canary: Canary::Count(3), ..one_wave() };
     start(&mut world, order);
     let started = round(&mut world);
     succeed(&mut world, &started[0]);

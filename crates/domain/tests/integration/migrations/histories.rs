@@ -25,18 +25,12 @@ fn words(text: &str) -> Vec<String> {
 }
 
 fn repair(versions: &str, names: &str) -> Push {
-    Push {
-        repair: words(names),
-        ..push_of(versions)
-    }
+    Push { repair: words(names), ..push_of(versions) }
 }
 
 fn squash(baseline: &str, stands_for: &str, versions: &str) -> Push {
     Push {
-        baseline: Some(Baseline {
-            migration: migrations(baseline).remove(0),
-            stands_for: words(stands_for),
-        }),
+        baseline: Some(Baseline { migration: migrations(baseline).remove(0), stands_for: words(stands_for) }),
         ..push_of(versions)
     }
 }
@@ -56,9 +50,7 @@ fn push(world: &mut TestCluster, order: Push) -> Result<bool, Refusal> {
     let baseline = order.baseline.iter().map(|baseline| &baseline.migration);
     let files = order.versions.iter().chain(baseline);
     let contents: Vec<&str> = files.map(|one| one.file.checksum.as_str()).collect();
-    world
-        .push(&contents.join(" "), order.clone())
-        .map(|pushed| pushed.changed)
+    world.push(&contents.join(" "), order.clone()).map(|pushed| pushed.changed)
 }
 
 fn push_to(world: &mut TestCluster, channel: &str, order: Push) {
@@ -72,10 +64,7 @@ fn channel<'a>(world: &'a TestCluster, channel: &str) -> &'a Channel {
 
 fn contents(world: &TestCluster) -> String {
     let versions = channel(world, "ehr").versions.iter();
-    versions
-        .map(|one| one.file.checksum.as_str())
-        .collect::<Vec<_>>()
-        .join(" ")
+    versions.map(|one| one.file.checksum.as_str()).collect::<Vec<_>>().join(" ")
 }
 
 fn change(world: &mut TestCluster, number: u64, to: &str) -> Result<(), Refusal> {
@@ -102,23 +91,14 @@ fn migrate(world: &mut TestCluster, version: &str) -> Result<(), Refusal> {
 /// The agent of tenant 1 reports.
 fn reach(world: &mut TestCluster, version: u32, is_complete: bool) {
     let operation = world.state.holder(&tenant(1)).unwrap().id.clone();
-    let changed = Changed {
-        version,
-        checksum: String::new(),
-        started: None,
-        is_complete,
-        half_applied: None,
-    };
+    let changed =
+        Changed { version, checksum: String::new(), started: None, is_complete, half_applied: None };
     report(world, &operation, StepResult::SchemaChanged(changed));
 }
 
 fn place(world: &TestCluster) -> (&str, u32, Vec<u32>) {
     let schema = &world.state.tenants[&tenant(1)].schema;
-    (
-        schema.channel.as_str(),
-        schema.applied,
-        world.state.migrations.later(&tenant(1)),
-    )
+    (schema.channel.as_str(), schema.applied, world.state.migrations.later(&tenant(1)))
 }
 
 #[test]
@@ -134,10 +114,7 @@ fn a_repair_changes_a_text_and_keeps_its_number() {
     assert_eq!(contents(&world), "a b3 c d e f g2");
 
     // No tenant has g, so it can be replaced, and then its first text no longer counts.
-    let replace = Push {
-        replace: true,
-        ..push_of("a b3 c d e f g3")
-    };
+    let replace = Push { replace: true, ..push_of("a b3 c d e f g3") };
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
     assert_eq!(format!("{former:?}"), r#"{"b": {"b", "b2"}}"#);
@@ -151,25 +128,16 @@ fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
     let mut world = upgraded();
     assert_refused(push(&mut world, push_of("z d e f g")), "push with --squash");
     assert_refused(push(&mut world, squash("z", "a b", "d e f g")), "c, is missing");
-    assert_refused(
-        push(&mut world, squash("z", "a b c x", "d e f g")),
-        "stands for x",
-    );
+    assert_refused(push(&mut world, squash("z", "a b c x", "d e f g")), "stands for x");
     assert_refused(push(&mut world, squash("z", "", VERSIONS)), "no version");
     assert!(push(&mut world, squash("z", "a b c", "d e f g h")).unwrap());
     assert!(!push(&mut world, squash("z", "a b c", "d e f g h")).unwrap());
 
-    let any_order = Push {
-        allow_out_of_order: true,
-        ..push_of("z d e f g h i")
-    };
+    let any_order = Push { allow_out_of_order: true, ..push_of("z d e f g h i") };
     push(&mut world, any_order).unwrap();
     assert_eq!(contents(&world), "a b c d e f g h i");
     assert_refused(push(&mut world, push_of("d e f g h i")), "a, is missing");
-    assert_refused(
-        push(&mut world, push_of("z2 d e f g h i")),
-        "baseline z of ehr has changed",
-    );
+    assert_refused(push(&mut world, push_of("z2 d e f g h i")), "baseline z of ehr has changed");
     push(&mut world, repair("z2 d e f g h i", "z")).unwrap();
     let baseline =
         |world: &TestCluster| Some(channel(world, "ehr").baseline.clone()?.migration.file.checksum);
@@ -179,10 +147,7 @@ fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
     push(&mut world, squash("a2", "a b c d e f g h i", "")).unwrap();
     assert!(!push(&mut world, push_of("a2")).unwrap());
     assert!(!push(&mut world, push_of("a b c d e f g h i")).unwrap());
-    let unsquash = Push {
-        replace: true,
-        ..push_of("a b c d e f g h i")
-    };
+    let unsquash = Push { replace: true, ..push_of("a b c d e f g h i") };
     push(&mut world, unsquash).unwrap();
     assert_eq!(baseline(&world), None);
 }
@@ -190,35 +155,20 @@ fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
 #[test]
 fn a_dump_may_be_renamed_and_take_a_tools_layout() {
     let mut world = upgraded();
-    let dump = Push {
-        layout: "pg_dump".into(),
-        ..push_of("s")
-    };
+    let dump = Push { layout: "pg_dump".into(), ..push_of("s") };
     push_to(&mut world, "old", dump);
-    let mut grown = Push {
-        channel: name("old"),
-        ..push_of("s2 t")
-    };
+    let mut grown = Push { channel: name("old"), ..push_of("s2 t") };
     assert_refused(push(&mut world, grown.clone()), "has layout pg_dump");
-    grown.versions[0] = Migration {
-        name: "V1__s".into(),
-        ..migrations("s").remove(0)
-    };
+    grown.versions[0] = Migration { name: "V1__s".into(), ..migrations("s").remove(0) };
     push(&mut world, grown).unwrap();
     let old = channel(&world, "old");
-    assert_eq!(
-        (&*old.layout, &*old.versions[0].name, old.versions.len()),
-        ("flyway", "V1__s", 2)
-    );
+    assert_eq!((&*old.layout, &*old.versions[0].name, old.versions.len()), ("flyway", "V1__s", 2));
 }
 
 #[test]
 fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     let mut world = upgraded();
-    let of_goose = Push {
-        layout: "goose".into(),
-        ..push_of(VERSIONS)
-    };
+    let of_goose = Push { layout: "goose".into(), ..push_of(VERSIONS) };
     for (order, to, why) in [
         (push_of("a b c d e"), "short", "it lacks f"),
         (push_of("a b2 c d e f"), "other", "its b differs"),
@@ -233,18 +183,11 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     push(&mut world, repair("a b2 c d e f g", "b")).unwrap();
     change(&mut world, 1, "other").unwrap();
     assert!(channel(&world, "other").former_checksums["b"].contains("b"));
-    assert!(matches!(
-        change(&mut world, 1, "ehr"),
-        Err(Refusal::OperationInProgress { .. })
-    ));
+    assert!(matches!(change(&mut world, 1, "ehr"), Err(Refusal::OperationInProgress { .. })));
     assert_eq!(place(&world), ("other", 6, vec![]));
     reach(&mut world, 6, true);
 
-    let pin = migrate::Pin {
-        tenant: tenant(2),
-        version: String::new(),
-        unpin: false,
-    };
+    let pin = migrate::Pin { tenant: tenant(2), version: String::new(), unpin: false };
     world.say(Command::Migration(Order::Pin(pin))).outcome.unwrap();
     assert_refused(change(&mut world, 2, "other"), "reeve tenant unpin");
     start(&mut world, one_wave()).outcome.unwrap();
@@ -259,11 +202,7 @@ fn versions_beyond_a_gap_are_kept_and_never_rolled_back() {
     reach(&mut world, 4, true);
     assert_eq!(place(&world), ("late", 4, vec![6, 7]));
     assert_refused(migrate(&mut world, "3"), "close the gap first");
-    let replace = Push {
-        channel: name("late"),
-        replace: true,
-        ..push_of("a b c d x e2 f y")
-    };
+    let replace = Push { channel: name("late"), replace: true, ..push_of("a b c d x e2 f y") };
     assert_refused(push(&mut world, replace), "clinic-1 has applied");
 
     let mut rollout = one_wave();
@@ -271,22 +210,11 @@ fn versions_beyond_a_gap_are_kept_and_never_rolled_back() {
     let id = rollout.id.clone();
     start(&mut world, rollout).outcome.unwrap();
     assert_eq!(world.state.migrations.rollouts[&id].members[&tenant(1)].from, 7);
-    let abort = reeve_domain::migration::rollout::Manage {
-        rollout: "late".into(),
-        action: Action::Abort,
-    };
-    world
-        .say(Command::Migration(Order::ManageRollout(abort)))
-        .outcome
-        .unwrap();
+    let abort = reeve_domain::migration::rollout::Manage { rollout: "late".into(), action: Action::Abort };
+    world.say(Command::Migration(Order::ManageRollout(abort))).outcome.unwrap();
 
     migrate(&mut world, "5").unwrap();
     reach(&mut world, 7, false);
-    assert_eq!(
-        Migrate::of(world.state.holder(&tenant(1)).unwrap())
-            .unwrap()
-            .target,
-        7
-    );
+    assert_eq!(Migrate::of(world.state.holder(&tenant(1)).unwrap()).unwrap().target, 7);
     assert_eq!(place(&world), ("late", 7, vec![]));
 }

@@ -17,14 +17,9 @@ use crate::fixture::schema::{migrations, push_of};
 pub fn commands() -> Vec<(&'static str, Command)> {
     let create = cluster().order(50, "trial-50", "vn", None);
     let mut push: Push = push_of("a");
-    push.settings.options = Some(Box::new(Options {
-        bootstrap: migrations("b").pop(),
-        ..Options::default()
-    }));
-    let load = Load {
-        schema_version: Some(1),
-        accept_differences: false,
-    };
+    push.settings.options =
+        Some(Box::new(Options { bootstrap: migrations("b").pop(), ..Options::default() }));
+    let load = Load { schema_version: Some(1), accept_differences: false };
     vec![
         ("PushSchema.options", Command::PushSchema(push.clone())),
         (
@@ -35,14 +30,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 push,
             }))),
         ),
-        (
-            "Migration.TryImport",
-            Command::Migration(Order::TryImport(Box::new(TryImport { create, load }))),
-        ),
-        (
-            "Migration.DeleteChannel",
-            Command::Migration(Order::DeleteChannel(name("ehr"))),
-        ),
+        ("Migration.TryImport", Command::Migration(Order::TryImport(Box::new(TryImport { create, load })))),
+        ("Migration.DeleteChannel", Command::Migration(Order::DeleteChannel(name("ehr")))),
     ]
 }
 
@@ -59,10 +48,7 @@ fn a_version_whose_rollout_failed_is_held_back_until_one_for_most_tenants_finish
     assert_eq!(for_new_tenants(&world.state, &ehr), 6);
 
     for (serial, region, version) in [(71, "vn", 6), (72, "eu", 7)] {
-        let mut order = Start {
-            id: RolloutId::from_random(serial),
-            ..one_wave()
-        };
+        let mut order = Start { id: RolloutId::from_random(serial), ..one_wave() };
         order.selection.regions = vec![name(region)];
         start(&mut world, order).outcome.unwrap();
         run_to_end(&mut world);

@@ -24,18 +24,13 @@ fn rules_divide_the_tenants_into_waves() {
         let mut world = cluster();
         let order = Start {
             canary: Canary::Count(canaries),
-            waves: rules
-                .split(',')
-                .map(|rule| WaveRule::parse(rule).unwrap())
-                .collect(),
+            waves: rules.split(',').map(|rule| WaveRule::parse(rule).unwrap()).collect(),
             ..one_wave()
         };
         start(&mut world, order).outcome.unwrap();
         let rollout = latest(&world);
         let waves = rollout.waves.iter().zip(rollout.count(&world.state).waves);
-        let waves: Vec<String> = waves
-            .map(|(name, counts)| format!("{name}:{}", counts.waiting))
-            .collect();
+        let waves: Vec<String> = waves.map(|(name, counts)| format!("{name}:{}", counts.waiting)).collect();
         assert_eq!(waves.join(" "), expected, "{rules}");
         run_to_end(&mut world);
         assert_eq!(versions(&world), [7; 6], "{rules}");
@@ -48,13 +43,7 @@ fn rules_divide_the_tenants_into_waves() {
 #[test]
 fn the_limit_per_instance_holds_even_against_a_stale_plan() {
     let mut world = cluster();
-    start(
-        &mut world,
-        Start {
-            per_instance: 2,
-            ..one_wave()
-        },
-    );
+    start(&mut world, Start { per_instance: 2, ..one_wave() });
     assert_eq!(round(&mut world), [1, 2, 4, 5].map(tenant));
     assert_eq!(decide(&world, &AGENTS), Decision::Wait(Reason::Migrations));
     // A deposed leader may still propose a tenant that is running, or one too many.
@@ -72,30 +61,17 @@ fn the_limit_per_instance_holds_even_against_a_stale_plan() {
 #[test]
 fn the_next_wave_waits_for_the_soak_time_and_for_a_silent_agent() {
     let mut world = cluster();
-    let order = Start {
-        canary: Canary::Tenants(vec![tenant(5)]),
-        soak_ms: 60_000,
-        ..one_wave()
-    };
+    let order = Start { canary: Canary::Tenants(vec![tenant(5)]), soak_ms: 60_000, ..one_wave() };
     start(&mut world, order);
     let waiting = decide(&world, &["vn-1"]);
-    assert!(
-        matches!(waiting, Decision::Wait(Reason::Unreachable { .. })),
-        "{waiting:?}"
-    );
+    assert!(matches!(waiting, Decision::Wait(Reason::Unreachable { .. })), "{waiting:?}");
     assert_eq!(round(&mut world), [tenant(5)]);
     succeed(&mut world, &tenant(5));
     round(&mut world);
-    assert_eq!(
-        decide(&world, &AGENTS),
-        Decision::Wait(Reason::Soak { left_ms: 60_000 })
-    );
+    assert_eq!(decide(&world, &AGENTS), Decision::Wait(Reason::Soak { left_ms: 60_000 }));
 
     world.now += 3_600_000;
-    assert!(
-        !is_alerting(&world, Kind::RolloutStuck),
-        "the soak time does not count"
-    );
+    assert!(!is_alerting(&world, Kind::RolloutStuck), "the soak time does not count");
     world.now += 60_000;
     assert!(is_alerting(&world, Kind::RolloutStuck));
     assert_eq!(round(&mut world).len(), 5);
@@ -105,11 +81,7 @@ fn the_next_wave_waits_for_the_soak_time_and_for_a_silent_agent() {
 #[test]
 fn a_rollout_pauses_at_the_first_failure_over_its_budget() {
     let mut world = cluster();
-    let order = Start {
-        per_instance: 1,
-        max_failures: Budget::parse("20%").unwrap(),
-        ..one_wave()
-    };
+    let order = Start { per_instance: 1, max_failures: Budget::parse("20%").unwrap(), ..one_wave() };
     start(&mut world, order);
     let started = round(&mut world);
     fail(&mut world, &started[0]);
@@ -120,10 +92,7 @@ fn a_rollout_pauses_at_the_first_failure_over_its_budget() {
     round(&mut world);
     assert_eq!(world.state.open_operations().count(), 0);
 
-    let resume = Action::Resume {
-        skip_failed: false,
-        max_failures: Some(Budget::Count(3)),
-    };
+    let resume = Action::Resume { skip_failed: false, max_failures: Some(Budget::Count(3)) };
     manage(&mut world, resume).outcome.unwrap();
     assert_eq!(latest(&world).max_failures, 3);
     run_to_end(&mut world);
@@ -133,34 +102,19 @@ fn a_rollout_pauses_at_the_first_failure_over_its_budget() {
 #[test]
 fn a_selection_takes_its_own_tenants_and_those_that_come_later() {
     let mut world = cluster();
-    let selection = Selection {
-        regions: vec![name("vn")],
-        labels: [("tier".into(), "free".into())].into(),
-    };
-    start(
-        &mut world,
-        Start {
-            selection,
-            ..one_wave()
-        },
-    );
+    let selection = Selection { regions: vec![name("vn")], labels: [("tier".into(), "free".into())].into() };
+    start(&mut world, Start { selection, ..one_wave() });
     // The simulated agent reports version 6, as after a restore from an older backup.
     onboard(&mut world, 7, "vn");
     onboard(&mut world, 8, "vn");
     run_to_end(&mut world);
     assert_eq!(versions(&world), [7, 6, 7, 6, 6, 6, 7, 6]);
-    assert!(versions::is_behind(
-        &world.state,
-        &world.state.tenants[&tenant(2)]
-    ));
+    assert!(versions::is_behind(&world.state, &world.state.tenants[&tenant(2)]));
 }
 
 #[test]
 fn a_rollback_leaves_tenants_that_had_the_version_before_the_rollout() {
-    let cases = [
-        (Some("free"), [7, 6, 7, 6, 6, 6], 6),
-        (None, [7, 7, 7, 6, 6, 6], 7),
-    ];
+    let cases = [(Some("free"), [7, 6, 7, 6, 6, 6], 6), (None, [7, 7, 7, 6, 6, 6], 7)];
     for (tier, expected, current) in cases {
         let mut world = cluster();
         let mut push = push_of(VERSIONS);
@@ -186,10 +140,7 @@ fn a_rollback_leaves_tenants_that_had_the_version_before_the_rollout() {
 #[test]
 fn a_rollout_with_nothing_to_do_ends_at_once_and_opens_no_operation() {
     let mut world = cluster();
-    let order = Start {
-        version: "f".into(),
-        ..one_wave()
-    };
+    let order = Start { version: "f".into(), ..one_wave() };
     start(&mut world, order).outcome.unwrap();
     assert_eq!(latest(&world).status, Status::Done);
     assert_eq!(world.state.open_operations().count(), 0);
@@ -203,44 +154,17 @@ fn a_rollout_that_cannot_work_is_refused_and_leaves_nothing() {
     let mut world = cluster();
     let unknown_region = vec![WaveRule::Region(name("us"))];
     let cases = [
-        (
-            Start {
-                channel: name("erh"),
-                ..one_wave()
-            },
-            "erh",
-        ),
-        (
-            Start {
-                version: "8".into(),
-                ..one_wave()
-            },
-            "has no version 8",
-        ),
-        (
-            Start {
-                waves: unknown_region,
-                ..one_wave()
-            },
-            "us",
-        ),
-        (
-            Start {
-                waves: vec![WaveRule::EachValue("plan".into())],
-                ..one_wave()
-            },
-            "the label plan",
-        ),
+        (Start { channel: name("erh"), ..one_wave() }, "erh"),
+        (Start { version: "8".into(), ..one_wave() }, "has no version 8"),
+        (Start { waves: unknown_region, ..one_wave() }, "us"),
+        (Start { waves: vec![WaveRule::EachValue("plan".into())], ..one_wave() }, "the label plan"),
     ];
     for (order, expected) in cases {
         let refusal = start(&mut world, order).outcome.unwrap_err();
         assert!(refusal.to_string().contains(expected), "{refusal}");
     }
     announce(&mut world, "eu-1", &[]);
-    let order = Start {
-        id: RolloutId::from_random(2),
-        ..one_wave()
-    };
+    let order = Start { id: RolloutId::from_random(2), ..one_wave() };
     let refusal = start(&mut world, order).outcome.unwrap_err();
     assert!(matches!(refusal, Refusal::AgentTooOld { agent, .. } if agent == name("eu-1")));
     assert!(world.state.migrations.rollouts.is_empty());

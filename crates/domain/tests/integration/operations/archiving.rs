@@ -10,10 +10,7 @@ fn scan(world: &mut TestCluster, serial: u64) {
     let order = Scan {
         tenant: TenantId::from_random(1),
         operation: OperationId::from_random(serial),
-        turn: SchedulingOptions {
-            queue: true,
-            priority: Priority::Normal,
-        },
+        turn: SchedulingOptions { queue: true, priority: Priority::Normal },
     };
     world.say(Command::ScanTenant(order)).outcome.unwrap();
 }
@@ -21,9 +18,7 @@ fn scan(world: &mut TestCluster, serial: u64) {
 /// The change that has ended it.
 fn finish(world: &mut TestCluster, serial: u64) -> Applied {
     let id = OperationId::from_random(serial);
-    std::iter::from_fn(|| world.report(&id, Outcome::Done))
-        .last()
-        .unwrap()
+    std::iter::from_fn(|| world.report(&id, Outcome::Done)).last().unwrap()
 }
 
 /// Every release has had it so, and nodes of two releases must archive the same events.
@@ -43,20 +38,8 @@ fn one_that_leaves_with_the_change_that_ends_it_goes_to_the_archive_without_an_e
 
     // With their tenant gone, both end in the same change.
     let last = finish(&mut world, 9_000);
-    assert!(
-        last.retired
-            .iter()
-            .any(|left| left.id == lowest && left.ended.is_some())
-    );
+    assert!(last.retired.iter().any(|left| left.id == lowest && left.ended.is_some()));
     assert_eq!(world.state.ended.len(), ENDED_MAX);
-    assert!(
-        last.events.contains(&Event::Operation(highest)),
-        "{:?}",
-        last.events
-    );
-    assert!(
-        !last.events.contains(&Event::Operation(lowest)),
-        "{:?}",
-        last.events
-    );
+    assert!(last.events.contains(&Event::Operation(highest)), "{:?}", last.events);
+    assert!(!last.events.contains(&Event::Operation(lowest)), "{:?}", last.events);
 }

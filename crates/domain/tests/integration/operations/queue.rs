@@ -17,10 +17,7 @@ use reeve_domain::{Actor, Applied, Command, Event, OperationId, Refusal, Stamp, 
 
 use crate::fixture::{self, TestCluster, name};
 
-const QUEUE: SchedulingOptions = SchedulingOptions {
-    queue: true,
-    priority: Priority::Normal,
-};
+const QUEUE: SchedulingOptions = SchedulingOptions { queue: true, priority: Priority::Normal };
 
 fn status(world: &TestCluster, serial: u64) -> Status {
     world.state.operations[&OperationId::from_random(serial)].status
@@ -37,10 +34,7 @@ fn served(world: &mut TestCluster, serial: u64, region: &str) {
 }
 
 fn finish(world: &mut TestCluster, serial: u64) {
-    while world
-        .report(&OperationId::from_random(serial), Outcome::Done)
-        .is_some()
-    {}
+    while world.report(&OperationId::from_random(serial), Outcome::Done).is_some() {}
     assert_eq!(status(world, serial), Status::Done);
 }
 
@@ -54,20 +48,12 @@ fn scan(world: &mut TestCluster, serial: u64, tenant: u64, scheduling: Schedulin
 }
 
 fn urgent(priority: Priority) -> SchedulingOptions {
-    SchedulingOptions {
-        queue: false,
-        priority,
-    }
+    SchedulingOptions { queue: false, priority }
 }
 
 fn waits_for(world: &TestCluster, serial: u64) -> String {
     let operation = &world.state.operations[&OperationId::from_random(serial)];
-    match decide_next(
-        &world.state,
-        operation,
-        &AgentLiveness::default(),
-        Stamp(world.now),
-    ) {
+    match decide_next(&world.state, operation, &AgentLiveness::default(), Stamp(world.now)) {
         Some(OperationDecision::Wait(reason)) => reason.to_string(),
         other => format!("{other:?}"),
     }
@@ -85,33 +71,16 @@ fn the_caller_says_whether_it_waits_behind_what_holds_its_tenant() {
     );
     scan(&mut world, 4, 1, QUEUE).outcome.unwrap();
     world.delete(5, "ward-1", "ward-1").outcome.unwrap_err();
-    assert_eq!(
-        (status(&world, 2), status(&world, 4)),
-        (Status::Running, Status::Queued)
-    );
+    assert_eq!((status(&world, 2), status(&world, 4)), (Status::Running, Status::Queued));
     assert!(waits_for(&world, 4).contains(&world.operation(2).to_string()));
-    assert!(
-        orders_for(&world.state, &name("vn-1"))
-            .iter()
-            .all(|o| o.operation != world.operation(4))
-    );
-    assert!(
-        world.report(&world.operation(4), Outcome::Done).is_none(),
-        "nobody was told of it"
-    );
+    assert!(orders_for(&world.state, &name("vn-1")).iter().all(|o| o.operation != world.operation(4)));
+    assert!(world.report(&world.operation(4), Outcome::Done).is_none(), "nobody was told of it");
 
     // The last report of the one begins the other, in one change, and whoever watches hears of it.
     world.report(&world.operation(2), Outcome::Done);
     let last = world.report(&world.operation(2), Outcome::Done).unwrap();
-    assert_eq!(
-        (status(&world, 2), status(&world, 4)),
-        (Status::Done, Status::Running)
-    );
-    assert!(
-        last.events.contains(&Event::Operation(world.operation(4))),
-        "{:?}",
-        last.events
-    );
+    assert_eq!((status(&world, 2), status(&world, 4)), (Status::Done, Status::Running));
+    assert!(last.events.contains(&Event::Operation(world.operation(4))), "{:?}", last.events);
     finish(&mut world, 4);
     assert_eq!(world.state.tenants[&TenantId::from_random(1)].operation, None);
     assert!(world.state.queued.is_empty());
@@ -142,9 +111,7 @@ fn who_came_later_does_not_overtake_a_queue_that_stands_still() {
     world.limit(1, 64);
     scan(&mut world, 10, 2, SchedulingOptions::default());
     // It has its tenant and waits for its server.
-    scan(&mut world, 11, 1, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    scan(&mut world, 11, 1, SchedulingOptions::default()).outcome.unwrap();
     let refused = scan(&mut world, 12, 1, SchedulingOptions::default()).outcome;
     assert!(
         matches!(refused, Err(Refusal::OperationInProgress { operation, .. }) if operation == world.operation(11))
@@ -168,10 +135,7 @@ fn a_server_has_as_many_at_work_as_it_may_and_the_most_urgent_comes_next() {
     let all = |world: &TestCluster| (11..=16).map(|n| status(world, n)).collect::<Vec<_>>();
     use Status::{Done, Queued, Running};
     assert_eq!(all(&world), [Running, Running, Queued, Queued, Queued, Running]);
-    assert_eq!(
-        waits_for(&world, 13),
-        "the queue: server vn-1 is at its limit of running operations"
-    );
+    assert_eq!(waits_for(&world, 13), "the queue: server vn-1 is at its limit of running operations");
 
     for (done, expected) in [
         (11, [Done, Running, Queued, Queued, Running, Running]),
@@ -195,10 +159,7 @@ fn time_does_not_run_for_who_waits_for_its_turn() {
     finish(&mut world, 11);
     let step = &world.state.operations[&world.operation(12)].steps[0];
     assert_eq!(step.started, Some(Stamp(world.now)));
-    assert!(
-        world.timeout(&world.operation(12)).unwrap().outcome.is_err(),
-        "it has time left"
-    );
+    assert!(world.timeout(&world.operation(12)).unwrap().outcome.is_err(), "it has time left");
 }
 
 #[test]
@@ -211,10 +172,7 @@ fn what_waits_for_a_person_keeps_nobody_from_its_turn() {
     scan(&mut world, 12, 2, SchedulingOptions::default());
     assert_eq!(status(&world, 12), Status::Queued);
     world.report(&world.operation(11), Outcome::Failed);
-    assert_eq!(
-        (status(&world, 11), status(&world, 12)),
-        (Status::Stuck, Status::Running)
-    );
+    assert_eq!((status(&world, 11), status(&world, 12)), (Status::Stuck, Status::Running));
 }
 
 fn rotate(
@@ -251,28 +209,16 @@ fn what_waits_for_clients_keeps_nobody_from_its_turn() {
     world.limit(1, 64);
     world.mint("00000000000e", Role::Service, "ehr", None);
     world.redeem("00000000000e", 9, 1, JoinKind::ServiceOrPerson);
-    let read = CredentialRead {
-        tenant: TenantId::from_random(1),
-        slot: Slot::A,
-        version: 1,
-        instance: "p1".into(),
-    };
+    let read =
+        CredentialRead { tenant: TenantId::from_random(1), slot: Slot::A, version: 1, instance: "p1".into() };
     let service = Actor::Principal("spiffe://hospital/svc/ehr".into());
-    world
-        .say_as(service, Command::ReadCredential(read))
-        .outcome
-        .unwrap();
-    rotate(&mut world, 11, 1, false, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    world.say_as(service, Command::ReadCredential(read)).outcome.unwrap();
+    rotate(&mut world, 11, 1, false, SchedulingOptions::default()).outcome.unwrap();
     scan(&mut world, 12, 2, SchedulingOptions::default());
     assert_eq!(status(&world, 12), Status::Queued);
     world.report(&world.operation(11), Outcome::Done);
     let drains = &world.state.operations[&world.operation(11)];
-    assert_eq!(
-        drains.open_step().map(|(step, _)| step.goal),
-        Some(Goal::DrainClients)
-    );
+    assert_eq!(drains.open_step().map(|(step, _)| step.goal), Some(Goal::DrainClients));
     assert_eq!(status(&world, 12), Status::Running);
 }
 
@@ -285,35 +231,22 @@ fn a_leaked_credential_goes_before_all_others_and_its_next_one_is_not_kept_when_
     world.limit(1, 64);
     scan(&mut world, 11, 1, SchedulingOptions::default());
     scan(&mut world, 12, 2, SchedulingOptions::default());
-    rotate(&mut world, 13, 3, true, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    rotate(&mut world, 13, 3, true, SchedulingOptions::default()).outcome.unwrap();
     finish(&mut world, 11);
-    assert_eq!(
-        (status(&world, 12), status(&world, 13)),
-        (Status::Queued, Status::Running)
-    );
-    rotate(&mut world, 14, 1, false, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    assert_eq!((status(&world, 12), status(&world, 13)), (Status::Queued, Status::Running));
+    rotate(&mut world, 14, 1, false, SchedulingOptions::default()).outcome.unwrap();
     assert!(world.state.operations[&world.operation(14)].wanted.is_some());
     world.cancel(&world.operation(14)).outcome.unwrap();
     assert_eq!(world.state.operations[&world.operation(14)].wanted, None);
     // Behind one that is not published yet it would be drawn for the same version.
     let refused = rotate(&mut world, 15, 3, false, QUEUE).outcome;
-    assert!(
-        matches!(refused, Err(Refusal::OperationInProgress { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(Refusal::OperationInProgress { .. })), "{refused:?}");
     world.report(&world.operation(13), Outcome::Done);
     rotate(&mut world, 15, 3, true, QUEUE).outcome.unwrap();
     finish(&mut world, 13);
     finish(&mut world, 15);
     finish(&mut world, 12);
-    assert_eq!(
-        world.state.tenants[&TenantId::from_random(3)].credential.version,
-        3
-    );
+    assert_eq!(world.state.tenants[&TenantId::from_random(3)].credential.version, 3);
 }
 
 #[test]
@@ -329,15 +262,9 @@ fn a_new_tenant_waits_and_may_be_called_off_before_anything_is_begun() {
     world.create(3, "ward-2", "vn", None).outcome.unwrap();
     // The one at work turns back: to its end it has its place.
     world.cancel(&world.operation(1)).outcome.unwrap();
-    assert_eq!(
-        (status(&world, 1), status(&world, 3)),
-        (Status::Undoing, Status::Queued)
-    );
+    assert_eq!((status(&world, 1), status(&world, 3)), (Status::Undoing, Status::Queued));
     while world.report(&world.operation(1), Outcome::Done).is_some() {}
-    assert_eq!(
-        (status(&world, 1), status(&world, 3)),
-        (Status::Undone, Status::Running)
-    );
+    assert_eq!((status(&world, 1), status(&world, 3)), (Status::Undone, Status::Running));
 }
 
 #[test]
@@ -346,25 +273,16 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
     world.limit(1, 64);
-    let life = |world: &TestCluster, serial| {
-        world.state.tenants[&TenantId::from_random(serial)]
-            .status
-            .as_str()
-    };
+    let life =
+        |world: &TestCluster, serial| world.state.tenants[&TenantId::from_random(serial)].status.as_str();
     scan(&mut world, 11, 1, SchedulingOptions::default());
     world.delete(12, "ward-2", "ward-2").outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Queued, "active"));
     // Whoever has to stop it now can.
-    let suspend = Command::SuspendTenant {
-        tenant: TenantId::from_random(2),
-        etag: String::new(),
-    };
+    let suspend = Command::SuspendTenant { tenant: TenantId::from_random(2), etag: String::new() };
     world.say(suspend).outcome.unwrap();
     world.cancel(&world.operation(12)).outcome.unwrap();
-    assert_eq!(
-        (status(&world, 12), life(&world, 2)),
-        (Status::Undone, "suspended")
-    );
+    assert_eq!((status(&world, 12), life(&world, 2)), (Status::Undone, "suspended"));
 
     // Behind another one of its tenant: when it is called off the other one still holds it.
     let tenant = TenantId::from_random(1);
@@ -380,31 +298,19 @@ fn a_tenant_is_served_until_its_offboarding_begins_and_until_then_it_may_be_call
     world.say(Command::DeleteTenant(order(13))).outcome.unwrap();
     world.cancel(&world.operation(13)).outcome.unwrap();
     let held = &world.state.tenants[&tenant];
-    assert_eq!(
-        (life(&world, 1), held.operation.clone()),
-        ("active", Some(world.operation(11)))
-    );
+    assert_eq!((life(&world, 1), held.operation.clone()), ("active", Some(world.operation(11))));
 
     // Its turn comes with somebody else's change, and watchers hear that nobody is sent to it any more.
     world.delete(14, "ward-2", "ward-2").outcome.unwrap();
     world.report(&world.operation(11), Outcome::Done);
     let last = world.report(&world.operation(11), Outcome::Done).unwrap();
-    assert_eq!(
-        (status(&world, 14), life(&world, 2)),
-        (Status::Running, "deleting")
-    );
+    assert_eq!((status(&world, 14), life(&world, 2)), (Status::Running, "deleting"));
     let has_event = last.events.iter().any(
         |event| matches!(event, Event::Resolves(r) if r.tenant == TenantId::from_random(2) && !r.serves()),
     );
     assert!(has_event, "{:?}", last.events);
     let record = decode(&last.record.unwrap().canonical).unwrap();
-    assert!(
-        record
-            .reason
-            .ends_with(&format!("; {} begun", world.operation(14))),
-        "{}",
-        record.reason
-    );
+    assert!(record.reason.ends_with(&format!("; {} begun", world.operation(14))), "{}", record.reason);
 }
 
 #[test]
@@ -437,21 +343,12 @@ fn what_waits_before_a_more_urgent_one_is_as_urgent() {
     scan(&mut world, 10, 3, SchedulingOptions::default());
     scan(&mut world, 11, 1, urgent(Priority::Background));
     scan(&mut world, 12, 2, SchedulingOptions::default());
-    let behind = SchedulingOptions {
-        queue: true,
-        priority: Priority::Urgent,
-    };
+    let behind = SchedulingOptions { queue: true, priority: Priority::Urgent };
     scan(&mut world, 13, 1, behind).outcome.unwrap();
     finish(&mut world, 10);
-    assert_eq!(
-        (status(&world, 11), status(&world, 12)),
-        (Status::Running, Status::Queued)
-    );
+    assert_eq!((status(&world, 11), status(&world, 12)), (Status::Running, Status::Queued));
     finish(&mut world, 11);
-    assert_eq!(
-        (status(&world, 13), status(&world, 12)),
-        (Status::Running, Status::Queued)
-    );
+    assert_eq!((status(&world, 13), status(&world, 12)), (Status::Running, Status::Queued));
 }
 
 #[test]
@@ -462,26 +359,19 @@ fn a_leak_hastens_the_change_that_waits_for_its_turn_and_no_second_one_is_drawn_
     }
     world.limit(1, 64);
     scan(&mut world, 10, 3, SchedulingOptions::default());
-    rotate(&mut world, 11, 1, false, urgent(Priority::Background))
-        .outcome
-        .unwrap();
+    rotate(&mut world, 11, 1, false, urgent(Priority::Background)).outcome.unwrap();
     scan(&mut world, 12, 2, SchedulingOptions::default());
     let refused = rotate(&mut world, 13, 1, false, QUEUE).outcome;
     assert!(
         matches!(refused, Err(Refusal::OperationInProgress { operation, .. }) if operation == world.operation(11))
     );
-    rotate(&mut world, 14, 1, true, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    rotate(&mut world, 14, 1, true, SchedulingOptions::default()).outcome.unwrap();
     let hastened = &world.state.operations[&world.operation(11)];
     assert_eq!(hastened.priority, Priority::Urgent);
     assert!(hastened.steps.iter().all(|step| step.goal != Goal::DrainClients));
     assert!(!world.state.operations.contains_key(&world.operation(14)));
     finish(&mut world, 10);
-    assert_eq!(
-        (status(&world, 11), status(&world, 12)),
-        (Status::Running, Status::Queued)
-    );
+    assert_eq!((status(&world, 11), status(&world, 12)), (Status::Running, Status::Queued));
 }
 
 #[test]
@@ -493,9 +383,7 @@ fn a_restore_ends_what_waited_and_would_take_a_tenant_out() {
     world.limit(1, 64);
     scan(&mut world, 10, 1, SchedulingOptions::default());
     world.delete(11, "ward-2", "ward-2").outcome.unwrap();
-    rotate(&mut world, 12, 3, false, SchedulingOptions::default())
-        .outcome
-        .unwrap();
+    rotate(&mut world, 12, 3, false, SchedulingOptions::default()).outcome.unwrap();
     scan(&mut world, 13, 1, QUEUE).outcome.unwrap();
     world.create(4, "ward-4", "vn", None).outcome.unwrap();
     let order = Restore {
@@ -512,19 +400,12 @@ fn a_restore_ends_what_waited_and_would_take_a_tenant_out() {
     restore(&mut world.state, Stamp(world.now), order).unwrap();
     for serial in [11, 13] {
         let ended = &world.state.operations[&world.operation(serial)];
-        assert_eq!(
-            (ended.status, ended.reason.as_str()),
-            (Status::Undone, "RESTORED"),
-            "{serial}"
-        );
+        assert_eq!((ended.status, ended.reason.as_str()), (Status::Undone, "RESTORED"), "{serial}");
     }
     let kept = &world.state.tenants[&TenantId::from_random(2)];
     assert_eq!((kept.status.as_str(), kept.operation.clone()), ("active", None));
     // What made its tenant, or only changes a password, still has its turn.
-    assert_eq!(
-        (status(&world, 12), status(&world, 4)),
-        (Status::Queued, Status::Queued)
-    );
+    assert_eq!((status(&world, 12), status(&world, 4)), (Status::Queued, Status::Queued));
 }
 
 #[test]
@@ -536,10 +417,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
         served(&mut world, serial, "vn");
     }
     let server = |world: &TestCluster, tenant: u64| {
-        world.state.tenants[&TenantId::from_random(tenant)]
-            .placement
-            .group
-            .clone()
+        world.state.tenants[&TenantId::from_random(tenant)].placement.group.clone()
     };
     let (first, second): (Vec<u64>, Vec<u64>) = (1..=4).partition(|n| server(&world, *n) == name("vn-1"));
     assert_eq!((first.len(), second.len()), (2, 2), "the emptiest is chosen");
@@ -550,10 +428,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     scan(&mut world, 14, second[1], SchedulingOptions::default());
     let queued = |world: &TestCluster| (status(world, 13), status(world, 14));
     assert_eq!(queued(&world), (Status::Queued, Status::Queued));
-    assert_eq!(
-        waits_for(&world, 13),
-        "the queue: region vn is at its limit of running operations"
-    );
+    assert_eq!(waits_for(&world, 13), "the queue: region vn is at its limit of running operations");
 
     let plan = |world: &TestCluster, agents: &[&str]| {
         queue::plan(&world.state, &world.liveness_of(agents), Stamp(world.now))
@@ -561,9 +436,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
     assert_eq!(plan(&world, &["vn-1", "vn-2"]), [], "they are at work");
     assert_eq!(plan(&world, &[]), [], "nobody would do it");
     let due = plan(&world, &["vn-2"]);
-    let both = [13, 14].map(|n| StartOperation {
-        operation: world.operation(n),
-    });
+    let both = [13, 14].map(|n| StartOperation { operation: world.operation(n) });
     assert_eq!(due, both);
     for begin in due {
         let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin.clone()));
@@ -573,9 +446,7 @@ fn a_region_has_as_many_at_work_as_it_may_unless_nobody_hears_them() {
         }
     }
     assert_eq!(queued(&world), (Status::Running, Status::Running));
-    let again = StartOperation {
-        operation: world.operation(13),
-    };
+    let again = StartOperation { operation: world.operation(13) };
     let applied = world.say_as(Actor::Pilot, Command::BeginOperation(again));
     assert!(applied.outcome.is_ok() && applied.record.is_none(), "once");
 }
@@ -600,15 +471,8 @@ fn the_pilot_begins_no_more_than_the_region_may_bear() {
     }
     let liveness = world.liveness_of(&["vn-2"]);
     assert_eq!(queue::plan(&world.state, &liveness, Stamp(world.now)).len(), 1);
-    let early = StartOperation {
-        operation: world.operation(99),
-    };
-    assert!(
-        world
-            .say_as(Actor::Pilot, Command::BeginOperation(early))
-            .record
-            .is_none()
-    );
+    let early = StartOperation { operation: world.operation(99) };
+    assert!(world.say_as(Actor::Pilot, Command::BeginOperation(early)).record.is_none());
 }
 
 #[test]
@@ -619,9 +483,7 @@ fn a_server_is_never_given_more_than_it_may_by_anybody() {
     world.limit(1, 64);
     scan(&mut world, 11, 1, SchedulingOptions::default());
     scan(&mut world, 12, 2, SchedulingOptions::default());
-    let begin = StartOperation {
-        operation: world.operation(12),
-    };
+    let begin = StartOperation { operation: world.operation(12) };
     let applied = world.say_as(Actor::Pilot, Command::BeginOperation(begin));
     assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))));
     assert_eq!(status(&world, 12), Status::Queued);
@@ -634,21 +496,13 @@ fn limits_are_checked_and_wider_ones_begin_what_waits() {
     served(&mut world, 2, "vn");
     for (server, region) in [(0, 64), (65, 64), (8, 0), (8, 1_001)] {
         let refused = world.limit(server, region).outcome;
-        assert!(
-            matches!(refused, Err(Refusal::BadField { .. })),
-            "{server} {region}"
-        );
+        assert!(matches!(refused, Err(Refusal::BadField { .. })), "{server} {region}");
     }
     world.limit(1, 64).outcome.unwrap();
     scan(&mut world, 11, 1, SchedulingOptions::default());
     scan(&mut world, 12, 2, SchedulingOptions::default());
-    let stale = SetLimits {
-        limits: Limits {
-            per_server: 3,
-            per_region: 9,
-        },
-        instead_of: Some(Limits::default()),
-    };
+    let stale =
+        SetLimits { limits: Limits { per_server: 3, per_region: 9 }, instead_of: Some(Limits::default()) };
     let refused = world.say(Command::SetOperationLimits(stale)).outcome;
     assert_eq!(
         refused.unwrap_err().to_string(),
@@ -657,10 +511,7 @@ fn limits_are_checked_and_wider_ones_begin_what_waits() {
     let wider = world.limit(8, 64);
     assert_eq!(status(&world, 12), Status::Running);
     assert!(wider.events.contains(&Event::Operation(world.operation(12))));
-    assert_eq!(
-        world.state.cluster.limits, None,
-        "the default is not written down"
-    );
+    assert_eq!(world.state.cluster.limits, None, "the default is not written down");
     assert!(world.limit(8, 64).record.is_none(), "said twice");
 }
 
@@ -673,18 +524,12 @@ fn queues_are_bounded() {
         scan(&mut world, serial, 1, QUEUE).outcome.unwrap();
     }
     let refused = scan(&mut world, 50, 1, QUEUE).outcome.unwrap_err();
-    assert!(
-        refused.to_string().starts_with("8 operations of tenant t_"),
-        "{refused}"
-    );
+    assert!(refused.to_string().starts_with("8 operations of tenant t_"), "{refused}");
 
     // The same request again, once there is room: it was told to come back.
     let late = |world: &mut TestCluster| {
-        let order = Scan {
-            tenant: TenantId::from_random(1),
-            operation: OperationId::from_random(51),
-            turn: QUEUE,
-        };
+        let order =
+            Scan { tenant: TenantId::from_random(1), operation: OperationId::from_random(51), turn: QUEUE };
         world.ask("r-51", 1, Command::ScanTenant(order)).outcome
     };
     assert!(matches!(late(&mut world), Err(Refusal::QueueFull { .. })));
@@ -705,12 +550,7 @@ fn queues_are_bounded() {
         world.applied.clear();
     }
     let refused = world.create(50_000, "late", "vn", None).outcome.unwrap_err();
-    assert!(
-        refused
-            .to_string()
-            .starts_with("10000 operations of the fleet are already queued"),
-        "{refused}"
-    );
+    assert!(refused.to_string().starts_with("10000 operations of the fleet are already queued"), "{refused}");
     assert!(world.state.find_tenant("late").is_err());
     world.create(50_001, "elsewhere", "eu", None).outcome.unwrap();
 }

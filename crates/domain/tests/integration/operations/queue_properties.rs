@@ -14,26 +14,11 @@ use crate::fixture::TestCluster;
 #[derive(Clone, Debug)]
 enum QueueAction {
     Create(u64),
-    Scan {
-        tenant: usize,
-        queue: bool,
-        priority: u8,
-    },
-    Delete {
-        tenant: usize,
-        queue: bool,
-    },
-    Report {
-        nth: usize,
-        outcome: Outcome,
-    },
-    Cancel {
-        nth: usize,
-    },
-    Limit {
-        server: u32,
-        region: u32,
-    },
+    Scan { tenant: usize, queue: bool, priority: u8 },
+    Delete { tenant: usize, queue: bool },
+    Report { nth: usize, outcome: Outcome },
+    Cancel { nth: usize },
+    Limit { server: u32, region: u32 },
 }
 
 fn act() -> impl Strategy<Value = QueueAction> {
@@ -60,20 +45,13 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
             let region = ["vn", "eu"][(*n % 2) as usize];
             world.create(serial, &format!("ward-{n}"), region, None);
         }
-        QueueAction::Scan {
-            tenant: nth,
-            queue,
-            priority,
-        } => {
+        QueueAction::Scan { tenant: nth, queue, priority } => {
             let Some(tenant) = tenant(*nth) else { return };
             let priority = [Priority::Urgent, Priority::Normal, Priority::Background][*priority as usize];
             world.say(Command::ScanTenant(Scan {
                 tenant,
                 operation: OperationId::from_random(serial),
-                turn: SchedulingOptions {
-                    queue: *queue,
-                    priority,
-                },
+                turn: SchedulingOptions { queue: *queue, priority },
             }));
         }
         QueueAction::Delete { tenant: nth, queue } => {
@@ -84,10 +62,7 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
                 operation: OperationId::from_random(serial),
                 etag: String::new(),
                 confirm,
-                turn: SchedulingOptions {
-                    queue: *queue,
-                    priority: Priority::Normal,
-                },
+                turn: SchedulingOptions { queue: *queue, priority: Priority::Normal },
                 skip_backup: false,
                 skip_drill: false,
             }));
@@ -111,10 +86,8 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
     let state = &world.state;
     let queued: BTreeSet<OperationId> = state.queued.iter().map(|(_, _, id)| id.clone()).collect();
     let open = || state.open_operations();
-    let waiting: BTreeSet<OperationId> = open()
-        .filter(|o| o.status == Status::Queued)
-        .map(|o| o.id.clone())
-        .collect();
+    let waiting: BTreeSet<OperationId> =
+        open().filter(|o| o.status == Status::Queued).map(|o| o.id.clone()).collect();
     assert_eq!(queued, waiting);
     let mut at_work: BTreeMap<&TenantId, usize> = BTreeMap::new();
     let mut servers: BTreeMap<String, u32> = BTreeMap::new();
@@ -122,31 +95,18 @@ fn check(world: &TestCluster) -> BTreeMap<String, u32> {
         *at_work.entry(&operation.tenant).or_default() += 1;
         let group = &state.tenants[&operation.tenant].placement.group;
         *servers.entry(group.to_string()).or_default() += 1;
-        assert_eq!(
-            state.tenants[&operation.tenant].operation.as_ref(),
-            Some(&operation.id)
-        );
+        assert_eq!(state.tenants[&operation.tenant].operation.as_ref(), Some(&operation.id));
     }
     assert!(at_work.values().all(|count| *count == 1), "{at_work:?}");
     for operation in open().filter(|o| o.status == Status::Queued) {
-        let tenant = state
-            .tenants
-            .get(&operation.tenant)
-            .expect("nobody waits for a tenant that is gone");
+        let tenant = state.tenants.get(&operation.tenant).expect("nobody waits for a tenant that is gone");
         assert!(tenant.operation.is_some(), "{} waits for nothing", operation.id);
         assert!(operation.steps.iter().all(|s| s.started.is_none()), "it is begun");
         if tenant.operation.as_ref() == Some(&operation.id) {
             let limits = state.cluster.operation_limits();
-            let here = servers
-                .get(tenant.placement.group.as_str())
-                .copied()
-                .unwrap_or_default();
+            let here = servers.get(tenant.placement.group.as_str()).copied().unwrap_or_default();
             // Each region has one server here.
-            assert!(
-                here >= limits.per_server.min(limits.per_region),
-                "{} has room",
-                operation.id
-            );
+            assert!(here >= limits.per_server.min(limits.per_region), "{} has room", operation.id);
         }
     }
     servers

@@ -74,15 +74,8 @@ fn read(world: &mut TestCluster, who: &str, instance: &str) -> Applied {
 }
 
 fn acknowledge(world: &mut TestCluster, who: &str, instance: &str, version: u64) -> Applied {
-    let order = Acknowledge {
-        tenant: tenant(),
-        version,
-        instance: instance.into(),
-    };
-    world.say_as(
-        Actor::Principal(who.into()),
-        Command::AcknowledgeCredential(order),
-    )
+    let order = Acknowledge { tenant: tenant(), version, instance: instance.into() };
+    world.say_as(Actor::Principal(who.into()), Command::AcknowledgeCredential(order))
 }
 
 fn liveness(world: &TestCluster) -> AgentLiveness {
@@ -126,29 +119,18 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     let begun = rotate(&mut world, 2, false);
     assert!(matches!(begun.outcome, Ok(Answer::Operation { .. })), "{begun:?}");
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::PrepareLogin)));
-    assert_eq!(
-        published_credential(&begun),
-        Some((format!("{}_a", tenant()), 1)),
-        "heard too early"
-    );
+    assert_eq!(published_credential(&begun), Some((format!("{}_a", tenant()), 1)), "heard too early");
     let before = &world.state.tenants[&tenant()].credential;
     assert_eq!((before.version, before.active), (1, Slot::A));
 
     let published = world.report(&world.operation(2), Outcome::Done).unwrap();
-    assert_eq!(
-        published_credential(&published),
-        Some((format!("{}_b", tenant()), 2))
-    );
+    assert_eq!(published_credential(&published), Some((format!("{}_b", tenant()), 2)));
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::DrainClients)));
     assert_eq!(
         waits_for(&world, 2),
         Some(OperationDecision::Wait(Reason::Acknowledged {
             behind: 3,
-            named: vec![
-                "svc/ehr (p1)".into(),
-                "svc/ehr (p2)".into(),
-                "svc/lab (p1)".into()
-            ]
+            named: vec!["svc/ehr (p1)".into(), "svc/ehr (p2)".into(), "svc/lab (p1)".into()]
         }))
     );
     assert_eq!(run_controller(&mut world), 0, "nobody has acknowledged");
@@ -165,15 +147,8 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     );
     acknowledge(&mut world, EHR, "p2", 2);
     let again = acknowledge(&mut world, EHR, "p2", 2);
-    assert!(
-        again.outcome.is_ok() && again.record.is_none(),
-        "it is written down twice"
-    );
-    assert_eq!(
-        run_controller(&mut world),
-        0,
-        "the laboratory has not acknowledged"
-    );
+    assert!(again.outcome.is_ok() && again.record.is_none(), "it is written down twice");
+    assert_eq!(run_controller(&mut world), 0, "the laboratory has not acknowledged");
     acknowledge(&mut world, LAB, "p1", 2);
     assert_eq!(run_controller(&mut world), 1);
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
@@ -181,15 +156,8 @@ fn a_new_password_is_published_once_it_lets_in_and_the_former_one_retired_when_n
     assert_eq!(at(&world, 2), (Status::Done, None));
     let tenant = &world.state.tenants[&tenant()];
     assert_eq!((tenant.credential.version, tenant.operation.clone()), (2, None));
-    assert_eq!(
-        tenant.credential.sealed(Slot::B).parts().aad,
-        format!("credential/{}/b/2", tenant.id)
-    );
-    assert_eq!(
-        world.state.holders[&tenant.id].len(),
-        1,
-        "only who read the new one holds anything"
-    );
+    assert_eq!(tenant.credential.sealed(Slot::B).parts().aad, format!("credential/{}/b/2", tenant.id));
+    assert_eq!(world.state.holders[&tenant.id].len(), 1, "only who read the new one holds anything");
 
     // And back again, to the other login.
     rotate(&mut world, 3, false);
@@ -209,10 +177,7 @@ fn a_leaked_one_is_retired_at_once() {
     assert_eq!(ordered.len(), 1, "the agent does not hear of it");
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
-    assert!(
-        world.state.holders.is_empty(),
-        "what it opened opens nothing any more"
-    );
+    assert!(world.state.holders.is_empty(), "what it opened opens nothing any more");
 }
 
 #[test]
@@ -229,10 +194,7 @@ fn a_leak_hastens_the_change_that_is_at_work() {
     assert_eq!(at(&world, 2), (Status::Running, Some(Goal::RetireLogin)));
     assert!(orders_for(&world.state, &name("vn-1"))[0].leaked);
     let late = rotate(&mut world, 4, true).outcome;
-    assert!(
-        matches!(late, Err(Refusal::OperationInProgress { .. })),
-        "nothing is waited for any more"
-    );
+    assert!(matches!(late, Err(Refusal::OperationInProgress { .. })), "nothing is waited for any more");
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(at(&world, 2), (Status::Done, None));
 
@@ -244,11 +206,7 @@ fn a_leak_hastens_the_change_that_is_at_work() {
     assert!(orders_for(&world.state, &name("vn-1"))[0].leaked);
     world.report(&world.operation(5), Outcome::Done);
     assert_eq!(at(&world, 5), (Status::Running, Some(Goal::RetireLogin)));
-    assert_eq!(
-        world.state.operations[&world.operation(5)].wanted,
-        None,
-        "it is the tenant's own"
-    );
+    assert_eq!(world.state.operations[&world.operation(5)].wanted, None, "it is the tenant's own");
 }
 
 #[test]
@@ -268,10 +226,7 @@ fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
         world.report(&world.operation(stuck), Outcome::Failed);
         assert_eq!(at(&world, stuck), (Status::Stuck, None));
         let plain = rotate(&mut world, stuck + 1, false).outcome;
-        assert!(
-            matches!(plain, Err(Refusal::OperationInProgress { .. })),
-            "{plain:?}"
-        );
+        assert!(matches!(plain, Err(Refusal::OperationInProgress { .. })), "{plain:?}");
 
         let leaked = rotate(&mut world, stuck + 2, true);
         assert!(leaked.outcome.is_ok(), "{:?}", leaked.outcome);
@@ -283,10 +238,7 @@ fn a_leak_waits_for_no_person_when_the_change_before_it_is_stuck() {
         world.report(&world.operation(stuck + 2), Outcome::Done);
         version += 1;
         let tenant = &world.state.tenants[&tenant()];
-        assert_eq!(
-            (tenant.credential.version, tenant.operation.clone()),
-            (version, None)
-        );
+        assert_eq!((tenant.credential.version, tenant.operation.clone()), (version, None));
     }
 }
 
@@ -302,16 +254,8 @@ fn who_does_not_follow_is_waited_for_as_long_as_the_grace_and_named() {
     assert_eq!(run_controller(&mut world), 1);
     assert_eq!(at(&world, 2).1, Some(Goal::RetireLogin));
     let operation = &world.state.operations[&world.operation(2)];
-    let drain = operation
-        .steps
-        .iter()
-        .find(|s| s.goal == Goal::DrainClients)
-        .unwrap();
-    assert!(
-        drain.proof[0].contains("grace of 60 s is over; 1 did not"),
-        "{:?}",
-        drain.proof
-    );
+    let drain = operation.steps.iter().find(|s| s.goal == Goal::DrainClients).unwrap();
+    assert!(drain.proof[0].contains("grace of 60 s is over; 1 did not"), "{:?}", drain.proof);
     assert_eq!(drain.proof[1], format!("{EHR} p1 holds v1"));
 }
 
@@ -322,9 +266,7 @@ fn nobody_waits_for_who_has_no_rights_any_more() {
     rotate(&mut world, 2, false);
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(run_controller(&mut world), 0);
-    world.say(Command::RevokePrincipal {
-        principal: EHR.into(),
-    });
+    world.say(Command::RevokePrincipal { principal: EHR.into() });
     assert_eq!(run_controller(&mut world), 1);
 }
 
@@ -341,11 +283,7 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Failed);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(
-        at(&world, 3),
-        (Status::Undone, None),
-        "a login that cannot be prepared"
-    );
+    assert_eq!(at(&world, 3), (Status::Undone, None), "a login that cannot be prepared");
 
     read(&mut world, EHR, "p1");
     rotate(&mut world, 4, false);
@@ -360,14 +298,8 @@ fn what_is_published_is_not_taken_back_and_what_is_not_leaves_nothing() {
         world.now += 10_000;
     }
     assert_eq!(at(&world, 4), (Status::Stuck, None));
-    assert_eq!(
-        world.state.tenants[&tenant()].status,
-        reeve_domain::tenant::Status::Active
-    );
-    let retry = Command::RetryOperation(Retry {
-        operation: world.operation(4),
-        reason: "looked at".into(),
-    });
+    assert_eq!(world.state.tenants[&tenant()].status, reeve_domain::tenant::Status::Active);
+    let retry = Command::RetryOperation(Retry { operation: world.operation(4), reason: "looked at".into() });
     assert!(world.say(retry).outcome.is_ok());
     assert_eq!(at(&world, 4), (Status::Running, Some(Goal::RetireLogin)));
     world.report(&world.operation(4), Outcome::Done);
@@ -385,26 +317,15 @@ fn a_cluster_that_has_not_always_written_down_who_reads_waits_the_whole_grace_on
     world.report(&world.operation(2), Outcome::Done);
     assert_eq!(
         waits_for(&world, 2),
-        Some(OperationDecision::Wait(Reason::Acknowledged {
-            behind: 0,
-            named: Vec::new()
-        }))
+        Some(OperationDecision::Wait(Reason::Acknowledged { behind: 0, named: Vec::new() }))
     );
-    assert_eq!(
-        run_controller(&mut world),
-        0,
-        "somebody may hold it of whom nothing is known"
-    );
+    assert_eq!(run_controller(&mut world), 0, "somebody may hold it of whom nothing is known");
     world.now += GRACE_MS;
     assert_eq!(run_controller(&mut world), 1);
     world.report(&world.operation(2), Outcome::Done);
     rotate(&mut world, 3, false);
     world.report(&world.operation(3), Outcome::Done);
-    assert_eq!(
-        run_controller(&mut world),
-        1,
-        "of the second version everybody is known"
-    );
+    assert_eq!(run_controller(&mut world), 1, "of the second version everybody is known");
 }
 
 #[test]
@@ -437,10 +358,7 @@ fn only_what_is_in_force_is_read_and_holders_are_bounded() {
     });
     assert!(world.say_as(Actor::Principal(EHR.into()), wrong).outcome.is_err());
     assert!(read(&mut world, EHR, "a b").outcome.is_err(), "an odd name");
-    assert!(
-        acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(),
-        "a version that never was"
-    );
+    assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "a version that never was");
     read(&mut world, LAB, "first");
     for process in 0..=HOLDERS_PER_PRINCIPAL_MAX {
         world.now += 1;
@@ -448,18 +366,9 @@ fn only_what_is_in_force_is_read_and_holders_are_bounded() {
     }
     let holders = &world.state.holders[&tenant()];
     assert_eq!(holders.len(), HOLDERS_PER_PRINCIPAL_MAX + 1);
-    assert!(
-        !holders.iter().any(|h| h.instance == "p0"),
-        "the one of longest ago goes"
-    );
-    assert!(
-        holders.iter().any(|h| h.instance == "first"),
-        "one pushes another out"
-    );
-    assert_eq!(
-        behind(&world.state, &tenant(), 2).count(),
-        HOLDERS_PER_PRINCIPAL_MAX + 1
-    );
+    assert!(!holders.iter().any(|h| h.instance == "p0"), "the one of longest ago goes");
+    assert!(holders.iter().any(|h| h.instance == "first"), "one pushes another out");
+    assert_eq!(behind(&world.state, &tenant(), 2).count(), HOLDERS_PER_PRINCIPAL_MAX + 1);
     // A process that ends says so, and holds nothing.
     acknowledge(&mut world, EHR, "p7", 2);
     assert_eq!(world.state.holders[&tenant()].len(), HOLDERS_PER_PRINCIPAL_MAX);
@@ -472,18 +381,9 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
         world.now += 1_000;
         onboard(&mut world, serial, slug);
     }
-    let schedule = Schedule {
-        every_ms: 86_400_000,
-        at_once_max: 2,
-    };
+    let schedule = Schedule { every_ms: 86_400_000, at_once_max: 2 };
     let now = |world: &TestCluster| {
-        due(
-            &world.state,
-            &TenantCounts::of(&world.state),
-            &liveness(world),
-            Stamp(world.now),
-            schedule,
-        )
+        due(&world.state, &TenantCounts::of(&world.state), &liveness(world), Stamp(world.now), schedule)
     };
     world.now += schedule.every_ms - 3_000;
     assert_eq!(now(&world), [tenant()]);
@@ -496,10 +396,7 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
             &TenantCounts::of(&world.state),
             &liveness(&world),
             Stamp(world.now),
-            Schedule {
-                every_ms: 0,
-                ..schedule
-            }
+            Schedule { every_ms: 0, ..schedule }
         )
         .is_empty()
     );
@@ -518,12 +415,6 @@ fn the_oldest_are_changed_by_the_schedule_a_few_at_a_time_and_what_fails_rests()
     world.report(&world.operation(3), Outcome::Done);
     assert_eq!(now(&world), others, "it is as young as its last change");
     let nobody = AgentLiveness::default();
-    let silent = due(
-        &world.state,
-        &TenantCounts::of(&world.state),
-        &nobody,
-        Stamp(world.now),
-        schedule,
-    );
+    let silent = due(&world.state, &TenantCounts::of(&world.state), &nobody, Stamp(world.now), schedule);
     assert!(silent.is_empty(), "an agent that is away is given orders");
 }

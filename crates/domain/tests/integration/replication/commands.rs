@@ -31,20 +31,16 @@ fn a_refused_command_gives_its_reason() {
     ];
     for (change, action, expected) in cases {
         let refusal = change(&mut Scenario::new()).order(action.clone()).unwrap_err();
-        assert!(
-            format!("{refusal:?}").contains(expected),
-            "{action:?}: {refusal:?}"
-        );
+        assert!(format!("{refusal:?}").contains(expected), "{action:?}: {refusal:?}");
     }
 }
 
 #[test]
 fn a_failover_begins_an_election_in_a_new_epoch_in_any_phase() {
     let mut scenario = Scenario::new();
-    for (action, cause) in [
-        (failover(None, false), Cause::Manual),
-        (failover(Some("r"), true), Cause::Forced),
-    ] {
+    for (action, cause) in
+        [(failover(None, false), Cause::Manual), (failover(Some("r"), true), Cause::Forced)]
+    {
         let before = scenario.group.epoch;
         let replication = &scenario.must(action).replication;
         assert!(matches!(&replication.phase, Phase::Electing(election) if election.cause == cause));
@@ -57,10 +53,7 @@ fn a_removed_standby_counts_until_the_primary_confirms_the_quorum_without_it() {
     let mut scenario = Scenario::new();
     scenario.must(Action::RemoveMember(name("c")));
     assert_eq!(scenario.replication.quorums, [quorum("b c"), quorum("b")]);
-    assert_eq!(
-        scenario.replication.durability_for(&name("a")),
-        Durability::Available
-    );
+    assert_eq!(scenario.replication.durability_for(&name("a")), Durability::Available);
     scenario.primary("a", "b").commit();
     assert_eq!(scenario.replication.quorums, [quorum("b")]);
 }
@@ -91,12 +84,7 @@ fn a_switchover_goes_to_a_standby_that_has_caught_up() {
         }
         let named = named.map(name);
         match (
-            switchover_target(
-                &scenario.group,
-                &scenario.replication,
-                &scenario.seen,
-                named.as_ref(),
-            ),
+            switchover_target(&scenario.group, &scenario.replication, &scenario.seen, named.as_ref()),
             expected,
         ) {
             (Ok(target), Ok(expected)) => assert_eq!(target, name(expected)),

@@ -51,27 +51,17 @@ pub fn manage(
     at: Stamp,
     revision: Revision,
 ) -> Result<(), Refusal> {
-    let order = Manage {
-        group: group.name.clone(),
-        action,
-        reason: "a test".to_owned(),
-    };
+    let order = Manage { group: group.name.clone(), action, reason: "a test".to_owned() };
     replication.manage(group, &order, "operator", at, revision)
 }
 
 pub fn failover(target: Option<&str>, accept_data_loss: bool) -> Action {
-    Action::Failover {
-        target: target.map(name),
-        accept_data_loss,
-    }
+    Action::Failover { target: target.map(name), accept_data_loss }
 }
 
 /// Synchronous, unless it is empty.
 pub fn quorum(standbys: &str) -> Quorum {
-    Quorum {
-        standbys: standbys.split_whitespace().map(name).collect(),
-        synchronous: !standbys.is_empty(),
-    }
+    Quorum { standbys: standbys.split_whitespace().map(name).collect(), synchronous: !standbys.is_empty() }
 }
 
 /// A group, and what the registry knows of it.
@@ -91,16 +81,8 @@ impl Scenario {
         }
         replication.quorums = vec![quorum("b c")];
         replication.readable = quorum("b c").standbys;
-        let seen = Observation {
-            leader_age_ms: 60_000,
-            ..Observation::default()
-        };
-        Scenario {
-            group,
-            replication,
-            seen,
-            now: Stamp(60_000),
-        }
+        let seen = Observation { leader_age_ms: 60_000, ..Observation::default() };
+        Scenario { group, replication, seen, now: Stamp(60_000) }
     }
 
     fn plan(&self) -> Decision {
@@ -121,14 +103,8 @@ impl Scenario {
             Decision::Wait(Blocker::NeedsStandby(name)) => format!("{name} needs a standby"),
             Decision::Wait(blocker) => format!("{blocker:?}"),
             Decision::Commit(Transition::Elect(election)) => format!("elect {:?}", election.cause),
-            Decision::Commit(Transition::Promote {
-                candidate, quorum, ..
-            }) => {
-                format!(
-                    "promote {candidate} with {}{}",
-                    mode(&quorum),
-                    list(&quorum.standbys)
-                )
+            Decision::Commit(Transition::Promote { candidate, quorum, .. }) => {
+                format!("promote {candidate} with {}{}", mode(&quorum), list(&quorum.standbys))
             }
             Decision::Commit(Transition::ChangeQuorum(quorum)) => {
                 format!("{}quorum {}", mode(&quorum), list(&quorum.standbys))
@@ -145,8 +121,7 @@ impl Scenario {
 
     pub fn apply(&mut self, transition: Transition) -> &mut Scenario {
         let revision = self.next_revision();
-        self.replication
-            .apply(&mut self.group, transition, self.now, revision);
+        self.replication.apply(&mut self.group, transition, self.now, revision);
         self
     }
 
@@ -197,12 +172,7 @@ impl Scenario {
     /// Replaces a member's report by one of the current epoch.
     pub fn report(&mut self, member: &str, role: Role) -> &mut Report {
         let report = self.seen.reports.entry(name(member)).or_default();
-        *report = Report {
-            epoch: self.replication.epoch,
-            role,
-            timeline: 1,
-            ..Report::default()
-        };
+        *report = Report { epoch: self.replication.epoch, role, timeline: 1, ..Report::default() };
         report
     }
 
@@ -214,11 +184,7 @@ impl Scenario {
             stalled_ms: if streaming.contains(standby) { 0 } else { 60_000 },
             ..StandbyStatus::default()
         };
-        let others = self
-            .replication
-            .regions
-            .keys()
-            .filter(|other| other.as_str() != member);
+        let others = self.replication.regions.keys().filter(|other| other.as_str() != member);
         let standbys = others.map(|other| (other.clone(), status(other))).collect();
         let revision = self.replication.quorum_revision;
         let report = self.report(member, Role::Primary);
@@ -228,10 +194,7 @@ impl Scenario {
 
     /// A standby that has just received WAL up to this position.
     pub fn standby(&mut self, member: &str, lsn: u64) -> &mut Scenario {
-        self.report(member, Role::Standby).position = Some(Position {
-            wal_epoch: Epoch(1),
-            lsn: Lsn(lsn),
-        });
+        self.report(member, Role::Standby).position = Some(Position { wal_epoch: Epoch(1), lsn: Lsn(lsn) });
         self
     }
 }

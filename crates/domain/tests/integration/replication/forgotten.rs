@@ -15,15 +15,8 @@ use crate::fixture::{TestCluster, name};
 
 /// The report of vn-1, whose last topology had vn-2.
 fn seen(role: Role) -> Observation {
-    let report = Report {
-        role,
-        peers: [name("vn-2")].into(),
-        ..Report::default()
-    };
-    Observation {
-        reports: [(name("vn-1"), report)].into(),
-        ..Observation::default()
-    }
+    let report = Report { role, peers: [name("vn-2")].into(), ..Report::default() };
+    Observation { reports: [(name("vn-1"), report)].into(), ..Observation::default() }
 }
 
 fn to_await(world: &TestCluster, role: Role) -> Vec<Name> {
@@ -34,11 +27,7 @@ fn to_await(world: &TestCluster, role: Role) -> Vec<Name> {
 #[test]
 fn a_group_of_one_waits_for_the_standby_that_its_member_names() {
     let mut world = TestCluster::with_regions(&["vn"]);
-    assert_eq!(
-        to_await(&world, Role::Stopped),
-        [],
-        "the registry was never restored"
-    );
+    assert_eq!(to_await(&world, Role::Stopped), [], "the registry was never restored");
     let (from, to) = (Revision(1), Revision(1));
     world.state.leaps.push(RevisionBump { from, to });
     assert_eq!(to_await(&world, Role::Primary), [], "its primary runs");

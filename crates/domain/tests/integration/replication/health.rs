@@ -92,10 +92,7 @@ fn a_standby_that_was_promoted_by_hand_neither_wins_nor_blocks_a_safe_election()
 #[test]
 fn only_the_diverged_wal_of_a_member_is_dismissed() {
     let mut scenario = Scenario::new();
-    let dismiss = |member| Action::DismissWal {
-        member: name(member),
-        end: Lsn(7),
-    };
+    let dismiss = |member| Action::DismissWal { member: name(member), end: Lsn(7) };
     assert!(scenario.order(dismiss("stranger")).is_err());
     scenario.must(dismiss("a")).must(dismiss("r"));
     scenario.must(Action::RemoveMember(name("r")));

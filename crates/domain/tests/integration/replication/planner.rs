@@ -176,10 +176,7 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
 
     let mut scenario = restored();
     scenario.primary("b", "c").in_epoch("b", 4).commit();
-    assert_eq!(
-        (&scenario.group.primary, scenario.group.epoch),
-        (&name("b"), Epoch(5))
-    );
+    assert_eq!((&scenario.group.primary, scenario.group.epoch), (&name("b"), Epoch(5)));
     assert_eq!(scenario.replication.quorums, [Quorum::unknown(), quorum("a c")]);
     // `a` may have diverged, so the quorum is not confirmed before it streams.
     scenario.primary("b", "c");
@@ -193,50 +190,30 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
 fn an_epoch_is_abandoned_when_its_timeline_number_may_be_used_again() {
     let mut scenario = electing(Cause::PrimaryStopped, None, None);
     scenario.stopped("a").standby("b", 6).standby("c", 5).commit();
-    scenario
-        .stopped("b")
-        .commit()
-        .stopped("a")
-        .standby("b", 6)
-        .standby("c", 5)
-        .commit();
+    scenario.stopped("b").commit().stopped("a").standby("b", 6).standby("c", 5).commit();
     assert_eq!(scenario.replication.abandoned_epochs(), []);
-    scenario
-        .stopped("b")
-        .commit()
-        .stopped("a")
-        .standby("b", 6)
-        .standby("c", 7)
-        .commit();
+    scenario.stopped("b").commit().stopped("a").standby("b", 6).standby("c", 7).commit();
     assert_eq!(scenario.replication.abandoned_epochs(), [Epoch(3)]);
 
     scenario.apply(Transition::Open { timeline: 2 });
     scenario.silent("a").silent("b").must(failover(Some("r"), true));
-    assert_eq!(
-        scenario.expire().quiet("r", 1).decision(),
-        "AbandonEpoch(Epoch(4))"
-    );
+    assert_eq!(scenario.expire().quiet("r", 1).decision(), "AbandonEpoch(Epoch(4))");
     assert_eq!(scenario.commit().decision(), "promote r with async ");
     assert_eq!(scenario.replication.abandoned_epochs(), [Epoch(3), Epoch(4)]);
 
     scenario.commit().primary("r", "").commit();
-    assert_eq!(
-        (&scenario.group.primary, &scenario.group.region),
-        (&name("r"), &name("far"))
-    );
+    assert_eq!((&scenario.group.primary, &scenario.group.region), (&name("r"), &name("far")));
 }
 
 #[test]
 fn the_history_keeps_the_newest_promotions() {
     let mut scenario = Scenario::new();
     for timeline in 0..=HISTORY_MAX as u32 {
-        scenario
-            .elect(Cause::Manual, None, None)
-            .apply(Transition::Promote {
-                candidate: name("b"),
-                position: Lsn(1),
-                quorum: quorum("a c"),
-            });
+        scenario.elect(Cause::Manual, None, None).apply(Transition::Promote {
+            candidate: name("b"),
+            position: Lsn(1),
+            quorum: quorum("a c"),
+        });
         scenario.apply(Transition::Open { timeline });
     }
     let history = &scenario.replication.history;
@@ -250,10 +227,7 @@ fn a_quorum_is_blocked_by_one_member_of_every_set_that_can_acknowledge() {
         let quorum = quorum(standbys);
         let is_blocked =
             |count| quorum.is_blocked_by(|name| quorum.standbys.iter().take(count).any(|n| n == name));
-        assert_eq!(
-            (quorum.acks(), is_blocked(needed - 1), is_blocked(needed)),
-            (acks, false, true)
-        );
+        assert_eq!((quorum.acks(), is_blocked(needed - 1), is_blocked(needed)), (acks, false, true));
     }
 }
 
@@ -281,11 +255,7 @@ fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
         ("its agent was downgraded", |s| s.uses_lease(1_000).commit().uses_lease(0), "ConfirmLease { length_ms: 3000 }"),
     ]);
     let mut scenario = chosen();
-    scenario
-        .uses_lease(1_000)
-        .commit()
-        .replication
-        .forget_quorum(Revision(90));
+    scenario.uses_lease(1_000).commit().replication.forget_quorum(Revision(90));
     assert_eq!(scenario.replication.lease.expired_ms(), LEASE_EXPIRED_MS);
 }
 

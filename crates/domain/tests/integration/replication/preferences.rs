@@ -67,16 +67,10 @@ fn a_priority_decides_only_between_standbys_that_have_every_commit() {
 fn a_switchover_follows_the_priorities() {
     let target = |s: &mut Scenario| switchover_target(&s.group, &s.replication, &s.seen, None).ok();
     let mut scenario = Scenario::new();
-    assert_eq!(
-        target(scenario.primary("a", "b c").priority("c", 51)),
-        Some(name("c"))
-    );
+    assert_eq!(target(scenario.primary("a", "b c").priority("c", 51)), Some(name("c")));
     assert_eq!(target(scenario.priority("c", 0)), Some(name("b")));
     assert_eq!(target(scenario.priority("b", 0)), None);
-    for action in [
-        Action::Switchover { target: name("b") },
-        failover(Some("b"), true),
-    ] {
+    for action in [Action::Switchover { target: name("b") }, failover(Some("b"), true)] {
         let refusal = scenario.order(action).unwrap_err().to_string();
         assert!(refusal.contains("b is never promoted"), "{refusal}");
     }

@@ -26,10 +26,8 @@ impl Scenario {
     /// A quiet standby whose WAL is of this epoch.
     fn holds(&mut self, member: &str, wal_epoch: u64, lsn: u64) -> &mut Scenario {
         self.quiet(member, lsn);
-        self.seen.reports.get_mut(&name(member)).unwrap().position = Some(Position {
-            wal_epoch: Epoch(wal_epoch),
-            lsn: Lsn(lsn),
-        });
+        self.seen.reports.get_mut(&name(member)).unwrap().position =
+            Some(Position { wal_epoch: Epoch(wal_epoch), lsn: Lsn(lsn) });
         self
     }
 
@@ -46,9 +44,7 @@ fn the_election_begins_when_all_members_are_back_in_whatever_order() {
         let mut scenario = restored();
         for (count, member) in members.iter().cycle().skip(first).take(4).enumerate() {
             assert!(scenario.decision().starts_with("waits for"), "{first}, {count}");
-            scenario
-                .stopped(member)
-                .in_epoch(member, if *member == "a" { 1 } else { 2 });
+            scenario.stopped(member).in_epoch(member, if *member == "a" { 1 } else { 2 });
         }
         assert_eq!(scenario.decision(), "elect PrimaryStopped");
     }
@@ -89,12 +85,7 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
 #[test]
 fn members_that_may_hold_another_promotion_are_cloned_again() {
     let mut scenario = electing();
-    scenario
-        .must(failover(None, true))
-        .without_b()
-        .expire()
-        .commit()
-        .commit();
+    scenario.must(failover(None, true)).without_b().expire().commit().commit();
     scenario.apply(Transition::Open { timeline: 3 });
     let replication = &scenario.replication;
     assert!(!replication.is_restored());
@@ -106,10 +97,7 @@ fn members_that_may_hold_another_promotion_are_cloned_again() {
 fn a_command_that_may_discard_commits_needs_the_loss_to_be_accepted() {
     type Change = fn(&mut Scenario) -> &mut Scenario;
     let set = |durability| Action::SetDurability(Some(durability));
-    let (remove, reinit) = (
-        |m: &str| Action::RemoveMember(name(m)),
-        |m: &str| Action::Reinit(name(m)),
-    );
+    let (remove, reinit) = (|m: &str| Action::RemoveMember(name(m)), |m: &str| Action::Reinit(name(m)));
     let healthy: Change = |s| s.primary("a", "b c r");
     #[rustfmt::skip]
     let cases: [(bool, Change, Action, &str); 14] = [
@@ -146,13 +134,7 @@ fn a_command_that_may_discard_commits_needs_the_loss_to_be_accepted() {
     }
 
     let mut s = restored();
-    let accepted = data_loss::review(
-        &s.group,
-        &s.replication,
-        &s.seen,
-        set(Durability::Available),
-        true,
-    );
+    let accepted = data_loss::review(&s.group, &s.replication, &s.seen, set(Durability::Available), true);
     s.must(accepted.unwrap().0).holds("a", 1, 5).expire().commit();
     assert_eq!(s.decision(), "promote a with async ");
 }

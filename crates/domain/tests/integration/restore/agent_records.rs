@@ -38,11 +38,7 @@ impl AgentStore {
                 (Some(seen), Some(now)) => !says_the_same(seen, now),
                 _ => true,
             };
-            bodies.extend(
-                ids.iter()
-                    .filter(is_changed)
-                    .filter_map(|id| of_tenant(state, &group.name, id)),
-            );
+            bodies.extend(ids.iter().filter(is_changed).filter_map(|id| of_tenant(state, &group.name, id)));
             for body in bodies {
                 let statement = state_to(state, &group.primary, state.clock, body);
                 let key = (group.primary.to_string(), statement.said.subject());
@@ -68,12 +64,10 @@ fn is_gone(statement: &Statement) -> bool {
 }
 
 fn order(statements: Vec<Statement>) -> Restore {
-    let ids = statements
-        .iter()
-        .filter_map(|statement| match statement.said.subject() {
-            Subject::Tenant(id) => Some(id),
-            Subject::Group(_) => None,
-        });
+    let ids = statements.iter().filter_map(|statement| match statement.said.subject() {
+        Subject::Tenant(id) => Some(id),
+        Subject::Group(_) => None,
+    });
     Restore {
         cluster_id: "c-2".into(),
         api_address: "127.0.0.1:8400".into(),
@@ -81,9 +75,7 @@ fn order(statements: Vec<Statement>) -> Restore {
         admin: "spiffe://hospital/person/vera".into(),
         salt: [7; 16],
         reason: "from a copy".into(),
-        audit_keys: ids
-            .map(|id| (id.clone(), sealed(&format!("audit_key/{id}"))))
-            .collect(),
+        audit_keys: ids.map(|id| (id.clone(), sealed(&format!("audit_key/{id}")))).collect(),
         heard: statements,
         seed: [9; 16],
     }
@@ -118,10 +110,7 @@ fn id(serial: u64) -> TenantId {
 
 fn fate(restored: &RestoredState, serial: u64) -> Option<(RestoreOutcome, Vec<ConflictCause>)> {
     let subject = Subject::Tenant(id(serial));
-    let found = restored
-        .verdicts
-        .iter()
-        .find(|(verdict, _)| verdict.subject == subject);
+    let found = restored.verdicts.iter().find(|(verdict, _)| verdict.subject == subject);
     found.map(|(verdict, _)| (verdict.fate, verdict.clashes.clone()))
 }
 
@@ -172,11 +161,7 @@ fn what_was_said_before_the_snapshot_decides_nothing() {
     }
     active(&mut world, 3, "hue", "hue.example");
     let snapshot = world.state.clone();
-    assert!(
-        forged
-            .iter()
-            .all(|statement| statement.revision <= snapshot.revision)
-    );
+    assert!(forged.iter().all(|statement| statement.revision <= snapshot.revision));
     let (state, restored) = merged(&snapshot, forged);
     assert_eq!((fate(&restored, 1), fate(&restored, 2)), (None, None));
     assert!(serves(&state, "cho-ray.example") && state.tenant(&id(2)).is_err());
@@ -224,13 +209,7 @@ fn what_is_gone_or_unheard_of_is_fenced_until_a_person_resumes_or_deletes_it() {
     assert!(!serves(&state, "cho-ray.example") && !serves(&state, "hue.example"));
 
     world.state = state;
-    let resumed = say(
-        &mut world,
-        Command::ResumeTenant {
-            tenant: id(2),
-            etag: String::new(),
-        },
-    );
+    let resumed = say(&mut world, Command::ResumeTenant { tenant: id(2), etag: String::new() });
     assert!(resumed.outcome.is_ok(), "{resumed:?}");
     assert!(serves(&world.state, "hue.example"));
     assert!(world.state.tenant(&id(2)).unwrap().dispute.is_none());
@@ -253,22 +232,12 @@ fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_ba
     kept.hear(&world.state);
     let (state, restored) = merged(&snapshot, kept.all());
     for serial in [1, 2] {
-        assert!(
-            matches!(fate(&restored, serial), Some((RestoreOutcome::Fenced, _))),
-            "{serial}"
-        );
+        assert!(matches!(fate(&restored, serial), Some((RestoreOutcome::Fenced, _))), "{serial}");
     }
     assert!(!serves(&state, "care.example"));
     world.state = state;
-    let resume = |world: &mut TestCluster| {
-        say(
-            world,
-            Command::ResumeTenant {
-                tenant: id(2),
-                etag: String::new(),
-            },
-        )
-    };
+    let resume =
+        |world: &mut TestCluster| say(world, Command::ResumeTenant { tenant: id(2), etag: String::new() });
     assert!(resume(&mut world).outcome.is_err(), "another holds its claim");
     world.delete(11, "cho-ray", "cho-ray");
     let operation = world.operation(11);
@@ -287,9 +256,7 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
     let vn = kept.records[&("vn-1".to_owned(), Subject::Tenant(id(1)))].clone();
     let changed = |change: &dyn Fn(&mut Statement, &mut reeve_domain::agent_record::HostedTenant)| {
         let mut statement = vn.clone();
-        let StatementBody::Hosts(mut hosted) = statement.said.clone() else {
-            panic!("it is hosted")
-        };
+        let StatementBody::Hosts(mut hosted) = statement.said.clone() else { panic!("it is hosted") };
         change(&mut statement, &mut hosted);
         statement.said = StatementBody::Hosts(hosted);
         statement
@@ -301,16 +268,9 @@ fn two_hosts_an_older_number_and_a_fork_are_fenced() {
     });
     let fork = changed(&|_, hosted| hosted.connections_max += 1);
     let unknown = changed(&|_, hosted| hosted.placement.group = name("nowhere"));
-    for statements in [
-        vec![vn.clone(), other.clone()],
-        vec![vn.clone(), fork],
-        vec![unknown],
-    ] {
+    for statements in [vec![vn.clone(), other.clone()], vec![vn.clone(), fork], vec![unknown]] {
         let (state, restored) = merged(&snapshot, statements);
-        assert!(
-            matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, _))),
-            "{restored:?}"
-        );
+        assert!(matches!(fate(&restored, 1), Some((RestoreOutcome::Fenced, _))), "{restored:?}");
         assert!(!serves(&state, "cho-ray.example"));
     }
     // A move that both sides heard of is no conflict: the newer number holds.
@@ -350,9 +310,7 @@ fn a_host_hears_of_a_tenant_again_when_what_it_is_told_changed() {
         (false, |t| t.placement.number = t.placement.number.next()),
         (false, |t| t.schema.applied += 1),
         (false, |t| t.connections_max += 1),
-        (false, |t| {
-            drop(t.settings.insert("locale".into(), Setting::Bool(true)))
-        }),
+        (false, |t| drop(t.settings.insert("locale".into(), Setting::Bool(true)))),
         (false, |t| t.credential.version += 1),
     ];
     for (at, (same, edit)) in edits.into_iter().enumerate() {
@@ -360,11 +318,7 @@ fn a_host_hears_of_a_tenant_again_when_what_it_is_told_changed() {
         edit(&mut now);
         assert_ne!(now, was, "edit {at}");
         assert_eq!(says_the_same(&was, &now), same, "edit {at}");
-        assert_eq!(
-            HostedTenant::of(&was) == HostedTenant::of(&now),
-            same,
-            "edit {at}"
-        );
+        assert_eq!(HostedTenant::of(&was) == HostedTenant::of(&now), same, "edit {at}");
     }
 }
 
@@ -401,14 +355,7 @@ fn play(world: &mut TestCluster, (act, at): (u8, usize)) {
             let (etag, labels, settings) = (String::new(), None, None);
             say(
                 world,
-                Command::UpdateTenant(Update {
-                    tenant,
-                    etag,
-                    display_name,
-                    labels,
-                    settings,
-                    claims: None,
-                }),
+                Command::UpdateTenant(Update { tenant, etag, display_name, labels, settings, claims: None }),
             );
         }
         (_, Some(tenant)) => {
@@ -538,32 +485,26 @@ fn numbers() -> [(&'static str, SetNumber); 6] {
             }
             _ => false,
         }),
-        ("placement number", |statement, number| {
-            match &mut statement.said {
-                StatementBody::Hosts(hosted) => {
-                    hosted.placement.number = PlacementNumber(number);
-                    true
-                }
-                _ => false,
+        ("placement number", |statement, number| match &mut statement.said {
+            StatementBody::Hosts(hosted) => {
+                hosted.placement.number = PlacementNumber(number);
+                true
             }
+            _ => false,
         }),
-        ("credential's version", |statement, number| {
-            match &mut statement.said {
-                StatementBody::Hosts(hosted) => {
-                    hosted.credential.version = number;
-                    true
-                }
-                _ => false,
+        ("credential's version", |statement, number| match &mut statement.said {
+            StatementBody::Hosts(hosted) => {
+                hosted.credential.version = number;
+                true
             }
+            _ => false,
         }),
-        ("time of creation", |statement, number| {
-            match &mut statement.said {
-                StatementBody::Hosts(hosted) => {
-                    hosted.created = Stamp(number);
-                    true
-                }
-                _ => false,
+        ("time of creation", |statement, number| match &mut statement.said {
+            StatementBody::Hosts(hosted) => {
+                hosted.created = Stamp(number);
+                true
             }
+            _ => false,
         }),
     ]
 }

@@ -44,10 +44,7 @@ fn every_number_leaps_and_the_same_copy_restored_later_leaps_further() {
     let (first, node) = restored(&before, before.clock);
     assert!(first.revision.0 >= before.revision.0 + REVISION_BUMP_MIN);
     let revision_bump = first.leaps[0];
-    assert_eq!(
-        (revision_bump.from, revision_bump.to.next()),
-        (before.revision.next(), first.revision)
-    );
+    assert_eq!((revision_bump.from, revision_bump.to.next()), (before.revision.next(), first.revision));
     for (group, was) in first.groups.values().zip(before.groups.values()) {
         assert!(group.epoch.0 >= was.epoch.0 + REVISION_BUMP_MIN, "{group:?}");
     }
@@ -71,10 +68,7 @@ fn old_nodes_and_open_tokens_are_gone_and_everybody_else_stays() {
     assert!(after.principals["spiffe://hospital/node/1"].revoked);
     assert!(!after.principals[&format!("spiffe://hospital/node/{}", node.node)].revoked);
     assert!(after.tokens.is_empty() && !before.tokens.is_empty());
-    assert_eq!(
-        after.principals["spiffe://hospital/person/vera"].role,
-        Role::Admin
-    );
+    assert_eq!(after.principals["spiffe://hospital/person/vera"].role, Role::Admin);
     for who in [ADMIN, "spiffe://hospital/agent/vn-1"] {
         assert_eq!(after.principals.get(who), before.principals.get(who), "{who}");
     }
@@ -90,14 +84,8 @@ fn the_chain_goes_on_and_an_operation_in_flight_ends() {
     world.applied.push(made.applied);
     let operation = world.operation(1);
     while world.report(&operation, Outcome::Done).is_some() {}
-    assert_eq!(
-        world.state.find_tenant("cho-ray").unwrap().status,
-        tenant::Status::Active
-    );
-    let records = world
-        .applied
-        .iter()
-        .filter_map(|applied| applied.record.as_deref());
+    assert_eq!(world.state.find_tenant("cho-ray").unwrap().status, tenant::Status::Active);
+    let records = world.applied.iter().filter_map(|applied| applied.record.as_deref());
     let mut fleet = Verifier::new("fleet");
     let mut names = Vec::new();
     for record in records.filter(|record| record.shard == "fleet") {
@@ -130,10 +118,8 @@ fn a_state_of_nobody_and_the_same_cluster_again_are_refused() {
     world.state = state;
     let founded_again = world.found(&[name("x").as_str()]);
     assert!(founded_again.outcome.is_err());
-    let old = world.say_as(
-        Actor::Principal("spiffe://hospital/node/1".into()),
-        Command::RemoveNode { node: NodeId(1) },
-    );
+    let old = world
+        .say_as(Actor::Principal("spiffe://hospital/node/1".into()), Command::RemoveNode { node: NodeId(1) });
     assert!(matches!(old.outcome, Err(Refusal::PrincipalRevoked(_))));
 }
 
@@ -183,9 +169,6 @@ fn settings_and_locales_survive_a_snapshot_and_a_restore() {
         gathering.take(rmp_serde::from_slice(&bytes).unwrap()).unwrap()
     });
     let (state, _) = restored(&read.unwrap(), world.state.clock);
-    assert_eq!(
-        state.group_configs[&name("vn-1")].settings["work_mem"].value,
-        "8MB"
-    );
+    assert_eq!(state.group_configs[&name("vn-1")].settings["work_mem"].value, "8MB");
     assert_eq!(state.locales.values().collect::<Vec<_>>(), ["vi-VN"]);
 }

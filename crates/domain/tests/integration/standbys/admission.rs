@@ -12,11 +12,7 @@ fn shown(world: &TestCluster) -> String {
     let tenants = admission::tenants(&world.state, &name("vn-1")).map(|one| {
         let list: Vec<String> = one.allowlist.iter().map(Cidr::to_string).collect();
         let blocked = if one.blocked { " blocked" } else { "" };
-        format!(
-            "[{}]{blocked}{}",
-            list.join(" "),
-            if one.changing { " changing" } else { "" }
-        )
+        format!("[{}]{blocked}{}", list.join(" "), if one.changing { " changing" } else { "" })
     });
     tenants.collect()
 }
@@ -35,16 +31,10 @@ fn a_tenant_has_rules_from_the_step_that_adds_them_to_the_step_that_removes_them
     use Outcome::{Done, Failed};
     let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "undone", "vn", None);
-    assert_eq!(
-        after(&mut world, 1, &[Done, Done, Done, Failed]),
-        ["", "[]", "[]", ""]
-    );
+    assert_eq!(after(&mut world, 1, &[Done, Done, Done, Failed]), ["", "[]", "[]", ""]);
 
     world.create(2, "cho-ray", "vn", None);
-    assert_eq!(
-        after(&mut world, 2, &[Done; 7]),
-        ["", "[]", "[]", "[]", "[]", "[]", "[]"]
-    );
+    assert_eq!(after(&mut world, 2, &[Done; 7]), ["", "[]", "[]", "[]", "[]", "[]", "[]"]);
     let tenant = TenantId::from_random(2);
     for (serial, outcomes, expected) in [(3, &[Failed, Done][..], "[]"), (4, &[Done], "[10.0.0.0/8]")] {
         world.say(Command::SetAllowlist(SetAllowlist {
@@ -56,10 +46,7 @@ fn a_tenant_has_rules_from_the_step_that_adds_them_to_the_step_that_removes_them
             ends_all: false,
         }));
         assert_eq!(shown(&world), "[10.0.0.0/8] changing");
-        assert_eq!(
-            after(&mut world, serial, outcomes),
-            vec![expected; outcomes.len()]
-        );
+        assert_eq!(after(&mut world, serial, outcomes), vec![expected; outcomes.len()]);
     }
     let etag = String::new();
     world.say(Command::SuspendTenant { tenant, etag });

@@ -38,20 +38,14 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
     assert!(ordered(&world).is_empty());
     let (liveness, now) = (world.liveness_of(&["vn-1", "vn-2"]), Stamp(world.now));
     let decision = operations::decide_next(&world.state, &world.state.operations[&id], &liveness, now);
-    assert_eq!(
-        decision,
-        Some(OperationDecision::Wait(Reason::NoPrimary(name("vn-1"))))
-    );
+    assert_eq!(decision, Some(OperationDecision::Wait(Reason::NoPrimary(name("vn-1")))));
     assert!(world.timeout(&id).unwrap().record.is_none());
     assert!(is_fenced(world.say_report(late.clone())));
     assert!(is_fenced(world.report(&id, Outcome::Done).unwrap()));
 
     world.promote();
     assert_eq!(ordered(&world), ["vn-2"]);
-    assert!(
-        operations::plan(&world.state, &liveness, now).is_empty(),
-        "its time starts again"
-    );
+    assert!(operations::plan(&world.state, &liveness, now).is_empty(), "its time starts again");
     let step = &world.state.operations[&id].steps[0];
     assert_eq!((step.attempt, step.tries()), (2, 1));
     assert!(world.say_report(late).record.is_none());
@@ -92,31 +86,18 @@ fn watchers_learn_of_readable_standbys_of_the_election_and_of_the_new_primary() 
     let mut world = TestCluster::hospital().with_standbys();
 
     let readable = first(&world.advance(Transition::SetReadable([name("vn-3")].into())));
-    assert_eq!(
-        (hosts(&readable.write), readable.epoch),
-        ("vn-1.db".into(), Epoch(1))
-    );
+    assert_eq!((hosts(&readable.write), readable.epoch), ("vn-1.db".into(), Epoch(1)));
     assert_eq!(hosts(&readable.replicas.unwrap().read), "vn-3.db");
     let down = first(&world.report_member("vn-3", |facts| facts.postgres_up = false));
     assert!(down.serves() && down.replicas.unwrap().read.is_empty());
 
     let electing = first(&world.advance(elect()));
     assert!(electing.write.is_empty() && electing.is_changing_primary());
-    assert_eq!(
-        hosts(&electing.replicas.unwrap().members),
-        "vn-1.db vn-2.db vn-3.db"
-    );
-    assert!(
-        resolve::explain(&world.state, &electing.claims[0])
-            .concat()
-            .contains("NO PRIMARY")
-    );
+    assert_eq!(hosts(&electing.replicas.unwrap().members), "vn-1.db vn-2.db vn-3.db");
+    assert!(resolve::explain(&world.state, &electing.claims[0]).concat().contains("NO PRIMARY"));
 
     let promoted = first(&world.promote());
-    assert_eq!(
-        (hosts(&promoted.write), promoted.epoch),
-        ("vn-2.db".into(), Epoch(2))
-    );
+    assert_eq!((hosts(&promoted.write), promoted.epoch), ("vn-2.db".into(), Epoch(2)));
     let fenced = first(&world.say(Command::FenceGroup { group: name("vn-1") }));
     assert!(fenced.write.is_empty() && fenced.replicas.is_none());
 }
@@ -132,11 +113,7 @@ fn only_the_primary_reports_findings_and_readiness_and_it_closes_those_of_the_on
         detail: String::new(),
     }];
     assert!(world.find("vn-2", found.clone()).is_none());
-    let from_standby = ReportFindings {
-        agent: name("vn-2"),
-        opened: found.clone(),
-        closed: Vec::new(),
-    };
+    let from_standby = ReportFindings { agent: name("vn-2"), opened: found.clone(), closed: Vec::new() };
     assert!(is_fenced(world.say(Command::ReportFindings(from_standby))));
     let full = || vec![(tenant.clone(), ProbeOutcome::Not(Cause::Full, String::new()))];
     assert_eq!(health::delta(&world.state, &name("vn-2"), Epoch(1), full()), None);
@@ -161,23 +138,15 @@ fn a_tenant_is_not_placed_without_a_primary_or_with_a_standby_in_a_region_that_i
     let mut world = TestCluster::with_regions(&["vn", "eu"]).with_standbys();
     world.add_standby("eu-2", "eu");
     let refused = world.create(1, "cho-ray", "vn", None).outcome.unwrap_err();
-    assert!(
-        refused.to_string().contains("standby eu-2 in region eu"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("standby eu-2 in region eu"), "{refused}");
     let in_both = |world: &mut TestCluster, serial, slug| {
         let regions = vec![name("vn"), name("eu")];
         let order = world.order(serial, slug, "vn", None);
-        world
-            .say(Command::CreateTenant(Create { regions, ..order }))
-            .outcome
+        world.say(Command::CreateTenant(Create { regions, ..order })).outcome
     };
     in_both(&mut world, 2, "hue").unwrap();
     world.advance(elect());
-    assert!(matches!(
-        in_both(&mut world, 3, "vinh"),
-        Err(Refusal::NoCapacity { .. })
-    ));
+    assert!(matches!(in_both(&mut world, 3, "vinh"), Err(Refusal::NoCapacity { .. })));
 }
 
 #[test]
@@ -188,10 +157,7 @@ fn a_removed_member_loses_its_rights_and_its_tokens() {
     let principal = "spiffe://hospital/agent/vn-3";
     assert!(removed.events.contains(&Event::Access(principal.into())));
     assert!(world.state.principals[principal].revoked);
-    assert_eq!(
-        world.redeem(&own, 9, 1, JoinKind::Agent).outcome,
-        Err(Refusal::TokenInvalid)
-    );
+    assert_eq!(world.redeem(&own, 9, 1, JoinKind::Agent).outcome, Err(Refusal::TokenInvalid));
     world.redeem(&other, 9, 1, JoinKind::Agent).outcome.unwrap();
 }
 
@@ -211,17 +177,9 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
     let alerts = |world: &TestCluster, agents: &[&str]| {
         let mut liveness = world.liveness_of(agents);
         liveness.agents.get_mut(&name("vn-1")).unwrap().audited = Some(Stamp(world.now));
-        let seen = AlertInputs {
-            liveness: &liveness,
-            stats: &Default::default(),
-            census: &Default::default(),
-        };
-        let found = evaluate(
-            &world.state,
-            seen,
-            AgeLimits { credential_ms: 0 },
-            Stamp(world.now),
-        );
+        let seen =
+            AlertInputs { liveness: &liveness, stats: &Default::default(), census: &Default::default() };
+        let found = evaluate(&world.state, seen, AgeLimits { credential_ms: 0 }, Stamp(world.now));
         let mut kinds: Vec<Kind> = found.wrong.values().map(|alert| alert.kind).collect();
         kinds.retain(|kind| *kind != Kind::BackupStoreMissing);
         kinds.sort();
@@ -231,20 +189,12 @@ fn a_standby_that_is_down_raises_no_critical_alert() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     assert_eq!(alerts(&world, &all), []);
     let mut updated = world.clone();
-    updated.report_member("vn-2", |facts| {
-        facts.config.as_mut().unwrap().programs_replaced = true
-    });
+    updated.report_member("vn-2", |facts| facts.config.as_mut().unwrap().programs_replaced = true);
     assert_eq!(alerts(&updated, &all), [Kind::RestartPending]);
-    assert_eq!(
-        alerts(&world, &all[..2]),
-        [Kind::NoSafeStandby, Kind::StandbyDown]
-    );
+    assert_eq!(alerts(&world, &all[..2]), [Kind::NoSafeStandby, Kind::StandbyDown]);
     world.say(manage(Action::Pause { duration_ms: 60_000 }));
     world.report_member("vn-2", |facts| facts.postgres_up = false);
     assert_eq!(alerts(&world, &all), [Kind::StandbyDown]);
     world.advance(elect());
-    assert_eq!(
-        alerts(&world, &all),
-        [Kind::GroupWithoutPrimary, Kind::StandbyDown]
-    );
+    assert_eq!(alerts(&world, &all), [Kind::GroupWithoutPrimary, Kind::StandbyDown]);
 }

@@ -12,11 +12,7 @@ fn world(has_standbys: bool) -> TestCluster {
         world.create(serial, slug, "vn", None);
         world.finish(&world.operation(serial));
     }
-    if has_standbys {
-        world.with_standbys()
-    } else {
-        world
-    }
+    if has_standbys { world.with_standbys() } else { world }
 }
 
 /// For each tenant, whether it resolves. One that does not must be worth waiting for.
@@ -61,11 +57,7 @@ fn a_resume_and_an_unfence_wait_for_their_own_confirmation() {
         let first = world.suspend_and_resume(1).revision;
         assert_eq!(serving(&world), [false, true]);
         let claim = &world.state.tenants[&TenantId::from_random(1)].claims[0];
-        assert!(
-            resolve::explain(&world.state, claim)
-                .join("; ")
-                .contains("NOT ADMITTED")
-        );
+        assert!(resolve::explain(&world.state, claim).join("; ").contains("NOT ADMITTED"));
         let second = world.suspend_and_resume(2).revision;
         assert_eq!(announced(&confirm(&mut world, "vn-1", first)), 1);
         assert_eq!(serving(&world), [true, false]);

@@ -14,17 +14,10 @@ use crate::fixture::{TestCluster, name};
 
 /// vn-1 is the primary, and both standbys stream.
 fn healthy() -> Observation {
-    let report = |role| Report {
-        epoch: Epoch(1),
-        role,
-        ..Report::default()
-    };
+    let report = |role| Report { epoch: Epoch(1), role, ..Report::default() };
     let (mut primary, mut seen) = (report(Role::Primary), Observation::default());
     for member in ["vn-2", "vn-3"] {
-        let status = StandbyStatus {
-            streaming: true,
-            ..Default::default()
-        };
+        let status = StandbyStatus { streaming: true, ..Default::default() };
         primary.standbys.insert(name(member), status);
         seen.reports.insert(name(member), report(Role::Standby));
     }
@@ -44,37 +37,17 @@ fn a_window_is_read_as_people_write_it() {
     let at = |day: u64, hour: u64| Stamp(((4 + day) * 24 + hour) * 3_600_000);
     for (text, shown, inside, outside) in [
         ("2:00-4:00", "02:00-04:00 UTC", at(3, 2), at(3, 4)),
-        (
-            "Sunday 22:00-24:00 UTC",
-            "sun 22:00-24:00 UTC",
-            at(6, 23),
-            at(5, 23),
-        ),
+        ("Sunday 22:00-24:00 UTC", "sun 22:00-24:00 UTC", at(6, 23), at(5, 23)),
         ("sun 23:00-01:00", "sun 23:00-01:00 UTC", at(7, 0), at(6, 0)),
-        (
-            "sat-mon, wed 23:00-01:00",
-            "mon,wed,sat,sun 23:00-01:00 UTC",
-            at(0, 23),
-            at(1, 23),
-        ),
+        ("sat-mon, wed 23:00-01:00", "mon,wed,sat,sun 23:00-01:00 UTC", at(0, 23), at(1, 23)),
     ] {
         let window = Window::parse(text).unwrap();
-        assert_eq!(
-            (window.to_string().as_str(), Window::parse(shown)),
-            (shown, Ok(window))
-        );
+        assert_eq!((window.to_string().as_str(), Window::parse(shown)), (shown, Ok(window)));
         assert!(window.contains(inside) && !window.contains(outside), "{text}");
     }
-    for text in [
-        "",
-        "sun",
-        "2-4",
-        "02:00-02:00",
-        "24:00-01:00",
-        "02:60-04:00",
-        "s 02:00-04:00",
-        "é 1:00-2:00",
-    ] {
+    for text in
+        ["", "sun", "2-4", "02:00-02:00", "24:00-01:00", "02:60-04:00", "s 02:00-04:00", "é 1:00-2:00"]
+    {
         assert!(Window::parse(text).is_err(), "{text}");
     }
 }
@@ -85,35 +58,22 @@ fn placement_prefers_a_group_that_spans_zones_and_honours_a_tenants_zone() {
     world.enrol("vn-9", "vn");
     world.up("vn-9", true);
     world.say(set_policy("vn-9", vec![zone("vn-9", "c")]));
-    world.say(set_policy(
-        "vn-1",
-        ["vn-1", "vn-2", "vn-3"].map(|member| zone(member, "a")).into(),
-    ));
+    world.say(set_policy("vn-1", ["vn-1", "vn-2", "vn-3"].map(|member| zone(member, "a")).into()));
     let shared = |world: &TestCluster| only_zone(&world.state, &world.state.groups[&name("vn-1")]).cloned();
     assert_eq!(shared(&world), Some(name("a")));
     world.say(set_policy("vn-1", vec![zone("vn-3", "b")]));
     assert_eq!(shared(&world), None);
 
-    for (serial, wanted, expected) in [
-        (1, None, "vn-1"),
-        (2, None, "vn-1"),
-        (3, Some("c"), "vn-9"),
-        (4, Some("b"), ""),
-    ] {
+    for (serial, wanted, expected) in
+        [(1, None, "vn-1"), (2, None, "vn-1"), (3, Some("c"), "vn-9"), (4, Some("b"), "")]
+    {
         let slug = format!("clinic-{serial}");
-        let order = Create {
-            zone: wanted.map(name),
-            ..world.order(serial, &slug, "vn", None)
-        };
+        let order = Create { zone: wanted.map(name), ..world.order(serial, &slug, "vn", None) };
         match world.say(Command::CreateTenant(order)).outcome {
-            Ok(_) => assert_eq!(
-                world.state.find_tenant(&slug).unwrap().placement.group.as_str(),
-                expected
-            ),
-            Err(refusal) => assert!(
-                expected.is_empty() && refusal.to_string().contains("in zone b"),
-                "{refusal}"
-            ),
+            Ok(_) => assert_eq!(world.state.find_tenant(&slug).unwrap().placement.group.as_str(), expected),
+            Err(refusal) => {
+                assert!(expected.is_empty() && refusal.to_string().contains("in zone b"), "{refusal}")
+            }
         }
     }
     let before = world.state.groups.clone();
@@ -126,12 +86,7 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     // A Thursday, at midnight.
     let next = |world: &TestCluster| {
-        let step = updates::next(
-            &world.state,
-            &world.state.groups[&name("vn-1")],
-            &healthy(),
-            Stamp(0),
-        );
+        let step = updates::next(&world.state, &world.state.groups[&name("vn-1")], &healthy(), Stamp(0));
         match step {
             Some(updates::Step::Restart(member)) => format!("restart {member}"),
             Some(updates::Step::SwitchOverTo(member)) => format!("switch to {member}"),
@@ -158,11 +113,9 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
     report(&mut world, "vn-2", |_| {});
     assert_eq!(next(&world), "restart vn-3");
     report(&mut world, "vn-3", |_| {});
-    for (member, priority, expected) in [
-        ("vn-2", 60, "switch to vn-2"),
-        ("vn-2", 0, "switch to vn-3"),
-        ("vn-3", 0, "restart vn-1"),
-    ] {
+    for (member, priority, expected) in
+        [("vn-2", 60, "switch to vn-2"), ("vn-2", 0, "switch to vn-3"), ("vn-3", 0, "restart vn-1")]
+    {
         let member = name(member);
         world.say(set_policy("vn-1", vec![Edit::Priority { member, priority }]));
         assert_eq!(next(&world), expected);
@@ -230,17 +183,9 @@ fn the_history_keeps_who_asked_for_a_change_of_primary() {
     for (command, transitions, expected) in [
         (switchover.clone(), vec![elect()], Some("maintenance")),
         (switchover, vec![Transition::CancelSwitchover, elect()], None),
-        (
-            Command::RestartGroup { group: name("vn-1") },
-            vec![shut_down],
-            Some("group restart"),
-        ),
+        (Command::RestartGroup { group: name("vn-1") }, vec![shut_down], Some("group restart")),
         (Command::RestartGroup { group: name("vn-1") }, vec![elect()], None),
-        (
-            set_policy("vn-1", every_edit("vn-2")),
-            vec![update, elect()],
-            Some("PostgreSQL was updated"),
-        ),
+        (set_policy("vn-1", every_edit("vn-2")), vec![update, elect()], Some("PostgreSQL was updated")),
     ] {
         let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
         world.say(command).outcome.unwrap();
@@ -267,12 +212,7 @@ fn a_clean_shutdown_of_the_primary_is_recorded_as_a_switchover() {
     ] {
         let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
         world.state.cluster.version = version;
-        world.advance(Transition::Elect(Election {
-            cause,
-            target: None,
-            shutdown_lsn,
-            began: Stamp(1_000),
-        }));
+        world.advance(Transition::Elect(Election { cause, target: None, shutdown_lsn, began: Stamp(1_000) }));
         world.promote();
         let promotion = &world.state.replication[&name("vn-1")].history[0];
         assert_eq!(promotion.cause, expected, "{version} {shutdown_lsn:?}");

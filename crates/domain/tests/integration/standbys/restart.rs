@@ -8,20 +8,12 @@ use crate::fixture::{TestCluster, name};
 
 /// For vn-2 and vn-3: `None` if its agent does not report, otherwise whether it streams.
 fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
-    let report = |role| Report {
-        epoch: Epoch(1),
-        role,
-        ..Report::default()
-    };
+    let report = |role| Report { epoch: Epoch(1), role, ..Report::default() };
     let (mut primary, mut seen) = (report(Role::Primary), Observation::default());
     for (member, streams) in ["vn-2", "vn-3"].into_iter().zip(standbys) {
-        let status = StandbyStatus {
-            streaming: streams == Some(true),
-            ..Default::default()
-        };
+        let status = StandbyStatus { streaming: streams == Some(true), ..Default::default() };
         primary.standbys.insert(name(member), status);
-        seen.reports
-            .extend(streams.map(|_| (name(member), report(Role::Standby))));
+        seen.reports.extend(streams.map(|_| (name(member), report(Role::Standby))));
     }
     seen.reports.insert(name("vn-1"), primary);
     seen.leader_age_ms = 60_000;
@@ -36,10 +28,7 @@ fn standbys_restart_first_and_the_primary_only_when_they_stream_again() {
     assert_eq!(next(&world, [streams, streams]), "");
     let restart_revision = world.say(Command::RestartGroup { group: name("vn-1") }).revision;
     let restarted = |world: &mut TestCluster, member| {
-        let status = Status {
-            restart_revision,
-            ..Status::default()
-        };
+        let status = Status { restart_revision, ..Status::default() };
         world.report_member(member, |facts| facts.config = Some(status));
     };
     assert_eq!(next(&world, [streams, streams]), "vn-2");

@@ -14,12 +14,9 @@ use crate::restore::agent_records::merged;
 /// The records that a member of vn-1 holds in this State.
 fn records(state: &State, member: &str) -> Vec<Statement> {
     let group = &state.groups[&name("vn-1")];
-    let tenants = state.placed[&group.name]
-        .iter()
-        .filter_map(|id| of_tenant(state, &group.name, id));
+    let tenants = state.placed[&group.name].iter().filter_map(|id| of_tenant(state, &group.name, id));
     let all = of_group(state, group).into_iter().chain(tenants);
-    all.map(|record| state_to(state, &name(member), state.clock, record))
-        .collect()
+    all.map(|record| state_to(state, &name(member), state.clock, record)).collect()
 }
 
 fn is_safe(state: &State) -> bool {
@@ -47,19 +44,11 @@ fn a_failover_after_the_snapshot_is_recovered_from_records_without_a_conflict() 
     world.advance(elect());
     world.promote();
     world.say(manage(Action::RemoveMember(name("vn-1"))));
-    held.extend(
-        ["vn-2", "vn-3"]
-            .map(|member| records(&world.state, member))
-            .concat(),
-    );
+    held.extend(["vn-2", "vn-3"].map(|member| records(&world.state, member)).concat());
 
     for snapshot in [single, replicated] {
         let (state, restored) = merged(&snapshot, held.clone());
-        let fates: Vec<_> = restored
-            .verdicts
-            .iter()
-            .map(|(verdict, _)| verdict.fate)
-            .collect();
+        let fates: Vec<_> = restored.verdicts.iter().map(|(verdict, _)| verdict.fate).collect();
         assert_eq!(fates, [RestoreOutcome::Updated]);
         let resolution = resolve::of(&state, state.find_tenant("cho-ray").unwrap());
         assert_eq!(resolution.write[0].host, "vn-2.db");

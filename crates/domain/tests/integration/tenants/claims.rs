@@ -23,10 +23,7 @@ fn update(serial: u64) -> Update {
 }
 
 fn set_claims(world: &mut TestCluster, serial: u64, claims: &[Claim]) -> Applied {
-    world.say(Command::UpdateTenant(Update {
-        claims: Some(claims.to_vec()),
-        ..update(serial)
-    }))
+    world.say(Command::UpdateTenant(Update { claims: Some(claims.to_vec()), ..update(serial) }))
 }
 
 fn holder(world: &TestCluster, claim: &Claim) -> Option<String> {
@@ -85,10 +82,8 @@ fn a_tenant_resumes_after_a_claim_that_a_restore_withheld_was_added_by_hand() {
     let mut world = TestCluster::hospital();
     let tenant = TenantId::from_random(1);
     let mut disputed = world.state.tenant(&tenant).unwrap().clone();
-    disputed.dispute = Some(Box::new(RestoreConflict {
-        clashes: Vec::new(),
-        claims: vec![domain("lost.vn")],
-    }));
+    disputed.dispute =
+        Some(Box::new(RestoreConflict { clashes: Vec::new(), claims: vec![domain("lost.vn")] }));
     world.state.tenants.insert(tenant.clone(), disputed.into());
     set_claims(&mut world, 1, &[domain("lost.vn")]);
     let etag = String::new();

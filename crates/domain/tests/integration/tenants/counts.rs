@@ -21,11 +21,7 @@ fn edit() -> impl Strategy<Value = Edit> {
 }
 
 fn unready() -> Unready {
-    Unready {
-        since: Stamp(1),
-        cause: Cause::Full,
-        detail: String::new(),
-    }
+    Unready { since: Stamp(1), cause: Cause::Full, detail: String::new() }
 }
 
 proptest! {

@@ -21,9 +21,7 @@ fn tenant(serial: u64) -> TenantId {
 }
 
 fn inside() -> ProbeOutcome {
-    ProbeOutcome::In {
-        schema_version: Some(6),
-    }
+    ProbeOutcome::In { schema_version: Some(6) }
 }
 
 fn not(cause: Cause) -> ProbeOutcome {
@@ -54,19 +52,8 @@ fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
 #[test]
 fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
     let mut world = TestCluster::hospital();
-    assert!(
-        tell(
-            &mut world,
-            "vn-1",
-            vec![(tenant(1), inside()), (tenant(2), inside())]
-        )
-        .is_none()
-    );
-    let applied = tell(
-        &mut world,
-        "vn-1",
-        vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())],
-    );
+    assert!(tell(&mut world, "vn-1", vec![(tenant(1), inside()), (tenant(2), inside())]).is_none());
+    let applied = tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())]);
     let applied = applied.expect("it is news");
     let events: Vec<_> = applied
         .events
@@ -82,21 +69,11 @@ fn a_transition_is_written_once_and_watchers_hear_whom_it_is_about() {
     assert_eq!(record.reason, format!("turned away: {}", tenant(1)));
     let since = unready(&world, 1).unwrap().1;
 
-    assert!(
-        tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(),
-        "it is known"
-    );
+    assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none(), "it is known");
     tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::Full))]).unwrap();
-    assert_eq!(
-        unready(&world, 1),
-        Some((Cause::Full, since)),
-        "not ready for as long, if for another cause"
-    );
+    assert_eq!(unready(&world, 1), Some((Cause::Full, since)), "not ready for as long, if for another cause");
     let tenant_1 = &world.state.tenants[&tenant(1)];
-    assert!(
-        resolve::of(&world.state, tenant_1).serves(),
-        "it is flagged, and whoever wants goes there"
-    );
+    assert!(resolve::of(&world.state, tenant_1).serves(), "it is flagged, and whoever wants goes there");
     tell(&mut world, "vn-1", vec![(tenant(1), inside())]).unwrap();
     assert_eq!(unready(&world, 1), None);
 }
@@ -114,14 +91,9 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
         turned: (0..many as u64).map(turned).collect(),
     };
     let [a, b, c, d] = [0, 1, 2, 3].map(tenant);
-    assert_eq!(
-        order(4).summary(),
-        format!("another schema version: {c}; full: {b}; ready: {a}, {d}")
-    );
+    assert_eq!(order(4).summary(), format!("another schema version: {c}; full: {b}; ready: {a}, {d}"));
     let named = |summary: &str| {
-        let ids = summary
-            .split([' ', ',', ';'])
-            .filter(|word| TenantId::parse(word).is_ok());
+        let ids = summary.split([' ', ',', ';']).filter(|word| TenantId::parse(word).is_ok());
         ids.collect::<BTreeSet<_>>().len()
     };
     let all = order(TURNED_MAX).summary();
@@ -129,14 +101,7 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
     assert!(!all.contains("more"), "{all}");
     // However many there were, a line has an end, and says how many are not in it.
     let cut = order(5_000).summary();
-    let left: usize = cut
-        .rsplit_once("; ")
-        .unwrap()
-        .1
-        .strip_suffix(" more")
-        .unwrap()
-        .parse()
-        .unwrap();
+    let left: usize = cut.rsplit_once("; ").unwrap().1.strip_suffix(" more").unwrap().parse().unwrap();
     assert_eq!(named(&cut) + left, 5_000);
     assert!(cut.len() < 10_020, "{}", cut.len());
 }
@@ -144,9 +109,7 @@ fn the_audit_log_names_all_of_whom_a_report_is() {
 #[test]
 fn another_schema_than_the_registrys_is_not_ready_and_an_unknown_one_is_no_verdict() {
     let mut world = TestCluster::hospital();
-    let found = |version| ProbeOutcome::In {
-        schema_version: version,
-    };
+    let found = |version| ProbeOutcome::In { schema_version: version };
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), found(None))]).is_none());
     tell(&mut world, "vn-1", vec![(tenant(1), found(Some(5)))]).unwrap();
     let unready = world.state.tenants[&tenant(1)].unready.clone().unwrap();
@@ -185,18 +148,11 @@ fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let actor = || Actor::Principal("spiffe://hospital/agent/vn-1".into());
     let applied = world.say_as(actor(), Command::ReportReadiness(order(epoch, 3)));
-    assert!(
-        applied.outcome.is_ok() && applied.record.is_none(),
-        "another's tenant"
-    );
+    assert!(applied.outcome.is_ok() && applied.record.is_none(), "another's tenant");
     let late = order(epoch, 1);
     world.say(Command::FenceGroup { group: name("vn-1") });
     let applied = world.say_as(actor(), Command::ReportReadiness(late));
-    assert!(
-        matches!(applied.outcome, Err(Refusal::Fenced(_))),
-        "{:?}",
-        applied.outcome
-    );
+    assert!(matches!(applied.outcome, Err(Refusal::Fenced(_))), "{:?}", applied.outcome);
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let many = ReportReadiness {
         turned: vec![order(epoch, 1).turned[0].clone(); TURNED_MAX + 1],
@@ -204,28 +160,14 @@ fn an_agent_speaks_of_its_own_tenants_at_its_own_epoch() {
     };
     let applied = world.say_as(actor(), Command::ReportReadiness(many));
     assert!(matches!(applied.outcome, Err(Refusal::BadField { .. })));
-    world
-        .say_as(actor(), Command::ReportReadiness(order(epoch, 1)))
-        .outcome
-        .unwrap();
-    assert_eq!(
-        world.state.tenants[&tenant(1)]
-            .unready
-            .as_ref()
-            .unwrap()
-            .detail
-            .len(),
-        200
-    );
+    world.say_as(actor(), Command::ReportReadiness(order(epoch, 1))).outcome.unwrap();
+    assert_eq!(world.state.tenants[&tenant(1)].unready.as_ref().unwrap().detail.len(), 200);
 }
 
 #[test]
 fn who_is_not_served_is_not_spoken_of() {
     let mut world = TestCluster::hospital();
-    let suspend = Command::SuspendTenant {
-        tenant: tenant(1),
-        etag: String::new(),
-    };
+    let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
     world.say(suspend);
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway))]).is_none());
 }
@@ -267,9 +209,8 @@ fn bad(
     assert_eq!(worst(&all), all.iter().map(|c| c.grade).max().unwrap());
     let backup = all.iter().find(|c| c.name == "backup");
     assert_eq!(backup.map(|c| c.grade), Some(Grade::Unknown));
-    let not_good = all
-        .iter()
-        .filter(|c| c.grade != Grade::Good && !["backup", "integrity"].contains(&c.name));
+    let not_good =
+        all.iter().filter(|c| c.grade != Grade::Good && !["backup", "integrity"].contains(&c.name));
     not_good.map(|c| (c.name, c.grade)).collect()
 }
 
@@ -303,10 +244,7 @@ fn a_round_of_the_instance_proves_nothing_of_a_database_that_it_did_not_look_int
     let since = |ago_ms: u64| {
         let mut later = world.clone();
         later.now += ago_ms;
-        let seen = DatabaseMeasurements {
-            audited: Some(Stamp(world.now)),
-            ..stats(&later)
-        };
+        let seen = DatabaseMeasurements { audited: Some(Stamp(world.now)), ..stats(&later) };
         bad(&later, &liveness(&later), Some(&seen), NO_TERMS)
     };
     assert_eq!(since(1_200_000), [], "its turn was a while ago");
@@ -343,14 +281,8 @@ fn each_thing_that_is_wrong_is_graded() {
     };
     type Change<'a> = &'a dyn Fn(&mut TestCluster, &mut DatabaseMeasurements);
     let cases: [(Change<'_>, (&str, Grade)); 13] = [
-        (
-            &|w, _| drop(w.say(Command::FenceGroup { group: name("vn-1") })),
-            ("serving", Grade::Bad),
-        ),
-        (
-            &|w, _| drop(tell(w, "vn-1", vec![(tenant(1), not(Cause::Full))])),
-            ("ready", Grade::Bad),
-        ),
+        (&|w, _| drop(w.say(Command::FenceGroup { group: name("vn-1") })), ("serving", Grade::Bad)),
+        (&|w, _| drop(tell(w, "vn-1", vec![(tenant(1), not(Cause::Full))])), ("ready", Grade::Bad)),
         (&|_, v| v.tried = None, ("ready", Grade::Unknown)),
         (&|_, v| v.audited = None, ("isolated", Grade::Unknown)),
         (
@@ -369,10 +301,7 @@ fn each_thing_that_is_wrong_is_graded() {
         (&|_, v| v.oldest_transaction_s = 3_600, ("load", Grade::Warning)),
         (&|_, v| v.xid_age = 300_000_000, ("upkeep", Grade::Warning)),
         (&|_, v| v.xid_age = 1_500_000_000, ("upkeep", Grade::Bad)),
-        (
-            &|_, v| (v.live_rows, v.dead_rows) = (Some(150_000), Some(100_000)),
-            ("upkeep", Grade::Warning),
-        ),
+        (&|_, v| (v.live_rows, v.dead_rows) = (Some(150_000), Some(100_000)), ("upkeep", Grade::Warning)),
         (
             &|w, _| {
                 w.delete(9, "cho-ray", "cho-ray");
@@ -382,10 +311,7 @@ fn each_thing_that_is_wrong_is_graded() {
         ),
         (
             &|w, _| {
-                let suspend = Command::SuspendTenant {
-                    tenant: tenant(1),
-                    etag: String::new(),
-                };
+                let suspend = Command::SuspendTenant { tenant: tenant(1), etag: String::new() };
                 w.say(suspend);
             },
             ("serving", Grade::Warning),
@@ -394,20 +320,13 @@ fn each_thing_that_is_wrong_is_graded() {
     ];
     for (i, (change, expected)) in cases.into_iter().enumerate() {
         let got = one(change, NO_TERMS);
-        let wanted = if expected.0.is_empty() {
-            None
-        } else {
-            Some(&expected)
-        };
+        let wanted = if expected.0.is_empty() { None } else { Some(&expected) };
         assert_eq!(got.first(), wanted, "{i}: {got:?}");
     }
     let old = AgeLimits { credential_ms: 1 };
     let mut later = world.clone();
     later.now += 5;
-    assert_eq!(
-        bad(&later, &liveness(&later), Some(&stats(&later)), old),
-        [("credential", Grade::Warning)]
-    );
+    assert_eq!(bad(&later, &liveness(&later), Some(&stats(&later)), old), [("credential", Grade::Warning)]);
 }
 
 #[test]
@@ -429,11 +348,8 @@ fn a_quota_is_graded_by_what_the_primary_reports() {
         let quota = Some(Quota { bytes, blocks_growth });
         world.state.tenant_limits.insert(tenant(1), Limits { quota });
         let mut seen = stats(&world);
-        seen.growth = Some(Growth {
-            at: Stamp(world.now - age_ms),
-            size_bytes: Some(mebibytes << 20),
-            is_blocked,
-        });
+        seen.growth =
+            Some(Growth { at: Stamp(world.now - age_ms), size_bytes: Some(mebibytes << 20), is_blocked });
         let found = bad(&world, &liveness(&world), Some(&seen), NO_TERMS);
         assert_eq!(found, Vec::from_iter(expected.map(|grade| ("storage", grade))));
     }
@@ -444,29 +360,13 @@ fn what_stops_the_whole_server_is_bad_for_each_tenant() {
     use reeve_domain::alert::{Kind, RaisedAlert, ReportAlerts};
 
     for (kind, detail, condition) in [
-        (
-            Kind::DiskAlmostFull,
-            "the data disk has under 1 % free".to_owned(),
-            "storage",
-        ),
-        (
-            Kind::TransactionIdsEnding,
-            format!("{}: over 1500 million", tenant(2)),
-            "upkeep",
-        ),
+        (Kind::DiskAlmostFull, "the data disk has under 1 % free".to_owned(), "storage"),
+        (Kind::TransactionIdsEnding, format!("{}: over 1500 million", tenant(2)), "upkeep"),
     ] {
         let mut world = TestCluster::hospital();
-        let raised = vec![RaisedAlert {
-            kind,
-            subject: "vn-1".to_owned(),
-            count: 1,
-            detail,
-            tenants: Vec::new(),
-        }];
-        let order = ReportAlerts {
-            raised,
-            resolved: Vec::new(),
-        };
+        let raised =
+            vec![RaisedAlert { kind, subject: "vn-1".to_owned(), count: 1, detail, tenants: Vec::new() }];
+        let order = ReportAlerts { raised, resolved: Vec::new() };
         reeve_domain::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
         let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);
         assert_eq!(found, [(condition, Grade::Bad)]);

@@ -19,16 +19,7 @@ fn a_locale_is_normalised_or_refused() {
         assert_eq!(parse(text).as_deref(), Ok(tag));
     }
     assert_eq!(parse("vn-VN"), Err(LocaleError::Language("vn".into())));
-    for text in [
-        "",
-        "C",
-        "vietnamese",
-        "vi-",
-        "vi-VN-x",
-        "vi-VN'",
-        "việ",
-        "vi_VN.latin1",
-    ] {
+    for text in ["", "C", "vietnamese", "vi-", "vi-VN-x", "vi-VN'", "việ", "vi_VN.latin1"] {
         assert_eq!(parse(text), Err(LocaleError::Form), "{text}");
     }
 }
@@ -54,8 +45,5 @@ fn a_tenant_with_a_locale_is_placed_only_on_an_agent_that_can_create_it() {
     while world.report(&world.operation(1), Outcome::Done).is_some() {}
     world.delete(3, "clinic-1", "clinic-1").outcome.unwrap();
     while world.report(&world.operation(3), Outcome::Done).is_some() {}
-    assert_eq!(
-        world.state.locales.keys().collect::<Vec<_>>(),
-        [&TenantId::from_random(2)]
-    );
+    assert_eq!(world.state.locales.keys().collect::<Vec<_>>(), [&TenantId::from_random(2)]);
 }

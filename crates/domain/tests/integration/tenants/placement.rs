@@ -21,13 +21,7 @@ fn a_dedicated_tenant_gets_an_empty_group_and_no_neighbour() {
     }
     assert_eq!(world.state.databases_in(&own), 1);
     assert!(world.state.has_dedicated(&own));
-    let other = world
-        .state
-        .find_tenant("shared-1")
-        .unwrap()
-        .placement
-        .group
-        .clone();
+    let other = world.state.find_tenant("shared-1").unwrap().placement.group.clone();
     assert_eq!(world.state.databases_in(&other), 7);
     assert!(!world.state.has_dedicated(&other));
     assert!(!world.state.has_dedicated(&name("nowhere")));
@@ -44,9 +38,7 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     let obstacles_for = |world: &TestCluster, class| -> Vec<String> {
         let region = name("vn");
         let obstacles_for = obstacles(&world.state, &region, class);
-        obstacles_for
-            .map(|(group, why)| format!("{group} {why}"))
-            .collect()
+        obstacles_for.map(|(group, why)| format!("{group} {why}")).collect()
     };
     let create = |world: &mut TestCluster, serial, class| {
         let mut order = world.order(serial, &format!("t-{serial}"), "vn", None);
@@ -58,43 +50,25 @@ fn what_keeps_a_tenant_out_of_each_group_is_said() {
     assert_eq!(obstacles_for(&world, Class::Shared), ["vn-2 is not ready yet"]);
     world.up("vn-2", true);
     assert!(create(&mut world, 1, Class::Dedicated).is_ok());
-    assert_eq!(
-        obstacles_for(&world, Class::Shared),
-        ["vn-1 is dedicated to one tenant"]
-    );
+    assert_eq!(obstacles_for(&world, Class::Shared), ["vn-1 is dedicated to one tenant"]);
     assert!(create(&mut world, 2, Class::Shared).is_ok());
-    assert_eq!(
-        obstacles_for(&world, Class::Dedicated),
-        ["vn-1 is not empty", "vn-2 is not empty"]
-    );
+    assert_eq!(obstacles_for(&world, Class::Dedicated), ["vn-1 is not empty", "vn-2 is not empty"]);
     world.up("vn-2", false);
     let all = [
         "vn-1 is dedicated to one tenant",
         "vn-2 is down: its PostgreSQL does not answer, or takes no writes",
     ];
     assert_eq!(obstacles_for(&world, Class::Shared), all);
-    assert!(
-        create(&mut world, 3, Class::Shared).is_err(),
-        "placed on one that is down"
-    );
+    assert!(create(&mut world, 3, Class::Shared).is_err(), "placed on one that is down");
 
     world.up("vn-2", true);
     let full = world.state.groups.get_mut(&name("vn-2")).unwrap();
     full.capacity = 1;
-    assert_eq!(
-        obstacles_for(&world, Class::Shared)[1],
-        "vn-2 is full: it holds 1 databases"
-    );
-    assert!(
-        create(&mut world, 4, Class::Shared).is_err(),
-        "placed beyond what it may hold"
-    );
+    assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is full: it holds 1 databases");
+    assert!(create(&mut world, 4, Class::Shared).is_err(), "placed beyond what it may hold");
     world.state.groups.get_mut(&name("vn-2")).unwrap().fenced = true;
     assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is fenced");
-    assert!(
-        create(&mut world, 5, Class::Shared).is_err(),
-        "placed on one that is fenced"
-    );
+    assert!(create(&mut world, 5, Class::Shared).is_err(), "placed on one that is fenced");
 }
 
 #[test]

@@ -101,11 +101,7 @@ fn what_a_silent_member_last_reported_is_not_current() {
     assert!(!is_current(&world, "vn-1", 10_001), "no leader recorded it");
     assert!(!is_current(&world, "vn-2", 0), "no heartbeat has arrived");
 
-    let stats = DatabaseMeasurements {
-        at: now,
-        tried: Some(now),
-        ..Default::default()
-    };
+    let stats = DatabaseMeasurements { at: now, tried: Some(now), ..Default::default() };
     let grades = |world: &TestCluster| {
         let tenant = world.state.find_tenant("cho-ray").unwrap();
         let limits = AgeLimits { credential_ms: 0 };

@@ -13,10 +13,7 @@ use crate::backups::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
 
 fn allow(world: &mut TestCluster, regions: &str) -> Result<(), Refusal> {
-    let order = Set {
-        regions: Some(regions.split_whitespace().map(name).collect()),
-        ..unchanged(1)
-    };
+    let order = Set { regions: Some(regions.split_whitespace().map(name).collect()), ..unchanged(1) };
     set(world, order)
 }
 
@@ -72,23 +69,14 @@ fn a_region_without_copies_can_be_removed_and_a_second_store_counts() {
     let mut second = folder_store("second", "vn");
     (second.copy_of, second.pitr_days) = (Some(name("vn")), None);
     world.backup(backup::Command::AddStore(second)).unwrap();
-    assert_refused(
-        allow(&mut world, "eu"),
-        "2 backups in store second (vn), 2 backups in store vn (vn)",
-    );
+    assert_refused(allow(&mut world, "eu"), "2 backups in store second (vn), 2 backups in store vn (vn)");
 }
 
 #[test]
 fn only_a_tenant_that_is_alone_becomes_dedicated() {
     let mut world = cluster();
-    let class = |number, class| Set {
-        class: Some(class),
-        ..unchanged(number)
-    };
-    assert_refused(
-        set(&mut world, class(1, Class::Dedicated)),
-        "shares group vn-1 with bach-mai",
-    );
+    let class = |number, class| Set { class: Some(class), ..unchanged(number) };
+    assert_refused(set(&mut world, class(1, Class::Dedicated)), "shares group vn-1 with bach-mai");
     allow(&mut world, "vn eu").unwrap();
     let moving = start_move(&mut world, "eu").unwrap();
     assert_refused(set(&mut world, class(1, Class::Dedicated)), "wait for it");
@@ -118,10 +106,7 @@ fn a_refused_limit_leaves_the_rest_of_the_update_undone() {
     assert_refused(set(&mut world, connections(0)), "1 to 1000");
     set(&mut world, connections(80)).unwrap();
     let changed = &world.state.tenants[&tenant(1)];
-    assert_eq!(
-        (changed.connections_max, changed.display_name.as_str()),
-        (80, "Chợ Rẫy")
-    );
+    assert_eq!((changed.connections_max, changed.display_name.as_str()), (80, "Chợ Rẫy"));
     assert!(world.state.tenant_limits.contains_key(&tenant(1)));
 }
 
@@ -144,10 +129,7 @@ fn a_quota_that_is_reached_already_is_refused_unless_it_is_looser_than_the_prese
             false => assert_refused(set(&mut world, order), "on group vn-1 has 5.0 GiB already"),
         }
     }
-    assert_eq!(
-        quota_of(&world.state, &tenant(1)).unwrap().to_string(),
-        "6.0 GiB (block)"
-    );
+    assert_eq!(quota_of(&world.state, &tenant(1)).unwrap().to_string(), "6.0 GiB (block)");
 
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -156,10 +138,7 @@ fn a_quota_that_is_reached_already_is_refused_unless_it_is_looser_than_the_prese
     };
     assert!(fits(&world).unwrap_err().contains("upgrade agent vn-2"));
     let mut removal = unchanged(1);
-    removal.quota = Some(SetQuota {
-        quota: None,
-        size_bytes: size,
-    });
+    removal.quota = Some(SetQuota { quota: None, size_bytes: size });
     set(&mut world, removal).unwrap();
     assert_eq!(fits(&world), Ok(()));
 }

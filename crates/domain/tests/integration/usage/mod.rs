@@ -36,10 +36,7 @@ fn unchanged(tenant: u64) -> Set {
 
 fn quota(bytes: u64, blocks_growth: bool, size_bytes: Option<u64>) -> Set {
     let quota = Some(Quota { bytes, blocks_growth });
-    Set {
-        quota: Some(SetQuota { quota, size_bytes }),
-        ..unchanged(1)
-    }
+    Set { quota: Some(SetQuota { quota, size_bytes }), ..unchanged(1) }
 }
 
 fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
@@ -49,12 +46,7 @@ fn set(world: &mut TestCluster, order: Set) -> Result<(), Refusal> {
 
 /// Makes every agent one that reports usage.
 fn upgrade_agents(world: &mut TestCluster) {
-    let members: Vec<_> = world
-        .state
-        .groups
-        .values()
-        .flat_map(|group| group.members.clone())
-        .collect();
+    let members: Vec<_> = world.state.groups.values().flat_map(|group| group.members.clone()).collect();
     for member in members {
         let (agent, mut facts) = (member.name, member.facts);
         facts.steps.insert(CAPABILITY.to_owned());

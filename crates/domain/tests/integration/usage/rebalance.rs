@@ -30,11 +30,7 @@ struct Fleet {
 }
 
 fn report(free_gib: u64, size_bytes: Option<u64>, query_seconds: f64) -> Report {
-    let load = Load {
-        size_bytes,
-        query_seconds,
-        ..Load::default()
-    };
+    let load = Load { size_bytes, query_seconds, ..Load::default() };
     let disk = Disk {
         purpose: Purpose::Data,
         size_bytes: 100 * GIB,
@@ -63,9 +59,7 @@ impl Fleet {
 
     fn edit_both(&mut self, edit: fn(&mut Tenant)) {
         for number in [1, 2] {
-            edit(std::sync::Arc::make_mut(
-                &mut self.world.state.tenants[&tenant(number)],
-            ));
+            edit(std::sync::Arc::make_mut(&mut self.world.state.tenants[&tenant(number)]));
         }
     }
 
@@ -81,29 +75,16 @@ impl Fleet {
                 reports.insert(member.clone(), report, NOW);
             }
         }
-        let measured = Measurements {
-            reports: &reports,
-            averages: &averages,
-            now: NOW,
-        };
+        let measured = Measurements { reports: &reports, averages: &averages, now: NOW };
         let plan = Survey::take(state, &self.request, measured).plan();
-        let moves = plan
-            .moves
-            .iter()
-            .map(|it| format!("{} to {}: {}", it.tenant.slug, it.to, it.reason));
+        let moves = plan.moves.iter().map(|it| format!("{} to {}: {}", it.tenant.slug, it.to, it.reason));
         let left_out = plan
             .groups
             .iter()
             .filter_map(|(group, balance)| Some(format!("{}: {}", group.name, balance.as_ref().err()?)));
-        let staying = plan
-            .staying
-            .iter()
-            .map(|(slug, why)| format!("{slug} stays: {why}"));
-        let lines: Vec<String> = moves
-            .chain(left_out)
-            .chain(staying)
-            .chain(plan.uneven.iter().cloned())
-            .collect();
+        let staying = plan.staying.iter().map(|(slug, why)| format!("{slug} stays: {why}"));
+        let lines: Vec<String> =
+            moves.chain(left_out).chain(staying).chain(plan.uneven.iter().cloned()).collect();
         lines.join("\n")
     }
 }
@@ -134,10 +115,7 @@ fn an_unhealthy_tenant_stays_and_the_plan_says_why() {
     let mut fleet = Fleet::new();
     fleet.request.unhealthy.insert(tenant(2), "F9".to_owned());
     let other = MOVE.replace("bach-mai", "cho-ray");
-    assert_eq!(
-        fleet.plan(),
-        format!("{other}\nbach-mai stays: its health is bad: F9")
-    );
+    assert_eq!(fleet.plan(), format!("{other}\nbach-mai stays: its health is bad: F9"));
 }
 
 #[test]
@@ -158,10 +136,7 @@ fn a_tenant_whose_last_move_failed_stays_for_a_day() {
         fleet.plan()
     };
     let plan = plan_after("LOAD_FAILED", DAY_MS - 1);
-    assert!(
-        plan.starts_with("cho-ray stays: its last move failed with LOAD_FAILED"),
-        "{plan}"
-    );
+    assert!(plan.starts_with("cho-ray stays: its last move failed with LOAD_FAILED"), "{plan}");
     let moved = MOVE.replace("bach-mai", "cho-ray");
     assert_eq!(plan_after("LOAD_FAILED", DAY_MS), moved);
     assert_eq!(plan_after(reeve_domain::operation::CANCELLED, 0), moved);
@@ -175,10 +150,7 @@ fn another_region_is_used_only_if_the_tenant_and_the_request_allow_it() {
     assert!(!fleet.plan().contains("eu-1"), "{}", fleet.plan());
     fleet.edit_both(|tenant| tenant.regions.push(name("eu")));
     let plan = fleet.plan();
-    assert!(
-        plan.starts_with("bach-mai to eu-1") && plan.contains("to region eu"),
-        "{plan}"
-    );
+    assert!(plan.starts_with("bach-mai to eu-1") && plan.contains("to region eu"), "{plan}");
     fleet.request.region = Some(name("vn"));
     assert!(!fleet.plan().contains("eu-1"), "{}", fleet.plan());
 }
@@ -187,54 +159,20 @@ fn another_region_is_used_only_if_the_tenant_and_the_request_allow_it() {
 fn what_prevents_a_move_is_named() {
     type Change = fn(&mut Fleet);
     let cases: [(Change, &str); 12] = [
+        (|fleet| _ = fleet.world.state.cordoned.insert(name("vn-2")), "but group vn-2 is cordoned"),
         (
-            |fleet| _ = fleet.world.state.cordoned.insert(name("vn-2")),
-            "but group vn-2 is cordoned",
-        ),
-        (
-            |fleet| {
-                _ = fleet
-                    .world
-                    .state
-                    .shortages
-                    .insert(name("vn-2"), Shortage::Connections(name("vn-2")))
-            },
+            |fleet| _ = fleet.world.state.shortages.insert(name("vn-2"), Shortage::Connections(name("vn-2"))),
             "but group vn-2 is short of connections",
         ),
+        (|fleet| fleet.free_gib = 25, "but the target would be short of disk space"),
+        (|fleet| fleet.without_report = "vn-2", "vn-2: not checked: agent vn-2 has sent no recent figures"),
+        (|fleet| fleet.size_bytes = None, "vn-1: not checked: the size of tenant"),
+        (|fleet| fleet.edit_both(|tenant| tenant.status = Status::Suspended), "is suspended"),
+        (|fleet| fleet.request.excluded.extend([tenant(1), tenant(2)]), "is left out"),
+        (|fleet| fleet.world.state.backup_stores.clear(), "has a backup store"),
+        (|fleet| _ = fleet.world.up("vn-2", true), "would not be online: agent vn-2"),
         (
-            |fleet| fleet.free_gib = 25,
-            "but the target would be short of disk space",
-        ),
-        (
-            |fleet| fleet.without_report = "vn-2",
-            "vn-2: not checked: agent vn-2 has sent no recent figures",
-        ),
-        (
-            |fleet| fleet.size_bytes = None,
-            "vn-1: not checked: the size of tenant",
-        ),
-        (
-            |fleet| fleet.edit_both(|tenant| tenant.status = Status::Suspended),
-            "is suspended",
-        ),
-        (
-            |fleet| fleet.request.excluded.extend([tenant(1), tenant(2)]),
-            "is left out",
-        ),
-        (
-            |fleet| fleet.world.state.backup_stores.clear(),
-            "has a backup store",
-        ),
-        (
-            |fleet| _ = fleet.world.up("vn-2", true),
-            "would not be online: agent vn-2",
-        ),
-        (
-            |fleet| {
-                _ = fleet
-                    .world
-                    .report_member("vn-2", |facts| facts.postgres_version = "18.1".into())
-            },
+            |fleet| _ = fleet.world.report_member("vn-2", |facts| facts.postgres_version = "18.1".into()),
             "different major versions",
         ),
         (
@@ -256,10 +194,7 @@ fn what_prevents_a_move_is_named() {
         let mut fleet = Fleet::new();
         change(&mut fleet);
         let plan = fleet.plan();
-        assert!(
-            plan.contains(expected) && !plan.contains("this moves"),
-            "{expected}: {plan}"
-        );
+        assert!(plan.contains(expected) && !plan.contains("this moves"), "{expected}: {plan}");
     }
 }
 
@@ -271,20 +206,8 @@ fn load_is_averaged_and_expires() {
     let at = |sample: u64| Stamp(sample * 5_000);
     for sample in 1..=100 {
         let burst = if sample == 100 { 50.0 } else { 0.0 };
-        averages.add(
-            &state,
-            group,
-            &group.primary,
-            &report(60, None, burst),
-            at(sample),
-        );
-        averages.add(
-            &state,
-            group,
-            &name("standby"),
-            &report(60, None, 9.0),
-            at(sample),
-        );
+        averages.add(&state, group, &group.primary, &report(60, None, burst), at(sample));
+        averages.add(&state, group, &name("standby"), &report(60, None, 9.0), at(sample));
     }
     let mean = averages.of(&tenant(1), at(100)).unwrap().query_seconds;
     assert!((mean - 0.5).abs() < 1e-9, "{mean}");

@@ -9,11 +9,7 @@ use reeve_domain::values::Name;
 use super::GIB;
 use crate::fixture::name;
 
-const NO_LIMIT: Limits = Limits {
-    tolerance_percent: 20,
-    min_size_gap_bytes: GIB,
-    max_moves: 1_000,
-};
+const NO_LIMIT: Limits = Limits { tolerance_percent: 20, min_size_gap_bytes: GIB, max_moves: 1_000 };
 
 fn group(region: &Name) -> Group<'_> {
     Group {
@@ -28,12 +24,7 @@ fn group(region: &Name) -> Group<'_> {
 fn tenant(group: usize, regions: &[Name], gib: u64, load_ms: u64) -> Tenant<'_> {
     let bytes = gib * GIB;
     let usage = Usage { bytes, load_ms };
-    Tenant {
-        group,
-        regions,
-        usage,
-        is_preferred: false,
-    }
+    Tenant { group, regions, usage, is_preferred: false }
 }
 
 /// Groups are separated by `|`. A tenant is its GiB, or `GiB/load`.
@@ -42,12 +33,7 @@ fn tenants<'a>(fleet: &str, regions: &'a [Name]) -> Vec<Tenant<'a>> {
     for (group, words) in fleet.split('|').enumerate() {
         for word in words.split_whitespace() {
             let (gib, load) = word.split_once('/').unwrap_or((word, "0"));
-            all.push(tenant(
-                group,
-                regions,
-                gib.parse().unwrap(),
-                load.parse().unwrap(),
-            ));
+            all.push(tenant(group, regions, gib.parse().unwrap(), load.parse().unwrap()));
         }
     }
     all
@@ -97,22 +83,10 @@ fn a_target_takes_what_it_has_room_for() {
     type Change = fn(&mut [Group<'_>]);
     let cases: [(&str, Change, &str); 5] = [
         ("10 10 10 10 |", |groups| groups[1].room_databases = 1, "10>1"),
-        (
-            "30 10 10 10 |",
-            |groups| groups[1].room_bytes = 25 * GIB,
-            "10>1 10>1",
-        ),
-        (
-            "10 10 10 | 10",
-            |groups| groups[0].disk_bytes = Some(3_000 * GIB),
-            "",
-        ),
+        ("30 10 10 10 |", |groups| groups[1].room_bytes = 25 * GIB, "10>1 10>1"),
+        ("10 10 10 | 10", |groups| groups[0].disk_bytes = Some(3_000 * GIB), ""),
         ("10 10 10 | 10", |groups| groups[1].disk_bytes = None, "10>1"),
-        (
-            "1/2000 1/2000 | 2",
-            |groups| groups[0].is_load_settled = false,
-            "",
-        ),
+        ("1/2000 1/2000 | 2", |groups| groups[0].is_load_settled = false, ""),
     ];
     for (fleet, change, expected) in cases {
         assert_eq!(moves(fleet, change), expected, "{fleet}");
@@ -124,15 +98,7 @@ fn a_plan_says_that_it_was_cut_short() {
     let regions = [name("vn")];
     let (groups, tenants) = (vec![group(&regions[0]); 2], tenants("9 9 9 9 |", &regions));
     for (max_moves, is_limited) in [(1, true), (2, false)] {
-        let found = search(
-            &groups,
-            &tenants,
-            Limits {
-                max_moves,
-                ..NO_LIMIT
-            },
-            &mut |_, _| Ok(()),
-        );
+        let found = search(&groups, &tenants, Limits { max_moves, ..NO_LIMIT }, &mut |_, _| Ok(()));
         assert_eq!((found.moves.len(), found.is_limited), (max_moves, is_limited));
     }
 }

@@ -25,10 +25,7 @@ fn disk(purpose: Purpose, free_gib: u64, full_in_h: Option<u64>) -> Disk {
 
 /// The report of vn-1, which is healthy until it is changed.
 fn reports(change: impl FnOnce(&mut Report)) -> Reports {
-    let load = Load {
-        size_bytes: Some(GIB / 2),
-        ..Load::default()
-    };
+    let load = Load { size_bytes: Some(GIB / 2), ..Load::default() };
     let mut report = Report {
         disks: vec![disk(Purpose::Data, 60, None), disk(Purpose::Wal, 60, None)],
         connections: 10,
@@ -65,19 +62,13 @@ fn a_disk_is_judged_by_its_free_space_and_its_forecast() {
 fn the_forecast_follows_the_last_hour() {
     let forecast = |until_s: u64, free: fn(u64) -> u64| {
         let mut trend = Trend::default();
-        (0..=until_s)
-            .step_by(5)
-            .fold(None, |_, second| trend.add(second, free(second)))
+        (0..=until_s).step_by(5).fold(None, |_, second| trend.add(second, free(second)))
     };
     assert_eq!(forecast(295, |s| 100_000 - 10 * s), None, "too short");
     assert_eq!(forecast(1_000, |s| 100_000 - 10 * s), Some(9_000));
     assert_eq!(forecast(1_000, |_| 100_000), None);
     assert_eq!(forecast(1_000, |s| 100_000 + s), None);
-    assert_eq!(
-        forecast(5_000, |s| 100_000 - 10 * s.min(1_000)),
-        None,
-        "it has stopped filling"
-    );
+    assert_eq!(forecast(5_000, |s| 100_000 - 10 * s.min(1_000)), None, "it has stopped filling");
     let enlarged = |s: u64| if s < 500 { 9_000 } else { 100_000 - 10 * s };
     assert_eq!(forecast(1_000, enlarged), Some(9_000));
 }
@@ -85,10 +76,7 @@ fn the_forecast_follows_the_last_hour() {
 /// Records what the leader would, and returns why vn-1 gets no tenant.
 fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
     for report in shortage::plan(&world.state, reports, NOW) {
-        world
-            .say(Command::Usage(Order::ReportShortage(report)))
-            .outcome
-            .unwrap();
+        world.say(Command::Usage(Order::ReportShortage(report))).outcome.unwrap();
     }
     assert_eq!(shortage::plan(&world.state, reports, NOW), []);
     let region = name("vn");
@@ -100,20 +88,14 @@ fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
 fn placement_skips_a_group_while_it_is_short() {
     let mut world = cluster();
     upgrade_agents(&mut world);
-    let (disk_space, connections) = (
-        "is short of disk space on vn-1",
-        "is short of connections on vn-1",
-    );
+    let (disk_space, connections) = ("is short of disk space on vn-1", "is short of connections on vn-1");
     let store = disk(Purpose::Store(name("vn")), 1, None);
     for (reports, expected) in [
         (Reports::default(), ""),
         (reports(|report| report.disks.push(store)), ""),
         (reports(|report| report.disks[1].free_bytes = 9 * GIB), disk_space),
         (Reports::default(), disk_space),
-        (
-            reports(|report| report.disks[1].free_bytes = 10 * GIB),
-            disk_space,
-        ),
+        (reports(|report| report.disks[1].free_bytes = 10 * GIB), disk_space),
         (reports(|report| report.disks[1].free_bytes = 11 * GIB), ""),
         (reports(|report| report.connections = 90), connections),
         (reports(|report| report.connection_limit = 0), connections),
@@ -128,10 +110,7 @@ fn placement_skips_a_group_while_it_is_short() {
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     let mut both = reports(|_| {});
-    let full = Report {
-        disks: vec![disk(Purpose::Data, 1, None)],
-        ..Report::default()
-    };
+    let full = Report { disks: vec![disk(Purpose::Data, 1, None)], ..Report::default() };
     both.insert(name("vn-2"), full, NOW);
     obstacle(&mut world, &both);
     world.create(8, "hue", "vn", None).outcome.unwrap();
@@ -156,10 +135,7 @@ fn each_alert_follows_from_its_figure() {
             reports(|r| r.disks[1] = disk(Purpose::Wal, 8, Some(5))),
             "DiskSpaceLow vn-1: the WAL disk has under 9 % free, and will be full within a day",
         ),
-        (
-            reports(|r| r.disks[0].free_bytes = 0),
-            "DiskAlmostFull vn-1: the data disk has under 1 % free",
-        ),
+        (reports(|r| r.disks[0].free_bytes = 0), "DiskAlmostFull vn-1: the data disk has under 1 % free"),
         (
             reports(|r| r.disks.push(store)),
             "DiskAlmostFull store/vn: the disk of store vn has under 31 % free, and will be full within 2 hours",
@@ -186,23 +162,16 @@ fn each_alert_follows_from_its_figure() {
         ),
     ] {
         let raised = evaluate(&reports, NOW).wrong.into_values();
-        let raised: String = raised
-            .map(|a| format!("{} {}: {}", a.kind.name(), a.subject, a.detail))
-            .collect();
+        let raised: String =
+            raised.map(|a| format!("{} {}: {}", a.kind.name(), a.subject, a.detail)).collect();
         assert_eq!(raised.replace(tenant(1).as_str(), "ID"), expected);
     }
 
     let healthy = reports(|_| {});
-    let (recent, old) = (
-        evaluate(&healthy, NOW),
-        evaluate(&healthy, NOW.plus_millis(31_000)),
-    );
+    let (recent, old) = (evaluate(&healthy, NOW), evaluate(&healthy, NOW.plus_millis(31_000)));
     for kind in [Kind::DiskSpaceLow, Kind::QuotaReached, Kind::LongTransaction] {
         let id = alert::id(kind, "vn-1");
-        assert!(
-            !recent.unknown.contains(&id) && old.unknown.contains(&id),
-            "{kind:?}"
-        );
+        assert!(!recent.unknown.contains(&id) && old.unknown.contains(&id), "{kind:?}");
     }
 }
 
@@ -213,25 +182,14 @@ fn tenants_are_ranked_by_the_load_of_all_members() {
     world.add_standby("vn-2", "vn");
     let mut reports = reports(|report| {
         let first = load_of(report, 1);
-        (
-            first.transactions,
-            first.query_seconds,
-            first.lock_waits,
-            first.temp_bytes,
-        ) = (9.0, 0.5, 1, 1.0);
+        (first.transactions, first.query_seconds, first.lock_waits, first.temp_bytes) = (9.0, 0.5, 1, 1.0);
         first.size_bytes = Some(GIB);
         let second = load_of(report, 2);
         (second.transactions, second.query_seconds, second.connections) = (5.0, 0.1, 2);
     });
-    let on_standby = Load {
-        transactions: 5.0,
-        ..Load::default()
-    };
-    let standby = Report {
-        connection_limit: 100,
-        databases: [(tenant(2), on_standby)].into(),
-        ..Report::default()
-    };
+    let on_standby = Load { transactions: 5.0, ..Load::default() };
+    let standby =
+        Report { connection_limit: 100, databases: [(tenant(2), on_standby)].into(), ..Report::default() };
     reports.insert(name("vn-2"), standby, NOW);
     for (by, first) in [
         (By::Transactions, "bach-mai"),
@@ -242,11 +200,7 @@ fn tenants_are_ranked_by_the_load_of_all_members() {
         (By::Size, "cho-ray"),
     ] {
         let ranking = top::rank(&world.state, world.state.groups.values(), &reports, by, NOW);
-        assert_eq!(
-            (ranking.tenants[0].0.slug.as_str(), ranking.tenants.len()),
-            (first, 2),
-            "{by:?}"
-        );
+        assert_eq!((ranking.tenants[0].0.slug.as_str(), ranking.tenants.len()), (first, 2), "{by:?}");
         assert_eq!(ranking.not_checked, [&name("eu-1")]);
     }
 }

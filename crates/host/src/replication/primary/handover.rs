@@ -121,11 +121,7 @@ impl Member {
         let mut lsn: i64 = sqlx::query_scalar(FLUSHED).fetch_one(&mut *session).await?;
         let end = (lsn / SEGMENT_BYTES + 1) * SEGMENT_BYTES;
         while end - lsn > 2 * CHUNK_BYTES {
-            if self
-                .wait_for_flush(session, successors, lsn - CHUNK_BYTES)
-                .await?
-                .is_empty()
-            {
+            if self.wait_for_flush(session, successors, lsn - CHUNK_BYTES).await?.is_empty() {
                 return Ok(Vec::new());
             }
             sqlx::query(FILL).bind(CHUNK_BYTES).execute(&mut *session).await?;
@@ -155,10 +151,7 @@ impl Member {
                 return Ok(connected);
             }
             if successors.advanced_at.elapsed() > successors.stall_max {
-                let why = format!(
-                    "no standby has received WAL for {} s",
-                    successors.stall_max.as_secs()
-                );
+                let why = format!("no standby has received WAL for {} s", successors.stall_max.as_secs());
                 return Err(Error::retry("STANDBY_BEHIND", why));
             }
             sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
@@ -177,18 +170,11 @@ impl Successors {
             }
             (target, _) => vec![target.to_owned()],
         };
-        let progress = || Progress {
-            may_return: !target.is_empty(),
-            ..Progress::default()
-        };
+        let progress = || Progress { may_return: !target.is_empty(), ..Progress::default() };
         Successors {
             standbys: names.into_iter().map(|name| (name, progress())).collect(),
             advanced_at: Instant::now(),
-            stall_max: if target.is_empty() {
-                STALL_MAX
-            } else {
-                TARGET_STALL_MAX
-            },
+            stall_max: if target.is_empty() { STALL_MAX } else { TARGET_STALL_MAX },
         }
     }
 
@@ -209,10 +195,7 @@ impl Successors {
 
 /// Clones stream WAL too, under a name that has a space and so is no member's.
 async fn senders(session: &mut PgConnection) -> Result<Vec<Sender>, Error> {
-    let mut senders: Vec<Sender> = sqlx::query_as(SENDERS)
-        .bind(REPLICATOR)
-        .fetch_all(session)
-        .await?;
+    let mut senders: Vec<Sender> = sqlx::query_as(SENDERS).bind(REPLICATOR).fetch_all(session).await?;
     senders.retain(|(name, ..)| !name.contains(' '));
     Ok(senders)
 }
@@ -224,10 +207,7 @@ mod tests {
     #[test]
     fn a_standby_is_waited_for_after_a_timeout_but_not_after_its_own_shutdown() {
         let senders = |names: &str| -> Vec<Sender> {
-            names
-                .split_whitespace()
-                .map(|n| (n.to_owned(), 1, 5, 5))
-                .collect()
+            names.split_whitespace().map(|n| (n.to_owned(), 1, 5, 5)).collect()
         };
         // The target, the quorum, who is connected at first and later, who has stalled, and who is still waited for.
         for (target, quorum, first, later, stalled, expected) in [

@@ -107,9 +107,7 @@ impl Heartbeat {
 
     async fn run_session(&mut self) -> Result<Infallible, Error> {
         let mut session = self.member.host.server().control("postgres").await?;
-        sqlx::query("SET synchronous_commit = local")
-            .execute(&mut session)
-            .await?;
+        sqlx::query("SET synchronous_commit = local").execute(&mut session).await?;
         members::create_replicator(&mut session).await?;
         loop {
             let (began, period) = (Instant::now(), self.member.lease.period());
@@ -148,11 +146,7 @@ impl Heartbeat {
         if self.beats.len() == BEATS_KEPT {
             self.beats.pop_front();
         }
-        self.beats.push_back(Beat {
-            began,
-            committed,
-            lsn,
-        });
+        self.beats.push_back(Beat { began, committed, lsn });
         Ok(lsn)
     }
 
@@ -166,8 +160,7 @@ impl Heartbeat {
         let senders = sqlx::query_as(SENDERS).bind(REPLICATOR);
         let senders: Vec<(String, bool, bool, i64, i64, i64)> = senders.fetch_all(&mut *session).await?;
 
-        self.standbys
-            .retain(|name, _| peers.iter().any(|peer| peer.name == *name));
+        self.standbys.retain(|name, _| peers.iter().any(|peer| peer.name == *name));
         for peer in &peers {
             let progress = self.standbys.entry(peer.name.clone()).or_insert(Progress {
                 is_streaming: false,
@@ -196,9 +189,7 @@ impl Heartbeat {
             self.member.lease.renew(beat.began);
         }
         let is_listed = |name: &String| quorum.synchronous && quorum.standbys.contains(name);
-        let is_in_use = senders
-            .iter()
-            .all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
+        let is_in_use = senders.iter().all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
         let has_overrides = self.member.has_overrides();
         match self.barrier {
             // Commits may not have waited meanwhile, so a new barrier must follow them.
@@ -240,9 +231,8 @@ impl Heartbeat {
             self.waiting = awaited.map(|what| (what, now, false));
             self.member.note("quorum setting", Ok(()));
         }
-        let lasting = self
-            .waiting
-            .filter(|(_, since, is_logged)| !*is_logged && now - *since >= WAIT_LOGGED_AFTER);
+        let lasting =
+            self.waiting.filter(|(_, since, is_logged)| !*is_logged && now - *since >= WAIT_LOGGED_AFTER);
         let Some((what, since, _)) = lasting else {
             return;
         };
@@ -254,8 +244,7 @@ impl Heartbeat {
         if what == NOT_LOADED {
             let why = "synchronous_standby_names is not what the agent wrote, so commits may not wait for standbys; \
                 pg_file_settings shows which file overrides it or has an error";
-            self.member
-                .note::<()>("quorum setting", Err(Error::retry("QUORUM", why)));
+            self.member.note::<()>("quorum setting", Err(Error::retry("QUORUM", why)));
         }
     }
 
@@ -273,9 +262,7 @@ impl Heartbeat {
     fn publish(&self, lsn: u64, segment: &str, now: Instant) {
         let standby = |(name, progress): (&String, &Progress)| {
             let unflushed = self.beats.iter().find(|beat| beat.lsn > progress.flushed);
-            let stalled_since = unflushed
-                .map_or(now, |beat| beat.committed)
-                .min(progress.streamed_at);
+            let stalled_since = unflushed.map_or(now, |beat| beat.committed).min(progress.streamed_at);
             Standby {
                 name: name.clone(),
                 streaming: progress.is_streaming,

@@ -18,11 +18,7 @@ impl Member {
             }
             info!("restarting PostgreSQL as the primary");
             self.status.send_modify(|status| status.is_open = false);
-            if let Err(error) = self
-                .host
-                .supervisor()
-                .restart_as_primary(|| !self.lease.has_run_out())
-                .await
+            if let Err(error) = self.host.supervisor().restart_as_primary(|| !self.lease.has_run_out()).await
             {
                 warn!(%error, "the restart failed");
                 return "it did not restart";

@@ -78,11 +78,7 @@ impl Member {
         self.edit_report(|report| report.promotion_failed = true);
         // With other members the registry begins an election now. Alone, it does so once this one is a standby.
         if !self.host.postmaster().exists() {
-            let _ = self
-                .store
-                .watch()
-                .wait_for(|saved| saved.topology.peers.is_empty())
-                .await;
+            let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
         self.stand_by(false).await
     }
@@ -93,19 +89,13 @@ impl Member {
             return Err(Error::retry("PROMOTE", "its data directory is incomplete"));
         }
         if self.host.supervisor().listener() != Listener::On {
-            return Err(Error::retry(
-                "PROMOTE",
-                "its PostgreSQL does not listen on the network yet",
-            ));
+            return Err(Error::retry("PROMOTE", "its PostgreSQL does not listen on the network yet"));
         }
         // Sessions that were reading would be able to write.
         self.host.set_mode(Mode::Closed).await?;
         self.host.streams().safe_lsn.send_replace(0);
         let topology = self.topology();
-        self.host
-            .config_files()
-            .set_member_settings(primary_settings(&topology))
-            .await?;
+        self.host.config_files().set_member_settings(primary_settings(&topology)).await?;
         let mut session = self.host.server().control("postgres").await?;
         slots::maintain(&mut session, &topology.peer_names()).await?;
         let promoted = move |saved: &mut Saved| {
@@ -116,9 +106,7 @@ impl Member {
         self.store.update(promoted).await?;
         self.set_role(MemberRole::Primary);
         // With `true` it would poll in steps of 100 ms.
-        sqlx::query("SELECT pg_promote(false)")
-            .execute(&mut session)
-            .await?;
+        sqlx::query("SELECT pg_promote(false)").execute(&mut session).await?;
         while ask(&mut session, "SELECT pg_is_in_recovery()").await? {
             sleep(FAST_POLL).await;
         }
@@ -166,9 +154,7 @@ impl Member {
                 if self.shutdown_lsn().await.is_some() {
                     return "it has shut down";
                 }
-                let idle = shutdown
-                    .get_or_insert_with(Activity::begin)
-                    .idle_for(self.host.postmaster());
+                let idle = shutdown.get_or_insert_with(Activity::begin).idle_for(self.host.postmaster());
                 if is_replaceable && idle > SHUTDOWN_IDLE_MAX {
                     return "its shutdown makes no progress";
                 }
@@ -190,8 +176,7 @@ impl Member {
         if self.host.postmaster().is_shutting_down() && self.shutdown_lsn().await.is_some() {
             self.wait_for_last_wal().await;
         }
-        self.persist("stop", async || self.host.postmaster().kill().await)
-            .await;
+        self.persist("stop", async || self.host.postmaster().kill().await).await;
         self.report_stopped().await;
     }
 
@@ -216,10 +201,7 @@ impl Member {
             commits_wait &=
                 is_synchronous && !self.host.members().current().synchronous_standby_names.is_empty();
             let apply = async {
-                self.persist("quorum", async || {
-                    self.apply_quorum(&topology, commits_wait).await
-                })
-                .await;
+                self.persist("quorum", async || self.apply_quorum(&topology, commits_wait).await).await;
                 applied.send_replace(Some(topology.quorum.revision));
                 pending::<Infallible>().await
             };
@@ -273,12 +255,7 @@ impl Member {
             // The senders live as long as `self`.
             let _ = saved.wait_for(|saved| saved.topology.is_primary_here()).await;
             let granted = answers.wait_for(|answer| answer.as_ref().is_some_and(|a| a.has_lease));
-            let version = async {
-                granted
-                    .await
-                    .ok()
-                    .and_then(|a| Some(a.as_ref()?.admission_version))
-            };
+            let version = async { granted.await.ok().and_then(|a| Some(a.as_ref()?.admission_version)) };
             let version = tokio::select! {
                 version = version => version,
                 never = log_wait("a lease from the registry") => match never {},
@@ -304,10 +281,7 @@ impl Member {
         self.status.send_modify(|status| status.is_open = true);
         self.persist("open", async || {
             self.store.update(|saved| saved.stage = Stage::Open).await?;
-            self.host
-                .desired_logins()
-                .adopt(self.host.server(), self.host.hba())
-                .await?;
+            self.host.desired_logins().adopt(self.host.server(), self.host.hba()).await?;
             standbys::create_role(self.host.server(), &self.host.settings().standbys).await
         })
         .await;
@@ -349,9 +323,7 @@ impl Member {
                 info!("shutting down for a switchover");
                 // The shutdown would wait for the store. The next primary archives the last segment.
                 pitr::stop_archiving(&self.host);
-                return self
-                    .persist("stop", async || self.host.postmaster().begin_shutdown())
-                    .await;
+                return self.persist("stop", async || self.host.postmaster().begin_shutdown()).await;
             }
         }
     }
@@ -377,9 +349,7 @@ async fn ask(session: &mut PgConnection, question: &'static str) -> Result<bool,
 }
 
 pub(super) async fn checkpoint(session: &mut PgConnection) -> Result<(), Error> {
-    sqlx::query("SET statement_timeout = 0")
-        .execute(&mut *session)
-        .await?;
+    sqlx::query("SET statement_timeout = 0").execute(&mut *session).await?;
     sqlx::query("CHECKPOINT").execute(session).await?;
     Ok(())
 }

@@ -17,9 +17,7 @@ impl Member {
     /// The commits from `from` to `end` in this member's WAL. `None` if `pg_waldump` cannot read all of it.
     pub(super) async fn count_commits(&self, timeline: u32, from: u64, end: u64) -> Option<u64> {
         let mut command = self.host.installation().command("pg_waldump");
-        command
-            .arg("--path")
-            .arg(self.host.settings().data_dir.join("pg_wal"));
+        command.arg("--path").arg(self.host.settings().data_dir.join("pg_wal"));
         // A heartbeat may have begun before the fork.
         command.arg(format!("--start={}", Lsn(from - from % SEGMENT_BYTES)));
         command.args([format!("--end={}", Lsn(end)), format!("--timeline={timeline}")]);
@@ -87,12 +85,7 @@ fn parse(line: &str) -> Option<(&str, u32, u64, &str)> {
     let field = |name: &str| Some(head.split_once(name)?.1.split(',').next()?.trim());
     let (high, low) = field("lsn:")?.split_once('/')?;
     let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
-    Some((
-        head.split(' ').next()?,
-        field("tx:")?.parse().ok()?,
-        lsn,
-        description,
-    ))
+    Some((head.split(' ').next()?, field("tx:")?.parse().ok()?, lsn, description))
 }
 
 #[cfg(test)]
@@ -101,18 +94,9 @@ mod tests {
 
     #[test]
     fn heartbeats_aborts_and_commits_before_the_fork_do_not_count() {
-        let beat = (
-            "LogicalMessage",
-            "MESSAGE transactional, prefix \"reeve\"; payload (0 bytes): ",
-        );
-        let foreign = (
-            "LogicalMessage",
-            "MESSAGE transactional, prefix \"shop\"; payload (0 bytes): ",
-        );
-        let insert = (
-            "Heap",
-            "INSERT off 1 flags 0x00, blkref #0: rel 1663/5/16392 blk 0",
-        );
+        let beat = ("LogicalMessage", "MESSAGE transactional, prefix \"reeve\"; payload (0 bytes): ");
+        let foreign = ("LogicalMessage", "MESSAGE transactional, prefix \"shop\"; payload (0 bytes): ");
+        let insert = ("Heap", "INSERT off 1 flags 0x00, blkref #0: rel 1663/5/16392 blk 0");
         let commit = ("Transaction", "COMMIT 2024-06-11 09:00:00.124213 UTC");
         let abort = ("Transaction", "ABORT 2024-06-11 09:00:00.124213 UTC");
         for (before, after, expected) in [

@@ -30,8 +30,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 impl Member {
     pub(in crate::replication) async fn follow(&self) -> Infallible {
         self.yield_to_standbys().await;
-        self.persist("streams", async || self.drop_stream_slots().await)
-            .await;
+        self.persist("streams", async || self.drop_stream_slots().await).await;
         let mut backoff = Backoff::between(PAUSE_MIN, PAUSE_MAX);
         loop {
             if self.note("follow", self.follow_step().await).is_none() {
@@ -97,10 +96,7 @@ impl Member {
         let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
         let (known_end, (mut session, timeline)) = self.supervised(false, both).await;
         let end = known_end.map_or_else(|| timeline::end_of_segments(data_dir), Ok)?;
-        let (own, theirs) = (
-            History::of_local_wal(data_dir, end)?,
-            session.history(timeline).await?,
-        );
+        let (own, theirs) = (History::of_local_wal(data_dir, end)?, session.history(timeline).await?);
         let fork = own.fork(&theirs).filter(|fork| fork.lsn < end);
         if let Some(fork) = fork {
             self.keep_diverged_wal(own.timeline(), fork, end).await?;
@@ -141,11 +137,7 @@ impl Member {
         let mut activity = Activity::begin();
         loop {
             let end = observed.borrow_and_update().end;
-            let failure = self
-                .host
-                .postmaster()
-                .start_error()
-                .map(|error| error.to_string());
+            let failure = self.host.postmaster().start_error().map(|error| error.to_string());
             let is_hopeless = failure.is_some_and(|message| message.contains("timeline"))
                 || (activity.idle_for(self.host.postmaster()) > START_TIMEOUT
                     && self.host.postmaster().exists()
@@ -162,15 +154,10 @@ impl Member {
         if commits == Some(0) {
             return Ok(());
         }
-        let (data_dir, folder) = (
-            self.host.settings().data_dir.clone(),
-            self.agent_dir.join("diverged"),
-        );
+        let (data_dir, folder) = (self.host.settings().data_dir.clone(), self.agent_dir.join("diverged"));
         let epoch = self.topology().epoch;
         let keep = move || timeline::keep_diverged(&data_dir, &folder, epoch, fork, end);
-        let kept = tokio::task::spawn_blocking(keep)
-            .await
-            .map_err(std::io::Error::from)?;
+        let kept = tokio::task::spawn_blocking(keep).await.map_err(std::io::Error::from)?;
         let kept = kept.map_err(|error| Error::from(error).of("the diverged WAL cannot be kept"))?;
         let kept = DivergedWal { commits, ..kept };
         warn!(
@@ -208,10 +195,7 @@ impl Member {
     }
 
     async fn check_leader(&self, facts: &Facts) -> Result<(), Error> {
-        let (own, theirs) = (
-            self.host.installation().major_version().await?,
-            facts.major_version,
-        );
+        let (own, theirs) = (self.host.installation().major_version().await?, facts.major_version);
         if own != theirs.to_string() {
             let why = format!(
                 "the primary runs PostgreSQL {theirs}, and this member has version {own}. \
@@ -256,12 +240,7 @@ impl Member {
             {
                 return "it did not start after its rewind";
             }
-            let Observed {
-                needs,
-                replayed,
-                quiet,
-                ..
-            } = *observed.borrow();
+            let Observed { needs, replayed, quiet, .. } = *observed.borrow();
             let is_removed = match needs.filter(|_| quiet > Duration::from_millis(QUIET_MS)) {
                 Some(lsn) => async { self.connect_to_leader().await?.has_removed(lsn).await }.await,
                 None => Ok(false),

@@ -31,11 +31,7 @@ pub(super) struct Listening<'a> {
 
 impl<'a> Listening<'a> {
     pub(super) fn new(member: &'a Member) -> Listening<'a> {
-        Listening {
-            member,
-            since: Instant::now(),
-            is_pause_due: false,
-        }
+        Listening { member, since: Instant::now(), is_pause_due: false }
     }
 
     pub(super) fn is_pause_due(&self) -> bool {
@@ -73,9 +69,7 @@ impl<'a> Listening<'a> {
         let is_held = running == Listener::OffAndReplayHeld;
         let ask = async {
             if is_held && self.is_pause_due {
-                sqlx::query("SELECT pg_wal_replay_pause()")
-                    .execute(&mut *session)
-                    .await?;
+                sqlx::query("SELECT pg_wal_replay_pause()").execute(&mut *session).await?;
             }
             sqlx::query_as::<_, (bool, bool)>(REPLAY).fetch_one(session).await
         };

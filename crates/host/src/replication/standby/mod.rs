@@ -56,17 +56,7 @@ const PROBE: &str = "SELECT current_setting('primary_conninfo') AS conninfo, \
 const LIMITS: &str =
     "SELECT name, setting::int8 FROM pg_settings WHERE vartype = 'integer' AND name LIKE 'max%'";
 
-type ProbeRow = (
-    String,
-    Option<i64>,
-    i64,
-    bool,
-    Option<i32>,
-    bool,
-    Option<i32>,
-    Option<i64>,
-    i32,
-);
+type ProbeRow = (String, Option<i64>, i64, bool, Option<i32>, bool, Option<i32>, Option<i64>, i32);
 
 /// One answer of PostgreSQL.
 struct Probe {
@@ -191,9 +181,7 @@ impl<'a> Supervisor<'a> {
         let (member, began) = (self.member, Instant::now());
         loop {
             let stepped = self.step().await;
-            self.may_be_promoted = stepped
-                .as_ref()
-                .is_err_and(|error| error.code() == NOT_IN_RECOVERY);
+            self.may_be_promoted = stepped.as_ref().is_err_and(|error| error.code() == NOT_IN_RECOVERY);
             let seen = member.note("standby", stepped).flatten();
             if seen.is_none() {
                 (self.session, self.detached, self.end) = (None, None, None);
@@ -223,9 +211,7 @@ impl<'a> Supervisor<'a> {
         member.fence_if_promoted(self.may_be_promoted).await?;
         self.follows &= member.left_history_at().is_none();
         if !self.is_verified && !host.postmaster().exists() {
-            member
-                .check_system_identifier(&saved.topology.system_identifier)
-                .await?;
+            member.check_system_identifier(&saved.topology.system_identifier).await?;
         }
         self.is_verified = true;
         let settings = match self.follows {
@@ -235,9 +221,7 @@ impl<'a> Supervisor<'a> {
         let conninfo = settings.primary_conninfo.clone();
         host.config_files().set_member_settings(settings).await?;
         let listener = self.listening.prepare_start(self.follows).await;
-        host.supervisor()
-            .keep_standby_running(listener, repair_wal)
-            .await?;
+        host.supervisor().keep_standby_running(listener, repair_wal).await?;
         member.set_role(MemberRole::Standby);
         if !host.postmaster().is_ready() {
             return host.postmaster().start_error().map_or(Ok(None), Err);
@@ -271,9 +255,7 @@ impl<'a> Supervisor<'a> {
                 }
                 return Ok(None);
             }
-            self.replay
-                .run(session, self.follows, probe.conninfo == conninfo)
-                .await;
+            self.replay.run(session, self.follows, probe.conninfo == conninfo).await;
             self.slot_sync.run(session, self.follows).await;
         }
         if self.follows
@@ -331,9 +313,7 @@ impl<'a> Supervisor<'a> {
         let limits = timeout(QUERY_TIMEOUT, sqlx::query_as(LIMITS).fetch_all(session)).await;
         let limits: Vec<(String, i64)> =
             limits.map_err(|_| Error::retry("SILENT", "PostgreSQL does not answer"))??;
-        Ok(limits
-            .iter()
-            .any(|(name, running)| control.needs_more(name, running.cast_unsigned())))
+        Ok(limits.iter().any(|(name, running)| control.needs_more(name, running.cast_unsigned())))
     }
 
     async fn connect(&self) -> Result<PgConnection, Error> {
@@ -342,9 +322,7 @@ impl<'a> Supervisor<'a> {
         if self.follows {
             // A former primary's slots would keep its WAL for ever.
             slots::maintain(&mut session, &[]).await?;
-            let mut raised = host
-                .tuning()
-                .limits_to_raise(&host.installation().control_file().await?);
+            let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
             // In a group of an earlier release, the agent lowers it after the last stream, and the primary's next restart follows.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
@@ -417,6 +395,5 @@ impl<'a> Supervisor<'a> {
 
 fn is_asleep(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(')')
-        .is_some_and(|(_, rest)| rest.starts_with(" S"))
+    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" S"))
 }

@@ -53,10 +53,8 @@ impl Member {
 
     /// `is_requested`: an operator asked for it.
     pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
-        let (work, data_dir) = (
-            self.host.installation().work_folder(),
-            self.host.installation().real_data_dir(),
-        );
+        let (work, data_dir) =
+            (self.host.installation().work_folder(), self.host.installation().real_data_dir());
         let (clone, replaced) = (work.join("clone"), work.join("replaced"));
         self.host.installation().inspect_data_dir()?;
         let before = self.store.get();
@@ -71,12 +69,9 @@ impl Member {
             "--no-manifest".to_owned(),
             "--no-sync".to_owned(),
         ];
-        let copied = self
-            .run_tool("pg_basebackup", self.clone_target(), &arguments)
-            .await;
-        let is_source_damaged = copied
-            .as_ref()
-            .is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
+        let copied = self.run_tool("pg_basebackup", self.clone_target(), &arguments).await;
+        let is_source_damaged =
+            copied.as_ref().is_err_and(|error| error.to_string().contains(CHECKSUM_ERROR));
         self.memory.lock().is_source_damaged = is_source_damaged;
         // The damage may have been found during the copy.
         let allowed = match is_requested {
@@ -129,9 +124,7 @@ impl Member {
             "--no-ensure-shutdown".to_owned(),
             "--no-sync".to_owned(),
         ];
-        let output = self
-            .run_tool("pg_rewind", self.rewind_target(), &arguments)
-            .await?;
+        let output = self.run_tool("pg_rewind", self.rewind_target(), &arguments).await?;
         let data_dir = &self.host.settings().data_dir;
         // The WAL may be on another disk.
         sync_file_system(&data_dir.join("pg_wal"))?;
@@ -187,8 +180,7 @@ impl Member {
     async fn finish_rebuild(&self, data: Data, own_settings: &[u8]) -> Result<(), Error> {
         let (host, data_dir) = (&self.host, &self.host.settings().data_dir);
         host.installation().write_standby_signal()?;
-        host.installation()
-            .write_owned(&data_dir.join(AUTO_CONF), own_settings)?;
+        host.installation().write_owned(&data_dir.join(AUTO_CONF), own_settings)?;
         remove_folder(&data_dir.join("log")).await?;
         if self.host.installation().logs_aside().exists() {
             fs::rename(self.host.installation().logs_aside(), data_dir.join("log"))?;
@@ -212,10 +204,7 @@ impl Member {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         match output.status.success() {
             true => Ok(text),
-            false => Err(Error::retry(
-                "REBUILD",
-                format!("{tool} failed ({}): {text}", output.status),
-            )),
+            false => Err(Error::retry("REBUILD", format!("{tool} failed ({}): {text}", output.status))),
         }
     }
 
@@ -255,8 +244,7 @@ impl Target {
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         let tools = processes.filter(|entry| is_tool(&entry.path()));
         let pids = tools.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-        pids.filter(|pid| kill_process(*pid, Signal::KILL).is_ok())
-            .count()
+        pids.filter(|pid| kill_process(*pid, Signal::KILL).is_ok()).count()
     }
 }
 

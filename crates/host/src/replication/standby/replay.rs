@@ -83,11 +83,7 @@ impl<'a> ReplayCheck<'a> {
         ReplayCheck {
             member,
             checked: now,
-            progress: Progress {
-                replayed: 0,
-                advanced: now,
-                explained: now,
-            },
+            progress: Progress { replayed: 0, advanced: now, explained: now },
             configured: now,
         }
     }
@@ -127,8 +123,7 @@ impl<'a> ReplayCheck<'a> {
         let state = states.into_iter().find(|(holds, _)| *holds);
         let state = state.map_or(ReplayState::Working, |(_, state)| state);
         let obstacle = self.progress.obstacle(replayed, state, Instant::now());
-        self.member
-            .set_fault(CHECK, obstacle.and_then(fault).map(str::to_owned));
+        self.member.set_fault(CHECK, obstacle.and_then(fault).map(str::to_owned));
         let repair: &[&'static str] = match obstacle {
             Some(ReplayState::Suspended) => return self.member.host.postmaster().kill().await,
             Some(ReplayState::WaitingForQuery) if follows => {
@@ -142,10 +137,7 @@ impl<'a> ReplayCheck<'a> {
             }
             _ => return Ok(()),
         };
-        warn!(
-            ?state,
-            "a change of primary waits for this standby's replay; ending what holds it up"
-        );
+        warn!(?state, "a change of primary waits for this standby's replay; ending what holds it up");
         execute(session, repair).await
     }
 }
@@ -180,8 +172,7 @@ async fn execute(session: &mut PgConnection, statements: &[&'static str]) -> Res
 
 fn is_suspended(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(')')
-        .is_some_and(|(_, rest)| rest.starts_with(" T"))
+    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" T"))
 }
 
 #[cfg(test)]
@@ -192,11 +183,7 @@ mod tests {
     #[test]
     fn only_a_replay_that_stands_still_without_a_reason_is_a_fault() {
         let start = Instant::now();
-        let mut progress = Progress {
-            replayed: 0,
-            advanced: start,
-            explained: start,
-        };
+        let mut progress = Progress { replayed: 0, advanced: start, explained: start };
         // The second, the position, the state, whether it is an obstacle, and whether it is a fault.
         for (second, replayed, state, counts, is_fault) in [
             (100, 1, Working, false, false),

@@ -54,10 +54,7 @@ impl Member {
 
 impl<'a> SlotSync<'a> {
     pub(super) fn new(member: &'a Member) -> SlotSync<'a> {
-        SlotSync {
-            member,
-            checked_at: None,
-        }
+        SlotSync { member, checked_at: None }
     }
 
     /// Call after each probe. `follows`: whether the standby has an upstream.
@@ -81,10 +78,7 @@ impl<'a> SlotSync<'a> {
             sqlx::query(DROP_OWN).bind(PREFIX).execute(&mut *session).await?;
         }
         let (can_sync, usable, has_temporary, worker): (bool, Vec<String>, bool, Option<i32>) =
-            sqlx::query_as(STATE)
-                .bind(PREFIX)
-                .fetch_one(&mut *session)
-                .await?;
+            sqlx::query_as(STATE).bind(PREFIX).fetch_one(&mut *session).await?;
         self.member.memory.lock().cannot_sync_slots = !can_sync;
         match worker {
             // One that waits for a frozen primary reloads no setting, and a promotion would wait for it.

@@ -51,19 +51,10 @@ impl Upstream {
     pub(in crate::replication) fn of(topology: &Topology, host: &Host) -> Result<Upstream, Error> {
         let name = topology.upstream.clone().unwrap_or_default();
         let peer = topology.peers.iter().find(|peer| peer.name == name);
-        let unknown = || {
-            Error::retry(
-                "UPSTREAM",
-                format!("the primary {name} has not advertised an address"),
-            )
-        };
+        let unknown =
+            || Error::retry("UPSTREAM", format!("the primary {name} has not advertised an address"));
         let (address, port) = peer.and_then(|peer| peer.address.clone()).ok_or_else(unknown)?;
-        Ok(Upstream {
-            name,
-            host: address,
-            port,
-            folder: host.installation().work_folder(),
-        })
+        Ok(Upstream { name, host: address, port, folder: host.installation().work_folder() })
     }
 
     /// A connection string for `libpq`.
@@ -100,10 +91,7 @@ impl Upstream {
             .ssl_client_key(self.folder.join("client.key"))
             .disable_statement_logging();
         let connection = self.ask(options.connect()).await?;
-        Ok(Session {
-            upstream: self,
-            connection,
-        })
+        Ok(Session { upstream: self, connection })
     }
 
     /// The errors of these calls hold no tenant's data, so they are passed on in full.

@@ -132,10 +132,7 @@ impl LivenessView {
     /// An operation with what it waits for.
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
         let decision = decide_next(&self.state, operation, &self.liveness, self.now);
-        let is_silent = matches!(
-            decision,
-            Some(OperationDecision::Wait(WaitReason::AgentSilent { .. }))
-        );
+        let is_silent = matches!(decision, Some(OperationDecision::Wait(WaitReason::AgentSilent { .. })));
         let waits_for = match decision {
             Some(OperationDecision::Wait(reason)) => reason.to_string(),
             Some(OperationDecision::AtWork { agent }) => format!("agent {agent}, running"),
@@ -189,11 +186,7 @@ impl HandlerContext {
             Ok(_) => Ok(()),
             Err(Denied::Unknown(_)) => {
                 let deadline = call.deadline.min(Instant::now() + RECOGNISE_TIMEOUT);
-                let view = self
-                    .node
-                    .consensus
-                    .read(ReadConsistency::Linearizable, deadline)
-                    .await;
+                let view = self.node.consensus.read(ReadConsistency::Linearizable, deadline).await;
                 let view = view.map_err(unavailable)?;
                 policy::authorize_role(view.state(), &call.caller, call.action())?;
                 Ok(())
@@ -256,11 +249,7 @@ impl HandlerContext {
         let state = self.state();
         let staleness = self.node.consensus.age_of(&state.0);
         let freshness = self.freshness(state.revision, staleness);
-        StateRead {
-            state,
-            staleness,
-            freshness,
-        }
+        StateRead { state, staleness, freshness }
     }
 
     /// The freshness that this node reports when the caller set no staleness bound.
@@ -271,11 +260,7 @@ impl HandlerContext {
 
     fn reading(&self, state: StateView, staleness: Option<Duration>, stale: bool) -> StateRead {
         let freshness = convert::freshness(state.revision, staleness, stale, self.node.node_id);
-        StateRead {
-            state,
-            staleness,
-            freshness,
-        }
+        StateRead { state, staleness, freshness }
     }
 
     /// Returns when this node has the revision.
@@ -316,14 +301,8 @@ impl HandlerContext {
                 self.read(call, ReadConsistency::Linearizable).await?;
             };
             let state = self.state();
-            let answer = committed
-                .outcome
-                .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
-            Ok(ProposalOutcome {
-                answer,
-                revision: committed.revision,
-                state,
-            })
+            let answer = committed.outcome.map_err(|refusal| refused(call.rpc, &refusal, &state))?;
+            Ok(ProposalOutcome { answer, revision: committed.revision, state })
         })
     }
 
@@ -374,18 +353,9 @@ impl HandlerContext {
         // A dry run neither needs nor requests an approval.
         permit.check_policies(&reading.state, call.rpc, intent.command())?;
         let (state, applied) = policy::dry_run(permit, intent, &reading.state);
-        let answer = applied
-            .outcome
-            .map_err(|refusal| refused(call.rpc, &refusal, &state))?;
-        let published = PublishedState {
-            state,
-            applied_index: 0,
-        };
-        Ok(ProposalOutcome {
-            answer,
-            revision: applied.revision,
-            state: StateView(Arc::new(published)),
-        })
+        let answer = applied.outcome.map_err(|refusal| refused(call.rpc, &refusal, &state))?;
+        let published = PublishedState { state, applied_index: 0 };
+        Ok(ProposalOutcome { answer, revision: applied.revision, state: StateView(Arc::new(published)) })
     }
 
     /// The current liveness of agents, from the leader's memory, whichever node this is.
@@ -393,11 +363,7 @@ impl HandlerContext {
         Box::pin(async move {
             let liveness = self.node.liveness.read().await;
             let state = self.state();
-            LivenessView {
-                now: controllers::now(&state),
-                state,
-                liveness,
-            }
+            LivenessView { now: controllers::now(&state), state, liveness }
         })
     }
 
@@ -445,9 +411,7 @@ impl HandlerContext {
             false => &self.hashes,
         };
         let known = hashes.of(&state.0, || self.node.consensus.published());
-        let known = known
-            .await
-            .map_err(|error| status::internal("hashing the state", &error))?;
+        let known = known.await.map_err(|error| status::internal("hashing the state", &error))?;
         Ok((known.of, known.hash))
     }
 

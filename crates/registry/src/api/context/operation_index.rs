@@ -29,10 +29,7 @@ impl OperationSortKey {
     pub(crate) fn parse(text: &str) -> Result<OperationSortKey, &'static str> {
         let key = text.split_once('/').and_then(|(created, id)| {
             let created = u64::MAX - created.parse::<u64>().ok()?;
-            Some(OperationSortKey(
-                Reverse(Stamp(created)),
-                OperationId::parse(id).ok()?,
-            ))
+            Some(OperationSortKey(Reverse(Stamp(created)), OperationId::parse(id).ok()?))
         });
         key.ok_or("does not belong to a listing of operations")
     }
@@ -64,10 +61,7 @@ impl OperationIndex {
             match change {
                 DiffItem::Add(_, operation) => drop(order.insert(OperationSortKey::of(operation))),
                 DiffItem::Remove(_, operation) => drop(order.remove(&OperationSortKey::of(operation))),
-                DiffItem::Update {
-                    old: (_, was),
-                    new: (_, is),
-                } => {
+                DiffItem::Update { old: (_, was), new: (_, is) } => {
                     if was.created != is.created {
                         order.remove(&OperationSortKey::of(was));
                         order.insert(OperationSortKey::of(is));

@@ -25,10 +25,7 @@ impl HandlerContext {
         permit: &mut Permit,
         intent: &Intent,
     ) -> Result<(), Status> {
-        if matches!(
-            permit.check_policies(&self.state(), call.rpc, intent.command()),
-            Ok(None)
-        ) {
+        if matches!(permit.check_policies(&self.state(), call.rpc, intent.command()), Ok(None)) {
             return Ok(());
         }
         // This node may not have applied a recent approval, or the removal of a policy.
@@ -55,9 +52,7 @@ impl HandlerContext {
             found.map(|known| known.request.id.clone())
         };
         // A retry gets its first response. If that is forgotten meanwhile, the used approval is refused.
-        let is_retry = intent
-            .key()
-            .is_some_and(|key| state.requests.recall(requester, key).is_some());
+        let is_retry = intent.key().is_some_and(|key| state.requests.recall(requester, key).is_some());
         let usable = find(&state, &|status| status == approval::Status::Approved)
             .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));
         if let Some(id) = usable {
@@ -80,9 +75,7 @@ impl HandlerContext {
             None => {
                 if let Command::Login(login::Order::Create(order)) = intent.command() {
                     // An approver must not be asked for a login that would be refused.
-                    order
-                        .check(&state, requester)
-                        .map_err(|refusal| convert::refusal(&refusal))?;
+                    order.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
                 }
                 let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
                 if state.cluster.version >= version::RELEASE_0_3 {

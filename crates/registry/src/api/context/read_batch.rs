@@ -63,10 +63,7 @@ impl<T> Drop for OpenBatchGuard<'_, T> {
 
 impl<T> Default for ReadBatcher<T> {
     fn default() -> ReadBatcher<T> {
-        ReadBatcher(Arc::new(Mutex::new(BatcherState {
-            open: None,
-            are_large: false,
-        })))
+        ReadBatcher(Arc::new(Mutex::new(BatcherState { open: None, are_large: false })))
     }
 }
 
@@ -85,10 +82,7 @@ impl<T: Clone> ReadBatcher<T> {
         ask: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         match self.join(deadline) {
-            BatchRole::Host {
-                mut open,
-                expects_many,
-            } => {
+            BatchRole::Host { mut open, expects_many } => {
                 if expects_many {
                     tokio::time::sleep(TICK).await;
                 }
@@ -121,10 +115,7 @@ impl<T: Clone> ReadBatcher<T> {
             None => {
                 let guests = Vec::new();
                 parties.open = Some(ReadBatch { deadline, guests });
-                BatchRole::Host {
-                    open: OpenBatchGuard(Some(self)),
-                    expects_many: parties.are_large,
-                }
+                BatchRole::Host { open: OpenBatchGuard(Some(self)), expects_many: parties.are_large }
             }
         }
     }

@@ -33,10 +33,7 @@ pub(crate) struct HashedState {
 
 impl StateHashCache {
     pub(crate) fn by(reckon: impl Fn(&State) -> [u8; 32] + Send + Sync + 'static) -> StateHashCache {
-        StateHashCache {
-            known: Arc::default(),
-            reckon: Arc::new(reckon),
-        }
+        StateHashCache { known: Arc::default(), reckon: Arc::new(reckon) }
     }
 
     /// Returns the hash of a State no older than `state`, with that State. `now` is called once the lock is held.
@@ -83,14 +80,8 @@ mod tests {
 
     /// A State after `changes` changes.
     fn after(changes: u64) -> Arc<PublishedState> {
-        let state = State {
-            revision: reeve_domain::Revision(changes),
-            ..State::default()
-        };
-        Arc::new(PublishedState {
-            state,
-            applied_index: changes,
-        })
+        let state = State { revision: reeve_domain::Revision(changes), ..State::default() };
+        Arc::new(PublishedState { state, applied_index: changes })
     }
 
     /// A cache that signals when a computation starts, and finishes it only when the test allows.

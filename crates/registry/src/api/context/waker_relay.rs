@@ -54,10 +54,8 @@ impl WakerRelay {
     /// Awaits a future that another thread completes.
     pub(crate) async fn wait<F: Future + Unpin>(&self, mut work: F) -> F::Output {
         poll_fn(|context| {
-            let via = Waker::from(Arc::new(RelayedWaker {
-                relay: self.clone(),
-                call: context.waker().clone(),
-            }));
+            let via =
+                Waker::from(Arc::new(RelayedWaker { relay: self.clone(), call: context.waker().clone() }));
             Pin::new(&mut work).poll(&mut Context::from_waker(&via))
         })
         .await
@@ -109,10 +107,7 @@ mod tests {
     async fn calls_that_end_together_are_answered_together() {
         assert_eq!(sent_together(Some(WakerRelay::begin())).await, [CALLS]);
         let without_relay = sent_together(None).await;
-        assert!(
-            without_relay.len() > CALLS / 2,
-            "the runtime needs no relay any more: {without_relay:?}"
-        );
+        assert!(without_relay.len() > CALLS / 2, "the runtime needs no relay any more: {without_relay:?}");
     }
 
     #[tokio::test]

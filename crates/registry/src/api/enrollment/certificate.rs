@@ -81,9 +81,7 @@ async fn issue(
     };
     let is_tracked = usage == Usage::Client && ctx.state().cluster.version >= version::RELEASE_0_1;
     let signed = ctx.node.authority.issue(csr, &id, usage);
-    let signed = tokio::time::timeout_at(call.deadline, signed)
-        .await
-        .map_err(|_| status::no_leader())?;
+    let signed = tokio::time::timeout_at(call.deadline, signed).await.map_err(|_| status::no_leader())?;
     let chain = signed.map_err(not_signed)?;
     let leaf = leaf(&chain)?;
     let witness = AuditOnly {
@@ -113,8 +111,7 @@ async fn record(ctx: &HandlerContext, call: &AdmittedCall, witness: AuditOnly) -
         }
         _ => policy::for_joiner(&state, &call.caller),
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(witness)))
-        .await?;
+    ctx.propose(call, permit, Intent::new(Command::Witness(witness))).await?;
     Ok(())
 }
 
@@ -129,10 +126,7 @@ fn leaf(chain_pem: &str) -> Result<Certificate, Status> {
 fn validity(leaf: &Certificate) -> Validity {
     let stamp =
         |time: SystemTime| Stamp(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1_000);
-    Validity {
-        issued: stamp(leaf.not_before + ca::SKEW),
-        expires: stamp(leaf.not_after),
-    }
+    Validity { issued: stamp(leaf.not_before + ca::SKEW), expires: stamp(leaf.not_after) }
 }
 
 #[cfg(test)]
@@ -141,16 +135,9 @@ mod tests {
 
     #[test]
     fn hosts_lose_port_and_brackets() {
-        let node = |hosts: &[&str]| Usage::Node {
-            hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
-        };
-        assert_eq!(
-            Usage::node_at(["n1.example:7400", "[::1]:7401"]),
-            node(&["n1.example", "::1"])
-        );
-        assert_eq!(
-            Usage::node_at(["127.0.0.1:7400", "127.0.0.1:7401"]),
-            node(&["127.0.0.1"])
-        );
+        let node =
+            |hosts: &[&str]| Usage::Node { hosts: hosts.iter().map(|host| (*host).to_owned()).collect() };
+        assert_eq!(Usage::node_at(["n1.example:7400", "[::1]:7401"]), node(&["n1.example", "::1"]));
+        assert_eq!(Usage::node_at(["127.0.0.1:7400", "127.0.0.1:7401"]), node(&["127.0.0.1"]));
     }
 }

@@ -47,10 +47,7 @@ impl PresentedToken {
         expect: JoinKind,
     ) -> Result<PresentedToken, Status> {
         let invalid = || convert::refusal(&Refusal::TokenInvalid);
-        let hashes: Vec<_> = request_parts
-            .iter()
-            .map(|part| digest::of_bytes(&[part]))
-            .collect();
+        let hashes: Vec<_> = request_parts.iter().map(|part| digest::of_bytes(&[part])).collect();
         let hashes: Vec<&[u8]> = hashes.iter().map(|hash| hash.as_slice()).collect();
         Ok(PresentedToken(RedeemToken {
             id: TokenId::parse(id).map_err(|_| invalid())?,
@@ -109,8 +106,7 @@ pub(crate) async fn vouch(
         former: Some(former),
         external: false,
     };
-    ctx.propose(call, permit, Intent::new(Command::MintToken(order)))
-        .await?;
+    ctx.propose(call, permit, Intent::new(Command::MintToken(order))).await?;
     Ok(Some(former))
 }
 
@@ -132,13 +128,7 @@ pub(crate) async fn enroll(
         return Ok((joined.redeemed.principal, joined.state));
     };
     let subject = match &token.oidc {
-        Some(rule) => match ctx
-            .node
-            .sign_ins
-            .workloads
-            .verify(&id, rule, oidc_token.trim())
-            .await
-        {
+        Some(rule) => match ctx.node.sign_ins.workloads.verify(&id, rule, oidc_token.trim()).await {
             Ok(subject) => Some(subject),
             Err(sign_in::Error::Refused(why)) => {
                 return Err(error::status(error::Reason::TokenInvalid, why, &[]));
@@ -147,15 +137,9 @@ pub(crate) async fn enroll(
         },
         None => None,
     };
-    let command = identity::Command::Enroll(enrollment::Enroll {
-        id,
-        secret_hash,
-        subject,
-    });
+    let command = identity::Command::Enroll(enrollment::Enroll { id, secret_hash, subject });
     let permit = policy::for_joiner(&state, &call.caller);
-    let answered = ctx
-        .propose(call, permit, Intent::new(Command::Identity(command)))
-        .await?;
+    let answered = ctx.propose(call, permit, Intent::new(Command::Identity(command))).await?;
     Ok((token.principal.clone(), answered.state))
 }
 
@@ -166,16 +150,11 @@ pub(crate) async fn redeem(
     shown: PresentedToken,
 ) -> Result<Enrollment, Status> {
     let permit = policy::for_joiner(&ctx.state(), &call.caller);
-    let answered = ctx
-        .propose(call, permit, Intent::new(Command::RedeemToken(shown.0)))
-        .await?;
+    let answered = ctx.propose(call, permit, Intent::new(Command::RedeemToken(shown.0))).await?;
     let Answer::Redeemed(redeemed) = answered.answer else {
         return Err(status::odd_answer("a join token"));
     };
-    Ok(Enrollment {
-        redeemed: *redeemed,
-        state: answered.state,
-    })
+    Ok(Enrollment { redeemed: *redeemed, state: answered.state })
 }
 
 #[cfg(test)]
@@ -187,9 +166,7 @@ mod tests {
         let good = token::JoinToken::mint([7; 32]).unwrap();
         let secret = good.secret_text();
         let reason = |id: &str, secret: &str| {
-            let refused = PresentedToken::parse(id, secret, &[b"csr"], JoinKind::Agent)
-                .err()
-                .unwrap();
+            let refused = PresentedToken::parse(id, secret, &[b"csr"], JoinKind::Agent).err().unwrap();
             error::info(&refused).reason
         };
         assert_eq!(reason("nope", &secret), error::Reason::TokenInvalid);

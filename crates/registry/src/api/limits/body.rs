@@ -46,9 +46,7 @@ impl BodyLimits {
 
     /// Wraps the body so that these limits are enforced as it is read.
     pub(crate) fn hold(self, body: Body) -> Body {
-        let until = self
-            .timeout
-            .map(|timeout| Instant::now() + Duration::from_millis(timeout.most as u64));
+        let until = self.timeout.map(|timeout| Instant::now() + Duration::from_millis(timeout.most as u64));
         Body::new(LimitedBody {
             body,
             terms: self,
@@ -61,16 +59,11 @@ impl BodyLimits {
 
     fn too_long(&self) -> Status {
         let PermitLimit { setting, most } = self.message;
-        error::field(
-            "request",
-            format!("is larger than {most} bytes ({setting}); send less at once"),
-        )
+        error::field("request", format!("is larger than {most} bytes ({setting}); send less at once"))
     }
 
     fn too_slow(&self) -> Status {
-        let (setting, most) = self
-            .timeout
-            .map_or(("", 0), |timeout| (timeout.setting, timeout.most));
+        let (setting, most) = self.timeout.map_or(("", 0), |timeout| (timeout.setting, timeout.most));
         let message =
             format!("the request was not fully received within {most} ms ({setting}); send it again");
         let most = most.to_string();
@@ -105,10 +98,7 @@ impl LimitedBody {
             true => self.seen,
             false => self.messages.held,
         };
-        weight
-            .lock()
-            .resize(size)
-            .map_err(|full| refuse(full, CALL_PAUSE))
+        weight.lock().resize(size).map_err(|full| refuse(full, CALL_PAUSE))
     }
 
     /// Whether the timeout has expired. Checked only after a wait, which saves reading the clock for bodies that are
@@ -122,9 +112,7 @@ impl LimitedBody {
         let Some(until) = self.until else {
             return Poll::Pending;
         };
-        let alarm = self
-            .alarm
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
+        let alarm = self.alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         alarm.as_mut().poll(cx)
     }
 }

@@ -153,12 +153,7 @@ impl ConcurrencyLimiter {
                 "limits.calls_per_principal",
                 limits.calls_per_principal,
             ),
-            joins: seats(
-                "limits.joins",
-                limits.joins,
-                "limits.joins_per_address",
-                limits.joins_per_address,
-            ),
+            joins: seats("limits.joins", limits.joins, "limits.joins_per_address", limits.joins_per_address),
             probes: seats(
                 "limits.probes",
                 limits.probes,
@@ -232,12 +227,7 @@ impl ConcurrencyLimiter {
         };
         let seat = seats.take(who.clone()).map_err(|full| refuse(full, pause))?;
         let answer = self.answer(kind, who).map_err(|full| refuse(full, pause))?;
-        Ok(CallPermit {
-            kind,
-            terms: self.terms(kind, who),
-            answer,
-            seat,
-        })
+        Ok(CallPermit { kind, terms: self.terms(kind, who), answer, seat })
     }
 
     fn answer(&self, kind: CallKind, who: &Arc<str>) -> Result<Option<ResponseLimits>, LimitReached> {
@@ -275,11 +265,7 @@ impl ConcurrencyLimiter {
             // A session bounds the time between two messages itself; reflection waits for the next question.
             CallKind::Reflection | CallKind::Session => None,
         };
-        BodyLimits {
-            message,
-            timeout,
-            weight,
-        }
+        BodyLimits { message, timeout, weight }
     }
 }
 
@@ -309,10 +295,7 @@ impl CallPermit {
             answer.leaves_by(request.extensions().get::<Peer>());
         }
         let terms = match self.kind.stays() {
-            true => BodyLimits {
-                weight: self.terms.weight.take(),
-                ..self.terms.clone()
-            },
+            true => BodyLimits { weight: self.terms.weight.take(), ..self.terms.clone() },
             false => self.terms.clone(),
         };
         request.map(|body| terms.hold(body))
@@ -327,10 +310,7 @@ impl CallPermit {
         let CallPermit { answer, seat, .. } = self;
         response.map(|body| match answer {
             Some(answer) => answer.count(body, seat),
-            None => axum::body::Body::new(StreamBody {
-                body,
-                seat: Arc::new(seat),
-            }),
+            None => axum::body::Body::new(StreamBody { body, seat: Arc::new(seat) }),
         })
     }
 }

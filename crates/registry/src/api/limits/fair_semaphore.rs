@@ -25,11 +25,7 @@ pub(crate) struct FairPermit {
 
 impl FairSemaphore {
     pub(crate) fn new(all: usize, each: usize) -> FairSemaphore {
-        FairSemaphore {
-            all: Arc::new(Semaphore::new(all)),
-            each,
-            lines: Arc::default(),
-        }
+        FairSemaphore { all: Arc::new(Semaphore::new(all)), each, lines: Arc::default() }
     }
 
     /// Waits for a permit. A principal has at most its share of places in the shared queue.
@@ -71,9 +67,7 @@ mod tests {
             assert!(futures::poll!(waiter.as_mut()).is_pending());
         }
         // The greedy principal does not hold every permit.
-        let others = tokio::time::timeout(TIMEOUT, semaphore.take(&other))
-            .await
-            .unwrap();
+        let others = tokio::time::timeout(TIMEOUT, semaphore.take(&other)).await.unwrap();
         assert!(futures::poll!(waiting[0].as_mut()).is_pending());
         drop(second);
         let next = futures::poll!(waiting[0].as_mut());

@@ -147,30 +147,21 @@ mod tests {
 
     #[test]
     fn one_caller_does_not_use_up_anothers_calls() {
-        let limits = RateLimits::new(Rates {
-            secret: Rate::new(1, 2),
-            ..Rates::default()
-        });
+        let limits = RateLimits::new(Rates { secret: Rate::new(1, 2), ..Rates::default() });
         let (a, b) = (Arc::from("a"), Arc::from("b"));
         let ask = |who| limits.check_principal(who, Action::ReadCredential);
         assert!(ask(&a).is_ok() && ask(&a).is_ok());
         let refused = ask(&a).unwrap_err();
         let info = error::info(&refused);
         assert_eq!(info.reason, Reason::RateLimited);
-        assert!(
-            info.retry_after
-                .is_some_and(|after| after <= Duration::from_secs(1))
-        );
+        assert!(info.retry_after.is_some_and(|after| after <= Duration::from_secs(1)));
         assert!(ask(&b).is_ok());
         assert!(limits.check_principal(&a, Action::ReadTenant).is_ok());
     }
 
     #[test]
     fn joiners_are_counted_by_address() {
-        let limits = RateLimits::new(Rates {
-            join: Rate::new(1, 1),
-            ..Rates::default()
-        });
+        let limits = RateLimits::new(Rates { join: Rate::new(1, 1), ..Rates::default() });
         let address = IpAddr::from([10, 0, 0, 1]);
         assert!(limits.check_address(address).is_ok());
         assert!(limits.check_address(address).is_err());

@@ -44,11 +44,7 @@ impl ResponseLimits {
     ) -> Result<ResponseLimits, LimitReached> {
         let mut bytes_permit = semaphore.none(who.clone());
         bytes_permit.resize(bytes)?;
-        Ok(ResponseLimits {
-            bytes_permit,
-            timeout,
-            line: None,
-        })
+        Ok(ResponseLimits { bytes_permit, timeout, line: None })
     }
 
     /// Records the connection that carries the response.
@@ -58,10 +54,7 @@ impl ResponseLimits {
 
     /// Ties the call's permit to the response's bytes, and counts them once their size is known.
     pub(crate) fn count(self, body: Body, call_permit: KeyedPermit<Arc<str>>) -> Body {
-        Body::new(CountedBody {
-            body,
-            answer: Some((self, call_permit)),
-        })
+        Body::new(CountedBody { body, answer: Some((self, call_permit)) })
     }
 
     /// Returns the same bytes, which hold the permits until the last of them is dropped.
@@ -139,9 +132,7 @@ impl http_body::Body for CountedBody {
         let frame = bytes.map(Frame::data).or_else(|refused| {
             self.body = Body::empty();
             let mut error_trailers = HeaderMap::new();
-            refused
-                .add_header(&mut error_trailers)
-                .map_err(axum::Error::new)?;
+            refused.add_header(&mut error_trailers).map_err(axum::Error::new)?;
             Ok(Frame::trailers(error_trailers))
         });
         Poll::Ready(Some(frame))

@@ -87,10 +87,7 @@ pub(crate) async fn admission_middleware(
     };
     let begun = Instant::now();
     let presented = call(rpc, &request);
-    let mut caller = presented
-        .as_ref()
-        .ok()
-        .map(|(call, _)| (call.caller.id().clone(), call.caller.address));
+    let mut caller = presented.as_ref().ok().map(|(call, _)| (call.caller.id().clone(), call.caller.address));
     let call = match presented {
         Ok((call, credential)) => authenticate::authenticate(&ctx, call, credential).await,
         Err(denied) => Err(denied.into()),
@@ -168,10 +165,7 @@ fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, St
         return Ok(request);
     }
     if ctx.state().cluster.version < reeve_domain::version::RELEASE_0_3 {
-        return Err(error::field(
-            "reason",
-            "cannot be recorded until all nodes are upgraded; leave it out",
-        ));
+        return Err(error::field("reason", "cannot be recorded until all nodes are upgraded; leave it out"));
     }
     let metadata = MetadataMap::from_headers(request.headers().clone());
     let text = metadata
@@ -212,14 +206,12 @@ fn holder(caller: &Caller) -> Arc<str> {
 
 /// Collects the call's details, before any check.
 fn call(rpc: Rpc, request: &Request) -> Result<(AdmittedCall, Credential), Denied> {
-    let (caller, credential) = match (
-        request.extensions().get::<Peer>(),
-        request.extensions().get::<WebCaller>(),
-    ) {
-        (_, Some(web)) => (Caller::new(None, None, web.address), web.credential.clone()),
-        (Some(peer), None) => (Caller::of(peer), Credential::None),
-        (None, None) => return Err(Denied::NoIdentity),
-    };
+    let (caller, credential) =
+        match (request.extensions().get::<Peer>(), request.extensions().get::<WebCaller>()) {
+            (_, Some(web)) => (Caller::new(None, None, web.address), web.credential.clone()),
+            (Some(peer), None) => (Caller::of(peer), Credential::None),
+            (None, None) => return Err(Denied::NoIdentity),
+        };
     let call = AdmittedCall {
         rpc,
         caller,
@@ -268,10 +260,7 @@ fn no_call(request: &Request) -> Option<StatusCode> {
     if request.method() != Method::POST {
         return Some(StatusCode::METHOD_NOT_ALLOWED);
     }
-    let content = request
-        .headers()
-        .get(CONTENT_TYPE)
-        .map(|content| content.as_bytes());
+    let content = request.headers().get(CONTENT_TYPE).map(|content| content.as_bytes());
     let rest = content.and_then(|content| content.strip_prefix(b"application/grpc"));
     match rest {
         Some([] | [b'+' | b';', ..]) => None,
@@ -292,9 +281,7 @@ fn call_timeout(rpc: Rpc, headers: &HeaderMap) -> Duration {
         true => (WAIT_MAX, WAIT_MAX),
         false => (DEADLINE_DEFAULT, DEADLINE_MAX),
     };
-    let wish = headers
-        .get("grpc-timeout")
-        .and_then(|value| timeout(value.to_str().ok()?));
+    let wish = headers.get("grpc-timeout").and_then(|value| timeout(value.to_str().ok()?));
     wish.map_or(default, |wish| wish.min(max))
 }
 
@@ -335,9 +322,7 @@ fn with_error_details(response: Response) -> Response {
 
 /// The status code in the response headers. An error has only headers; a stream that has begun counts as OK.
 fn code_of(headers: &HeaderMap) -> Code {
-    let status = headers
-        .get("grpc-status")
-        .map(|value| Code::from_bytes(value.as_bytes()));
+    let status = headers.get("grpc-status").map(|value| Code::from_bytes(value.as_bytes()));
     status.unwrap_or(Code::Ok)
 }
 
@@ -388,13 +373,7 @@ mod tests {
         for odd in ["", "S", "5", "123456789S", "-1S", "5s", "ü"] {
             assert_eq!(timeout(odd), None, "{odd}");
         }
-        assert_eq!(
-            call_timeout(Rpc::TenantGetTenant, &HeaderMap::new()),
-            DEADLINE_DEFAULT
-        );
-        assert_eq!(
-            call_timeout(Rpc::OperationWaitOperation, &HeaderMap::new()),
-            WAIT_MAX
-        );
+        assert_eq!(call_timeout(Rpc::TenantGetTenant, &HeaderMap::new()), DEADLINE_DEFAULT);
+        assert_eq!(call_timeout(Rpc::OperationWaitOperation, &HeaderMap::new()), WAIT_MAX);
     }
 }

@@ -65,11 +65,7 @@ fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Cal
             let (name, _) = text.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
             let id = token::principal(state, &Name::parse(name).ok()?);
             let hash = digest::of_bytes(&[text.as_bytes()]);
-            state
-                .identities
-                .tokens
-                .get(&id)
-                .filter(|known| known.secret_hash == hash)?;
+            state.identities.tokens.get(&id).filter(|known| known.secret_hash == hash)?;
             (id, Some(hash), None)
         }
         Credential::Session(text) => {

@@ -141,9 +141,7 @@ pub struct ForwardedCallExecutor {
 impl ForwardedCallExecutor {
     pub fn new(node: NodeContext, limits: &Limits, shutdown: CancellationToken) -> ForwardedCallExecutor {
         let ctx = HandlerContext::new(node, limits, shutdown);
-        ForwardedCallExecutor {
-            cluster: ClusterHandler { ctx },
-        }
+        ForwardedCallExecutor { cluster: ClusterHandler { ctx } }
     }
 }
 
@@ -176,50 +174,37 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 let wire: v1::TransferLeaderRequest = read(rpc, &forwarded)?;
                 cluster.transfer_leader(request(call, wire)).await.map(written)
             }
-            Rpc::IntegrityGetIntegrity => integrity()
-                .get_integrity(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::IntegrityCheckIntegrity => integrity()
-                .check_integrity(request(call, read(rpc, &forwarded)?))
-                .await
-                .map(written),
-            Rpc::IntegritySyncIntegrity => integrity()
-                .sync_integrity(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageGetGroupUsage => usage()
-                .get_group_usage(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageListTenantLoad => usage()
-                .list_tenant_load(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageGetLoadHistory => usage()
-                .get_load_history(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageGetRebalancePlan => usage()
-                .get_rebalance_plan(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageGetActivity => usage()
-                .get_activity(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageCancelSession => usage()
-                .cancel_session(request(call, read(rpc, &forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageReadErrors => usage()
-                .read_errors(request(call, read(rpc, &forwarded)?))
-                .await
-                .map(written),
-            Rpc::UsageSyncUsage => usage()
-                .sync_usage(request(call, decode(&forwarded)?))
-                .await
-                .map(written),
+            Rpc::IntegrityGetIntegrity => {
+                integrity().get_integrity(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::IntegrityCheckIntegrity => {
+                integrity().check_integrity(request(call, read(rpc, &forwarded)?)).await.map(written)
+            }
+            Rpc::IntegritySyncIntegrity => {
+                integrity().sync_integrity(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageGetGroupUsage => {
+                usage().get_group_usage(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageListTenantLoad => {
+                usage().list_tenant_load(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageGetLoadHistory => {
+                usage().get_load_history(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageGetRebalancePlan => {
+                usage().get_rebalance_plan(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageGetActivity => {
+                usage().get_activity(request(call, decode(&forwarded)?)).await.map(written)
+            }
+            Rpc::UsageCancelSession => {
+                usage().cancel_session(request(call, read(rpc, &forwarded)?)).await.map(written)
+            }
+            Rpc::UsageReadErrors => {
+                usage().read_errors(request(call, read(rpc, &forwarded)?)).await.map(written)
+            }
+            Rpc::UsageSyncUsage => usage().sync_usage(request(call, decode(&forwarded)?)).await.map(written),
             Rpc::WebhookListWebhooks => WebhookHandler { ctx: ctx.clone() }
                 .list_webhooks(request(call, decode(&forwarded)?))
                 .await
@@ -254,10 +239,7 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
                 .map(written),
             Rpc::TenantUpdateTenant => {
                 let tenants = TenantHandler { ctx: ctx.clone() };
-                tenants
-                    .update_tenant(request(call, read(rpc, &forwarded)?))
-                    .await
-                    .map(written)
+                tenants.update_tenant(request(call, read(rpc, &forwarded)?)).await.map(written)
             }
             Rpc::AgentSyncReplication => {
                 let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;
@@ -312,10 +294,7 @@ mod tests {
     #[test]
     fn what_a_newer_node_was_asked_is_not_carried_out_in_part() {
         let rpc = Rpc::ClusterRemoveNode;
-        let wire = v1::RemoveNodeRequest {
-            node_id: 2,
-            ..Default::default()
-        };
+        let wire = v1::RemoveNodeRequest { node_id: 2, ..Default::default() };
         let forwarded = |message: Vec<u8>| ForwardedCall {
             rpc: rpc.path().to_owned(),
             caller: Vec::new(),
@@ -325,10 +304,7 @@ mod tests {
             reason: String::new(),
         };
         let known = wire.encode_to_vec();
-        assert_eq!(
-            read::<v1::RemoveNodeRequest>(rpc, &forwarded(known.clone())).unwrap(),
-            wire
-        );
+        assert_eq!(read::<v1::RemoveNodeRequest>(rpc, &forwarded(known.clone())).unwrap(), wire);
         // Field 77, a flag that is set.
         let more = [known, vec![0xe8, 0x04, 1]].concat();
         let refused = read::<v1::RemoveNodeRequest>(rpc, &forwarded(more)).unwrap_err();

@@ -111,17 +111,8 @@ mod tests {
     #[test]
     fn the_message_is_what_stands_behind_its_length() {
         assert_eq!(message(&[0, 0, 0, 0, 2, 7, 8]), Some(&[7, 8][..]));
-        assert_eq!(
-            message(&[0, 0, 0, 0, 1, 7, 8]),
-            Some(&[7][..]),
-            "more behind it hides nothing"
-        );
-        for odd in [
-            &[0, 0, 0, 0, 3, 7, 8][..],
-            &[1, 0, 0, 0, 2, 7, 8],
-            &[0, 0, 0, 0],
-            &[],
-        ] {
+        assert_eq!(message(&[0, 0, 0, 0, 1, 7, 8]), Some(&[7][..]), "more behind it hides nothing");
+        for odd in [&[0, 0, 0, 0, 3, 7, 8][..], &[1, 0, 0, 0, 2, 7, 8], &[0, 0, 0, 0], &[]] {
             assert_eq!(message(odd), None, "{odd:?}");
         }
     }
@@ -138,16 +129,11 @@ mod tests {
     fn create() -> Vec<u8> {
         let settings = [("beds", prost_types::value::Kind::NumberValue(3.0))];
         let settings = settings.map(|(key, kind)| (key.to_owned(), prost_types::Value { kind: Some(kind) }));
-        let claim = v1::Claim {
-            key: "a.example".into(),
-            ..Default::default()
-        };
+        let claim = v1::Claim { key: "a.example".into(), ..Default::default() };
         let request = v1::CreateTenantRequest {
             request_id: "r".into(),
             claims: vec![claim.clone(), claim],
-            settings: Some(prost_types::Struct {
-                fields: settings.into(),
-            }),
+            settings: Some(prost_types::Struct { fields: settings.into() }),
             labels: [("tier".to_owned(), "gold".to_owned())].into(),
             turn: Some(v1::Turn::default()),
             ..Default::default()
@@ -185,12 +171,7 @@ mod tests {
     #[test]
     fn malformed_or_too_deep_messages_are_left_to_the_decoder() {
         let rpc = Rpc::TenantCreateTenant;
-        for bytes in [
-            &[0xff; 16][..],
-            &[0x0a],
-            &[0x0a, 0x7f, 1],
-            &[0x52, 0xff, 0xff, 0x7f],
-        ] {
+        for bytes in [&[0xff; 16][..], &[0x0a], &[0x0a, 0x7f, 1], &[0x52, 0xff, 0xff, 0x7f]] {
             assert_eq!(first_unknown(rpc, bytes), None, "{bytes:?}");
         }
         // Settings in settings in settings.

@@ -48,19 +48,13 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     let input = super::descriptors::request(rpc).clone();
     let options = SerializeOptions::new().use_proto_field_name(true);
     let message = DynamicMessage::decode(input, message).ok()?;
-    let mut value = message
-        .serialize_with_options(serde_json::value::Serializer, &options)
-        .ok()?;
-    visit(&mut value, &|fields| {
-        fields.retain(|name, _| !VOLATILE.contains(&name.as_str()))
-    });
+    let mut value = message.serialize_with_options(serde_json::value::Serializer, &options).ok()?;
+    visit(&mut value, &|fields| fields.retain(|name, _| !VOLATILE.contains(&name.as_str())));
     value.sort_all_objects();
     let hash = digest::of_bytes(&[rpc.path().as_bytes(), &[0], value.to_string().as_bytes()]);
 
     visit(&mut value, &|fields| {
-        let secrets = fields
-            .iter_mut()
-            .filter(|(name, _)| SECRETS.contains(&name.as_str()));
+        let secrets = fields.iter_mut().filter(|(name, _)| SECRETS.contains(&name.as_str()));
         secrets.for_each(|(_, secret)| *secret = "***".into());
     });
     // The approver must see where the rows go, and not the sink's credentials.
@@ -71,15 +65,8 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     let mut shown = value.to_string();
     // A policy has a limit of its own, and its approver must read all of it.
     if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {
-        let end = (0..=SHOWN_BYTES_MAX)
-            .rev()
-            .find(|at| shown.is_char_boundary(*at))
-            .unwrap_or(0);
-        shown = format!(
-            "{} ... ({} more bytes are not shown)",
-            &shown[..end],
-            shown.len() - end
-        );
+        let end = (0..=SHOWN_BYTES_MAX).rev().find(|at| shown.is_char_boundary(*at)).unwrap_or(0);
+        shown = format!("{} ... ({} more bytes are not shown)", &shown[..end], shown.len() - end);
     }
     let reason = value["reason"].as_str().unwrap_or_default().to_owned();
     Some(Fields { hash, shown, reason })
@@ -90,9 +77,7 @@ fn visit(value: &mut Value, edit: &dyn Fn(&mut serde_json::Map<String, Value>)) 
     match value {
         Value::Object(fields) => {
             edit(fields);
-            let messages = fields
-                .iter_mut()
-                .filter(|(name, _)| !MAPS.contains(&name.as_str()));
+            let messages = fields.iter_mut().filter(|(name, _)| !MAPS.contains(&name.as_str()));
             messages.for_each(|(_, inner)| visit(inner, edit));
         }
         Value::Array(items) => items.iter_mut().for_each(|item| visit(item, edit)),
@@ -112,10 +97,7 @@ mod tests {
             request_id: request_id.into(),
             tenant: Some(v1::Tenant {
                 etag: etag.into(),
-                labels: labels
-                    .iter()
-                    .map(|(key, value)| (key.to_string(), value.to_string()))
-                    .collect(),
+                labels: labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
                 ..Default::default()
             }),
             ..Default::default()
@@ -126,18 +108,9 @@ mod tests {
     #[test]
     fn only_the_content_counts() {
         let first = update("r1", "e1", &[("token", "1"), ("etag", "2"), ("a", "3")]);
-        assert_eq!(
-            first.shown,
-            r#"{"tenant":{"labels":{"a":"3","etag":"2","token":"1"}}}"#
-        );
-        assert_eq!(
-            first.hash,
-            update("r2", "e2", &[("a", "3"), ("etag", "2"), ("token", "1")]).hash
-        );
-        assert_ne!(
-            first.hash,
-            update("r1", "e1", &[("token", "1"), ("etag", "9"), ("a", "3")]).hash
-        );
+        assert_eq!(first.shown, r#"{"tenant":{"labels":{"a":"3","etag":"2","token":"1"}}}"#);
+        assert_eq!(first.hash, update("r2", "e2", &[("a", "3"), ("etag", "2"), ("token", "1")]).hash);
+        assert_ne!(first.hash, update("r1", "e1", &[("token", "1"), ("etag", "9"), ("a", "3")]).hash);
         let long = update("r1", "", &[("a", &"é".repeat(SHOWN_BYTES_MAX))]);
         assert!(long.shown.ends_with("more bytes are not shown)"));
     }
@@ -145,10 +118,7 @@ mod tests {
     #[test]
     fn a_secret_counts_but_is_not_shown() {
         let enroll = |secret: &str| {
-            let request = v1::EnrollRequest {
-                token_secret: secret.into(),
-                ..Default::default()
-            };
+            let request = v1::EnrollRequest { token_secret: secret.into(), ..Default::default() };
             of(Rpc::AccessEnroll, &request.encode_to_vec()).unwrap()
         };
         assert_eq!(enroll("one").shown, r#"{"token_secret":"***"}"#);

@@ -33,9 +33,7 @@ pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Res
 /// The id's timestamp, if it is a UUID that has one (version 7).
 fn made(id: &RequestId) -> Option<Stamp> {
     let (seconds, nanos) = Uuid::try_parse(id.as_str()).ok()?.get_timestamp()?.to_unix();
-    Some(Stamp(
-        seconds.saturating_mul(1_000) + u64::from(nanos / 1_000_000),
-    ))
+    Some(Stamp(seconds.saturating_mul(1_000) + u64::from(nanos / 1_000_000)))
 }
 
 #[cfg(test)]
@@ -72,16 +70,10 @@ mod tests {
 
     #[test]
     fn another_rpc_under_the_same_id_is_another_request() {
-        let suspend = v1::SuspendTenantRequest {
-            request_id: "r1".into(),
-            tenant: "t".into(),
-            ..Default::default()
-        };
-        let resume = v1::ResumeTenantRequest {
-            request_id: "r1".into(),
-            tenant: "t".into(),
-            ..Default::default()
-        };
+        let suspend =
+            v1::SuspendTenantRequest { request_id: "r1".into(), tenant: "t".into(), ..Default::default() };
+        let resume =
+            v1::ResumeTenantRequest { request_id: "r1".into(), tenant: "t".into(), ..Default::default() };
         let one = key(Rpc::TenantSuspendTenant, &suspend, NOW).unwrap();
         let two = key(Rpc::TenantResumeTenant, &resume, NOW).unwrap();
         assert_eq!(one.id, two.id);
@@ -98,10 +90,7 @@ mod tests {
         };
         let update = |etag: &str| v1::UpdateTenantRequest {
             request_id: "r1".into(),
-            tenant: Some(v1::Tenant {
-                etag: etag.into(),
-                ..Default::default()
-            }),
+            tenant: Some(v1::Tenant { etag: etag.into(), ..Default::default() }),
             ..Default::default()
         };
         let key_of = |etag| key(Rpc::TenantSuspendTenant, &suspend(etag), NOW).unwrap();
@@ -114,19 +103,13 @@ mod tests {
     fn a_change_without_a_request_id_is_refused_by_name() {
         let mut nameless = request(&[]);
         nameless.request_id.clear();
-        assert_eq!(
-            key(Rpc::TenantCreateTenant, &nameless, NOW).unwrap_err().field,
-            "request_id"
-        );
+        assert_eq!(key(Rpc::TenantCreateTenant, &nameless, NOW).unwrap_err().field, "request_id");
     }
 
     #[test]
     fn an_id_whose_answer_may_be_forgotten_is_refused_where_it_says_so() {
         let check_id = |id: String| {
-            let request = v1::CreateTenantRequest {
-                request_id: id,
-                ..request(&[])
-            };
+            let request = v1::CreateTenantRequest { request_id: id, ..request(&[]) };
             key(Rpc::TenantCreateTenant, &request, NOW)
         };
         let made = |age_ms: u64| {
@@ -139,10 +122,7 @@ mod tests {
         for old in [made(AGE_MAX_MS + 1), made(NOW.0)] {
             let refused = check_id(old.to_string()).unwrap_err();
             assert_eq!(refused.field, "request_id");
-            assert!(
-                check_id(old.simple().to_string().to_uppercase()).is_err(),
-                "however it is written"
-            );
+            assert!(check_id(old.simple().to_string().to_uppercase()).is_err(), "however it is written");
         }
         // Ids slightly ahead of this clock, and ids without a timestamp, are accepted.
         let ahead = uuid::Timestamp::from_unix(uuid::NoContext, NOW.0 / 1_000 + 3_600, 0);

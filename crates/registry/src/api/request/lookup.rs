@@ -46,9 +46,7 @@ pub(crate) async fn permit_for(
     text: &str,
 ) -> Result<(TenantId, Permit), Status> {
     check_short_text(field, text)?;
-    let state = ctx
-        .state_with(call, |state| state.find_tenant(text).is_ok())
-        .await?;
+    let state = ctx.state_with(call, |state| state.find_tenant(text).is_ok()).await?;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let id = match tenant(&state, &grant, field, text) {
         Ok(known) => known.id.clone(),
@@ -73,11 +71,7 @@ pub(crate) fn tenant_by_id<'a>(
     grant: &RoleGrant<'_>,
     id: &TenantId,
 ) -> Result<&'a Tenant, Status> {
-    let seen = state
-        .tenants
-        .get(id)
-        .map(Arc::as_ref)
-        .filter(|tenant| grant.sees(state, tenant));
+    let seen = state.tenants.get(id).map(Arc::as_ref).filter(|tenant| grant.sees(state, tenant));
     seen.ok_or_else(|| status::no_tenant(id.as_str()))
 }
 

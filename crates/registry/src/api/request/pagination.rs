@@ -35,10 +35,7 @@ impl Page {
         let after = match token {
             "" => None,
             token => Some(open(token, &query).ok_or_else(|| {
-                BadField::new(
-                    "page_token",
-                    "belongs to another query; start again without a page token",
-                )
+                BadField::new("page_token", "belongs to another query; start again without a page token")
             })?),
         };
         Ok(Page { size, after, query })
@@ -113,10 +110,7 @@ mod tests {
     }
 
     fn cut(page: &Page, from: u32) -> (Vec<u32>, String) {
-        let after = page
-            .after
-            .as_ref()
-            .map_or(from, |k| k.parse::<u32>().unwrap() + 1);
+        let after = page.after.as_ref().map_or(from, |k| k.parse::<u32>().unwrap() + 1);
         page.cut(after..25, |n| n.to_string())
     }
 
@@ -167,10 +161,8 @@ mod tests {
         let map: OrdMap<CountingKey, ()> = (0..ALL).map(|n| (CountingKey(n), ())).collect();
         let page_after = |after: Option<u32>| {
             COMPARED.set(0);
-            let shown: Vec<u32> = behind(&map, after.map(CountingKey).as_ref())
-                .take(10)
-                .map(|(key, ())| key.0)
-                .collect();
+            let shown: Vec<u32> =
+                behind(&map, after.map(CountingKey).as_ref()).take(10).map(|(key, ())| key.0).collect();
             (shown, COMPARED.get())
         };
         assert_eq!(page_after(None).0, Vec::from_iter(0..10));

@@ -70,10 +70,7 @@ pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
         "" => Ok(None),
         "a" => Ok(Some(Slot::A)),
         "b" => Ok(Some(Slot::B)),
-        _ => Err(BadField::new(
-            "slot",
-            "must be \"a\", \"b\" or empty for the active one",
-        )),
+        _ => Err(BadField::new("slot", "must be \"a\", \"b\" or empty for the active one")),
     }
 }
 
@@ -100,10 +97,7 @@ pub(crate) fn length(
 /// A certificate request, as PEM.
 pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
     if pem.len() > CSR_BYTES_MAX {
-        return Err(BadField::new(
-            field,
-            "must be a PEM certificate request of at most 8 KiB",
-        ));
+        return Err(BadField::new(field, "must be a PEM certificate request of at most 8 KiB"));
     }
     // Check now: by the time it is signed, the token would already be spent.
     ca::check_request(pem).map_err(|error| BadField::new(field, error))
@@ -136,10 +130,7 @@ pub(crate) fn display_name(text: &str) -> Result<String, BadField> {
 pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     match visible(&text, ETAG_BYTES_MAX) {
         true => Ok(text),
-        false => Err(BadField::new(
-            field,
-            "must be empty or the value returned with the tenant",
-        )),
+        false => Err(BadField::new(field, "must be empty or the value returned with the tenant")),
     }
 }
 
@@ -157,12 +148,7 @@ pub(crate) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Sta
 /// A principal's id.
 pub(crate) fn principal(field: &str, text: &str) -> Result<SpiffeId, BadField> {
     let read = SpiffeId::parse(text);
-    read.map_err(|error| {
-        BadField::new(
-            field,
-            format!("must be spiffe://<cluster>/<kind>/<name>: {error}"),
-        )
-    })
+    read.map_err(|error| BadField::new(field, format!("must be spiffe://<cluster>/<kind>/<name>: {error}")))
 }
 
 /// Identifies the calling process. If empty, all of the caller's processes count as one.
@@ -214,10 +200,7 @@ mod tests {
         assert_eq!(csr("csr_pem", "x").unwrap_err().field, "csr_pem");
         assert_eq!(display_name("").unwrap_err().field, "tenant.display_name");
         for odd in ["", "host", "host:", ":7400", "host:0", "host:99999", "a/b:1"] {
-            assert_eq!(
-                address("api_address", odd.into()).unwrap_err().field,
-                "api_address"
-            );
+            assert_eq!(address("api_address", odd.into()).unwrap_err().field, "api_address");
         }
         assert!(address("api_address", "[::1]:7400".into()).is_ok());
     }

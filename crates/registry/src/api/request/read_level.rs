@@ -50,9 +50,7 @@ pub(crate) fn check_staleness(reading: &StateRead, level: ReadConsistency) -> Re
     if !reading.freshness.stale || within || takes_any {
         return Ok(());
     }
-    Err(status::behind(
-        "this node has had no contact with a quorum for too long; try another node",
-    ))
+    Err(status::behind("this node has had no contact with a quorum for too long; try another node"))
 }
 
 #[cfg(test)]
@@ -65,18 +63,9 @@ mod tests {
         let bounded = |seconds| wire(Wire::Bounded(prost_types::Duration { seconds, nanos: 0 }));
         let ask = |wire: &v1::ReadLevel| level(Some(wire), ReadConsistency::Linearizable);
         assert_eq!(level(None, ReadConsistency::Stale), Ok(ReadConsistency::Stale));
-        assert_eq!(
-            ask(&v1::ReadLevel { level: None }),
-            Ok(ReadConsistency::Linearizable)
-        );
-        assert_eq!(
-            ask(&wire(Wire::AtLeastRevision(7))),
-            Ok(ReadConsistency::AtLeast(Revision(7)))
-        );
-        assert_eq!(
-            ask(&bounded(5)),
-            Ok(ReadConsistency::Bounded(Duration::from_secs(5)))
-        );
+        assert_eq!(ask(&v1::ReadLevel { level: None }), Ok(ReadConsistency::Linearizable));
+        assert_eq!(ask(&wire(Wire::AtLeastRevision(7))), Ok(ReadConsistency::AtLeast(Revision(7))));
+        assert_eq!(ask(&bounded(5)), Ok(ReadConsistency::Bounded(Duration::from_secs(5))));
         assert_eq!(ask(&bounded(-5)).unwrap_err().field, "read.bounded");
         assert_eq!(ask(&bounded(3601)).unwrap_err().field, "read.bounded");
     }

@@ -28,16 +28,12 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     let (credentials, rest) = rest.split_at(rest.rfind('@').map_or(0, |at| at + 1));
     let is_list = |(_, after): (&str, &str)| after.contains(',');
     if !scheme.to_ascii_lowercase().starts_with("http") && credentials.split_once('@').is_some_and(is_list) {
-        return Err(bad(
-            "give the user once, as in tls://USER:PASSWORD@a:4222,b:4222/subject",
-        ));
+        return Err(bad("give the user once, as in tls://USER:PASSWORD@a:4222,b:4222/subject"));
     }
     // Parsers would end the host at a "/" or "?" in a password, and take a part of the password for it.
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"/?#\\".contains(&byte);
     if !credentials.bytes().all(is_plain) {
-        return Err(bad(
-            "percent-encode /, ?, # and spaces in a password, and @ in a path",
-        ));
+        return Err(bad("percent-encode /, ?, # and spaces in a password, and @ in a path"));
     }
     if text.len() > URL_BYTES_MAX {
         return Err(bad(&format!("a URL has at most {URL_BYTES_MAX} characters")));
@@ -45,9 +41,7 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     let servers = Destination::parse_all(&format!("{scheme}://{rest}")).map_err(|why| bad(&why))?;
     let to = &servers[0];
     if !to.is_http() && !is_subject(&to.path) {
-        return Err(bad(
-            "must end in a NATS subject without wildcards, such as /ehr.changes",
-        ));
+        return Err(bad("must end in a NATS subject without wildcards, such as /ehr.changes"));
     }
     let origins: Vec<String> = servers.iter().map(Destination::to_string).collect();
     let origins = origins.join(",").replace(&format!(",{}://", to.scheme), ",");
@@ -72,12 +66,7 @@ pub(crate) fn credentials(
     let twice = "the URL has a user already; give only one of the two";
     let conflicts = [
         ("ca_pem", &given.ca_pem, is_plain, "needs an https URL"),
-        (
-            "client_cert_pem",
-            &given.client_cert_pem,
-            is_plain,
-            "needs an https URL",
-        ),
+        ("client_cert_pem", &given.client_cert_pem, is_plain, "needs an https URL"),
         (
             "bearer_token",
             &given.bearer_token,
@@ -85,12 +74,7 @@ pub(crate) fn credentials(
             "is for HTTP; NATS takes --nats-creds, or TOKEN@ in the URL",
         ),
         ("bearer_token", &given.bearer_token, has_user, twice),
-        (
-            "nats_credentials",
-            &given.nats_credentials,
-            url.is_http,
-            "is for NATS, and the URL is for HTTP",
-        ),
+        ("nats_credentials", &given.nats_credentials, url.is_http, "is for NATS, and the URL is for HTTP"),
         ("nats_credentials", &given.nats_credentials, has_user, twice),
     ];
     for (name, value, conflicts, why) in conflicts {
@@ -111,11 +95,7 @@ pub(crate) fn normalise(field: &str, wire: &v1::SinkCredentials) -> Result<v1::S
         client_cert_pem: checked(&cert, &wire.client_cert_pem, sink_tls::certificates)?,
         client_key_pem: checked(&key, &wire.client_key_pem, private_key)?,
         bearer_token: checked(&path("bearer_token"), &wire.bearer_token, bearer_token)?,
-        nats_credentials: checked(
-            &path("nats_credentials"),
-            &wire.nats_credentials,
-            nats_credentials,
-        )?,
+        nats_credentials: checked(&path("nats_credentials"), &wire.nats_credentials, nats_credentials)?,
     };
     match (given.client_cert_pem.is_empty(), given.client_key_pem.is_empty()) {
         (true, true) => return Ok(given),
@@ -150,9 +130,7 @@ fn checked(
         return Err(too_long());
     }
     let value = parse(text.trim_start_matches('\u{feff}').trim()).map_err(|why| BadField::new(field, why))?;
-    Some(value)
-        .filter(|value| value.len() <= CREDENTIAL_BYTES_MAX)
-        .ok_or_else(too_long)
+    Some(value).filter(|value| value.len() <= CREDENTIAL_BYTES_MAX).ok_or_else(too_long)
 }
 
 fn bearer_token(text: &str) -> Result<String, String> {
@@ -169,12 +147,8 @@ fn bearer_token(text: &str) -> Result<String, String> {
 fn nats_credentials(text: &str) -> Result<String, String> {
     let word = |prefix: &str| text.split_whitespace().find(|word| word.starts_with(prefix));
     let claims = |jwt: &str| {
-        let is_plain = jwt
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        let claims = URL_SAFE_NO_PAD
-            .decode(jwt.split('.').nth(1).filter(|_| is_plain)?)
-            .ok()?;
+        let is_plain = jwt.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let claims = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1).filter(|_| is_plain)?).ok()?;
         serde_json::from_slice::<serde_json::Value>(&claims).ok()
     };
     let jwt = word("eyJ").and_then(|jwt| Some((jwt, claims(jwt)?)));
@@ -206,15 +180,9 @@ mod tests {
         for (url, shown) in [
             ("https://billing.example/s3cr3t", "https://billing.example"),
             ("http://u:s3cr3t@[::1]:81/s3cr3t?key=s3cr3t", "http://[::1]:81"),
-            (
-                "nats://s3cr3t@bus.example:7/ehr.rows",
-                "nats://bus.example:7/ehr.rows",
-            ),
+            ("nats://s3cr3t@bus.example:7/ehr.rows", "nats://bus.example:7/ehr.rows"),
             ("tls://u:s3@cr3t@bus.example/ehr", "tls://bus.example/ehr"),
-            (
-                "tls://u:s3,cr3t@a.example,b.example:7/ehr",
-                "tls://a.example,b.example:7/ehr",
-            ),
+            ("tls://u:s3,cr3t@a.example,b.example:7/ehr", "tls://a.example,b.example:7/ehr"),
         ] {
             let sink = parse(url).expect(url);
             assert_eq!((sink.whole.as_str(), sink.shown.as_str()), (url, shown));
@@ -251,20 +219,10 @@ mod tests {
 
     /// A CA, a certificate, a key, a token and a credentials file.
     fn check(url: &str, fields: [&str; 5]) -> Result<[String; 5], String> {
-        let [
-            ca_pem,
-            client_cert_pem,
-            client_key_pem,
-            bearer_token,
-            nats_credentials,
-        ] = fields.map(str::to_owned);
-        let wire = v1::SinkCredentials {
-            ca_pem,
-            client_cert_pem,
-            client_key_pem,
-            bearer_token,
-            nats_credentials,
-        };
+        let [ca_pem, client_cert_pem, client_key_pem, bearer_token, nats_credentials] =
+            fields.map(str::to_owned);
+        let wire =
+            v1::SinkCredentials { ca_pem, client_cert_pem, client_key_pem, bearer_token, nats_credentials };
         let given =
             credentials("credentials", &wire, &parse(url).unwrap()).map_err(|bad| format!("{bad:?}"))?;
         Ok([
@@ -282,18 +240,12 @@ mod tests {
         let (own, other_key) = (issue(), issue().signing_key.serialize_pem());
         let (cert, key) = (&own.cert.pem(), &own.signing_key.serialize_pem());
         let user = nkeys::KeyPair::new_user();
-        let (creds, mixed) = (
-            &creds_file(&user, &user),
-            &creds_file(&user, &nkeys::KeyPair::new_user()),
-        );
+        let (creds, mixed) = (&creds_file(&user, &user), &creds_file(&user, &nkeys::KeyPair::new_user()));
         let windows = |text: &str| format!("\u{feff}{}", text.trim().replace('\n', "\r\n"));
         let (https, nats) = ("https://a.example/", "tls://a.example/ehr");
 
         let both = windows(key) + &windows(cert);
-        let given = check(
-            https,
-            [&windows(cert), &both, "", "\u{feff}Bearer s3cr3t\r\n", ""],
-        );
+        let given = check(https, [&windows(cert), &both, "", "\u{feff}Bearer s3cr3t\r\n", ""]);
         assert_eq!(given.unwrap(), [cert.as_str(), cert, key, "s3cr3t", ""]);
         assert_eq!(&check(nats, ["", "", "", "", &windows(creds)]).unwrap()[4], creds);
 
@@ -301,11 +253,7 @@ mod tests {
         let refusals: [(&str, [&str; 5], &str); 16] = [
             (https, [&both, "", "", "", ""], "contains a private key"),
             (https, ["s3cr3t", "", "", "", ""], "no certificate"),
-            (
-                https,
-                [&format!("{cert}{}", &cert[..100]), "", "", "", ""],
-                "cut off",
-            ),
+            (https, [&format!("{cert}{}", &cert[..100]), "", "", "", ""], "cut off"),
             (https, [&cert.repeat(60), "", "", "", ""], "at most 16384"),
             (https, ["", cert, "", "", ""], "add --client-key"),
             (https, ["", "", key, "", ""], "add --client-cert"),
@@ -317,19 +265,12 @@ mod tests {
             ("http://localhost/", ["", cert, key, "", ""], "needs an https URL"),
             (nats, ["", "", "", "s3cr3t", ""], "is for HTTP"),
             (nats, ["", "", "", "", &user.seed().unwrap()], "no user JWT"),
-            (
-                nats,
-                ["", "", "", "", &creds.replace("\nSU", "\nSUA")],
-                "no valid NKey seed",
-            ),
+            (nats, ["", "", "", "", &creds.replace("\nSU", "\nSUA")], "no valid NKey seed"),
             (nats, ["", "", "", "", mixed], "does not match"),
         ];
         for (url, fields, why) in refusals {
             let refused = check(url, fields).unwrap_err();
-            assert!(
-                refused.contains(why) && !refused.contains("s3cr3t"),
-                "{why}: {refused}"
-            );
+            assert!(refused.contains(why) && !refused.contains("s3cr3t"), "{why}: {refused}");
         }
     }
 }

@@ -42,10 +42,7 @@ impl AccessService for AccessHandler {
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let state = self
-            .ctx
-            .state_with(&call, |state| knows_all(state, &wire.tenants))
-            .await?;
+        let state = self.ctx.state_with(&call, |state| knows_all(state, &wire.tenants)).await?;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let token = generate::join_token(&state)?;
         let order = order(&state, &grant, &wire, &token)?;
@@ -56,10 +53,8 @@ impl AccessService for AccessHandler {
         }
         let command = Command::MintToken(order);
         super::identity::check_escalation(&call, &command)?;
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, Intent::new(command), wire.validate_only)
-            .await?;
+        let answered =
+            self.ctx.propose_or_dry_run(&call, permit, Intent::new(command), wire.validate_only).await?;
         let Answer::Token(id) = &answered.answer else {
             return Err(status::odd_answer("a join token"));
         };
@@ -109,17 +104,12 @@ impl AccessService for AccessHandler {
             let why = "a session or an API token cannot be renewed; sign in again when it ends";
             return Err(error::status(error::Reason::PermissionDenied, why, &[]));
         }
-        if !matches!(
-            call.caller.spiffe().map(|id| id.kind()),
-            Some(Kind::Service(_) | Kind::Person(_))
-        ) {
+        if !matches!(call.caller.spiffe().map(|id| id.kind()), Some(Kind::Service(_) | Kind::Person(_))) {
             let why = "nodes renew with ClusterService.RenewNode, agents with AgentService.Renew";
             return Err(error::status(error::Reason::PermissionDenied, why, &[]));
         }
         let chain = certificate::client(&self.ctx, &call, call.caller.id(), &wire.csr_pem).await?;
-        Ok(Response::new(v1::RenewCertificateResponse {
-            certificate_chain_pem: chain,
-        }))
+        Ok(Response::new(v1::RenewCertificateResponse { certificate_chain_pem: chain }))
     }
 
     async fn list_principals(
@@ -165,14 +155,9 @@ impl AccessService for AccessHandler {
         }
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         parse::confirmed(&wire.confirm, &wire.principal_id, "the principal")?;
-        let command = Command::RevokePrincipal {
-            principal: wire.principal_id,
-        };
+        let command = Command::RevokePrincipal { principal: wire.principal_id };
         let intent = Intent::new(command).once(key).because(reason);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Principal(id) = &answered.answer else {
             return Err(status::odd_answer("a principal"));
         };
@@ -192,14 +177,9 @@ impl AccessService for AccessHandler {
     ) -> Result<Response<v1::WhoAmIResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
         // Serve this however stale State is: it is the first call in troubleshooting.
-        let reading = self
-            .ctx
-            .read(&call, ReadConsistency::Bounded(read_level::BOUND_DEFAULT))
-            .await?;
+        let reading = self.ctx.read(&call, ReadConsistency::Bounded(read_level::BOUND_DEFAULT)).await?;
         let principal = policy::authorize_role(&reading.state, &call.caller, call.action())?.principal();
-        let allowed = Action::ALL
-            .into_iter()
-            .filter(|action| rules::allows(principal.role, *action));
+        let allowed = Action::ALL.into_iter().filter(|action| rules::allows(principal.role, *action));
         let limits = reeve_domain::group::offline::limits_of(&reading.state, &principal.id);
         let offline_groups: Vec<_> = limits
             .into_iter()
@@ -272,10 +252,7 @@ fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
         external::check_kind(state, name, order.external)?;
     }
     let group = state.groups.get(name);
-    let region = order
-        .region
-        .as_ref()
-        .filter(|region| state.regions.contains_key(*region));
+    let region = order.region.as_ref().filter(|region| state.regions.contains_key(*region));
     match group.filter(|group| !group.has_member(&order.name)).zip(region) {
         Some((group, region)) if order.external => external::check_spare(group, region),
         Some((group, region)) => failover::check_standby(state, group, &order.name, region),
@@ -287,20 +264,16 @@ fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
 fn name(role: Role, text: &str) -> Result<Name, BadField> {
     match (role, text) {
         (Role::Node, "") => parse::name("name", "node"),
-        (Role::Node, _) => Err(BadField::new(
-            "name",
-            "must be empty for a node; the registry assigns node ids",
-        )),
+        (Role::Node, _) => {
+            Err(BadField::new("name", "must be empty for a node; the registry assigns node ids"))
+        }
         (_, text) => parse::name("name", text),
     }
 }
 
 fn bounded(tenants: BTreeSet<TenantId>) -> Result<BTreeSet<TenantId>, BadField> {
     if tenants.len() > SCOPE_MAX {
-        return Err(BadField::new(
-            "tenants",
-            format!("at most {SCOPE_MAX} are allowed"),
-        ));
+        return Err(BadField::new("tenants", format!("at most {SCOPE_MAX} are allowed")));
     }
     Ok(tenants)
 }

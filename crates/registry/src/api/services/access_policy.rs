@@ -59,15 +59,9 @@ impl PolicyService for PolicyHandler {
         let warnings =
             tokio::task::spawn_blocking(move || review(&before, &named, &text, author, &known)).await;
         let warnings = warnings.map_err(|error| status::internal("validating a policy", &error))??;
-        let order = Order::Apply {
-            name: name.clone(),
-            text: wire.text,
-        };
+        let order = Order::Apply { name: name.clone(), text: wire.text };
         let intent = Intent::new(Command::Policy(order)).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let stored = outcome.state.policies.documents.get(&name);
         Ok(Response::new(v1::ApplyPolicyResponse {
             policy: stored.map(|document| shown_policy(&name, document)),
@@ -84,9 +78,7 @@ impl PolicyService for PolicyHandler {
         let reading = self.ctx.read(&call, level).await?;
         policy::authorize_role(&reading.state, &call.caller, call.action())?;
         let documents = reading.state.policies.documents.iter();
-        let policies = documents
-            .map(|(name, document)| shown_policy(name, document))
-            .collect();
+        let policies = documents.map(|(name, document)| shown_policy(name, document)).collect();
         Ok(Response::new(v1::ListPoliciesResponse {
             policies,
             schema: reeve_policy::schema(rules::actions()),
@@ -103,9 +95,7 @@ impl PolicyService for PolicyHandler {
         let name = parse::name("name", &wire.name)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::Policy(Order::Remove { name })).once(key);
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemovePolicyResponse {}))
     }
 
@@ -114,12 +104,7 @@ impl PolicyService for PolicyHandler {
         request: Request<v1::GetPolicyDecisionRequest>,
     ) -> Result<Response<v1::GetPolicyDecisionResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let unknown = || {
-            BadField::new(
-                "action",
-                "is not an action; `reeve policy ls --schema` lists them",
-            )
-        };
+        let unknown = || BadField::new("action", "is not an action; `reeve policy ls --schema` lists them");
         let permission = rules::permission_of(&wire.action).ok_or_else(unknown)?;
         let view = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let state: &State = &view;
@@ -136,10 +121,7 @@ impl PolicyService for PolicyHandler {
         let mut subject = rules::subject(principal, &call.caller);
         if principal.id != grant.principal().id {
             let person = state.identities.people.get(&principal.id);
-            subject.groups = person
-                .iter()
-                .flat_map(|person| person.groups.iter().cloned())
-                .collect();
+            subject.groups = person.iter().flat_map(|person| person.groups.iter().cloned()).collect();
             subject.sign_in_minutes = None;
         }
         assume(&mut subject, &wire)?;
@@ -149,19 +131,13 @@ impl PolicyService for PolicyHandler {
         let by_role = roles::decide(
             principal.role,
             &principal.scope,
-            if may_request {
-                Action::ReadTenant
-            } else {
-                permission
-            },
+            if may_request { Action::ReadTenant } else { permission },
             tenant.map(|tenant| &tenant.id),
         );
         let (decision, policy, explanation) = match by_role {
-            _ if principal.revoked => (
-                Decision::Forbidden,
-                String::new(),
-                "the principal is revoked".to_owned(),
-            ),
+            _ if principal.revoked => {
+                (Decision::Forbidden, String::new(), "the principal is revoked".to_owned())
+            }
             roles::Decision::WrongRole => {
                 let why = format!(
                     "the role {} lacks the permission {}",
@@ -170,15 +146,11 @@ impl PolicyService for PolicyHandler {
                 );
                 (Decision::Forbidden, String::new(), why)
             }
-            roles::Decision::OutOfScope => (
-                Decision::Forbidden,
-                String::new(),
-                "the principal is limited to other tenants".to_owned(),
-            ),
+            roles::Decision::OutOfScope => {
+                (Decision::Forbidden, String::new(), "the principal is limited to other tenants".to_owned())
+            }
             roles::Decision::Permit => {
-                let resource = tenant
-                    .map(|tenant| Resource::of(state, tenant))
-                    .unwrap_or_default();
+                let resource = tenant.map(|tenant| Resource::of(state, tenant)).unwrap_or_default();
                 match explain(state, principal, subject, &wire.action, &resource) {
                     (Decision::Allowed, ..) if may_request => (
                         Decision::ApprovalRequired,
@@ -206,20 +178,12 @@ impl PolicyService for PolicyHandler {
         let reading = self.ctx.read(&call, level).await?;
         let (state, now) = (&reading.state, controllers::now(&reading.state));
         let grant = policy::authorize_role(state, &call.caller, call.action())?;
-        let all = state
-            .policies
-            .approvals
-            .values()
-            .filter(|known| sees(&grant, known));
-        let mut listed: Vec<_> = all
-            .filter(|known| wire.include_ended || known.status_at(state, now).is_open())
-            .collect();
+        let all = state.policies.approvals.values().filter(|known| sees(&grant, known));
+        let mut listed: Vec<_> =
+            all.filter(|known| wire.include_ended || known.status_at(state, now).is_open()).collect();
         listed.sort_by_key(|known| std::cmp::Reverse(known.created));
         Ok(Response::new(v1::ListApprovalsResponse {
-            approvals: listed
-                .into_iter()
-                .map(|known| shown_approval(state, known))
-                .collect(),
+            approvals: listed.into_iter().map(|known| shown_approval(state, known)).collect(),
             freshness: Some(reading.freshness),
         }))
     }
@@ -238,16 +202,9 @@ impl PolicyService for PolicyHandler {
             return Err(convert::refusal(&Refusal::ApprovalNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
-        let order = approval::Decide {
-            id: id.clone(),
-            approve: wire.approve,
-            reason,
-        };
+        let order = approval::Decide { id: id.clone(), approve: wire.approve, reason };
         let intent = Intent::new(Command::Policy(Order::Decide(order))).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let decided = approval::get(&outcome.state, &id).ok();
         Ok(Response::new(v1::DecideApprovalResponse {
             approval: decided.map(|known| shown_approval(&outcome.state, known)),
@@ -261,10 +218,7 @@ fn check_text(text: &str) -> Result<(), BadField> {
         let why = format!("has {} bytes; at most {TEXT_BYTES_MAX} are allowed", text.len());
         return Err(BadField::new("text", why));
     }
-    match text
-        .replace("\r\n", "\n")
-        .contains(|c: char| c.is_control() && c != '\n' && c != '\t')
-    {
+    match text.replace("\r\n", "\n").contains(|c: char| c.is_control() && c != '\n' && c != '\t') {
         true => Err(BadField::new("text", "has a control character; remove it")),
         false => Ok(()),
     }
@@ -279,14 +233,9 @@ fn review(
     existing: &[(&str, String)],
 ) -> Result<Vec<String>, BadField> {
     reeve_policy::validate(rules::actions(), text).map_err(|error| BadField::new("text", error))?;
-    let others = state
-        .policies
-        .documents
-        .iter()
-        .filter(|(known, _)| *known != name);
-    let mut texts: Vec<(&str, &str)> = others
-        .map(|(name, known)| (name.as_str(), known.text.as_str()))
-        .collect();
+    let others = state.policies.documents.iter().filter(|(known, _)| *known != name);
+    let mut texts: Vec<(&str, &str)> =
+        others.map(|(name, known)| (name.as_str(), known.text.as_str())).collect();
     texts.push((name.as_str(), text));
     let engine = Engine::new(rules::actions(), &texts);
     let (scope, fleet) = (engine.scope(author), Resource::default());
@@ -297,9 +246,7 @@ fn review(
         );
         return Err(BadField::new("text", why));
     }
-    let unguarded = WAYS_AROUND
-        .into_iter()
-        .filter(|action| scope.decide(action, &fleet) == Verdict::Allowed);
+    let unguarded = WAYS_AROUND.into_iter().filter(|action| scope.decide(action, &fleet) == Verdict::Allowed);
     let unguarded: Vec<&str> = unguarded.collect();
     let mut warnings = Vec::new();
     if engine.uses_approvals() && !unguarded.is_empty() {
@@ -317,10 +264,7 @@ fn review(
 fn find_principal<'a>(state: &'a State, text: &str) -> Result<&'a Principal, Status> {
     convert::line("principal", text, NAME_BYTES_MAX)?;
     let ending = format!("/{text}");
-    let mut found = state
-        .principals
-        .values()
-        .filter(|known| known.id == text || known.id.ends_with(&ending));
+    let mut found = state.principals.values().filter(|known| known.id == text || known.id.ends_with(&ending));
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (Some(one), Some(other)) => {
@@ -371,11 +315,7 @@ fn explain(
         && let Verdict::Forbidden(policy) | Verdict::NeedsApproval(policy) =
             scope.decide(policy::seeing(principal.role), resource)
     {
-        return (
-            Decision::Forbidden,
-            policy.to_string(),
-            format!("policy {policy} hides the tenant"),
-        );
+        return (Decision::Forbidden, policy.to_string(), format!("policy {policy} hides the tenant"));
     }
     match scope.decide(action, resource) {
         Verdict::Allowed => allowed("the role allows it, and no policy forbids it"),
@@ -386,11 +326,9 @@ fn explain(
             let why = format!("policy {policy} asks for a second person's approval");
             (Decision::ApprovalRequired, policy.to_string(), why)
         }
-        Verdict::NeedsApproval(policy) | Verdict::Forbidden(policy) => (
-            Decision::Forbidden,
-            policy.to_string(),
-            format!("policy {policy} forbids it"),
-        ),
+        Verdict::NeedsApproval(policy) | Verdict::Forbidden(policy) => {
+            (Decision::Forbidden, policy.to_string(), format!("policy {policy} forbids it"))
+        }
     }
 }
 
@@ -405,10 +343,7 @@ fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
         None => principal.scope == roles::Scope::Fleet,
     };
     let is_hidden = |resource: &Resource| {
-        !resource.is_fleet()
-            && grant
-                .visibility()
-                .is_some_and(|policies| policies.hiding(resource).is_some())
+        !resource.is_fleet() && grant.visibility().is_some_and(|policies| policies.hiding(resource).is_some())
     };
     approval.requester == principal.id
         || (is_readable && is_in_scope && !request.resources.iter().any(is_hidden))

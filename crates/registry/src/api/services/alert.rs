@@ -70,23 +70,12 @@ impl AlertService for AlertHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let alert = AlertId::parse(&wire.alert).map_err(|error| BadField::new("alert", error))?;
-        let state = self
-            .ctx
-            .state_with(&call, |state| state.alerts.contains_key(&alert))
-            .await?;
+        let state = self.ctx.state_with(&call, |state| state.alerts.contains_key(&alert)).await?;
         let grant = check(&state, &call)?;
-        if state
-            .alerts
-            .get(&alert)
-            .is_some_and(|known| shown(&state, &call, &grant, known, None).is_none())
-        {
+        if state.alerts.get(&alert).is_some_and(|known| shown(&state, &call, &grant, known, None).is_none()) {
             return Err(convert::refusal(&Refusal::AlertNotFound(alert.to_string())));
         }
-        let order = Acknowledge {
-            alert,
-            note: parse::note(wire.note)?,
-            undo: wire.undo,
-        };
+        let order = Acknowledge { alert, note: parse::note(wire.note)?, undo: wire.undo };
         let intent = Intent::new(Command::AcknowledgeAlert(order)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::AcknowledgeAlertResponse { alert: Some(alert) }))
@@ -98,9 +87,7 @@ impl AlertService for AlertHandler {
     ) -> Result<Response<v1::TestAlertResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let order = TestAlert {
-            note: parse::note(wire.note)?,
-        };
+        let order = TestAlert { note: parse::note(wire.note)? };
         let intent = Intent::new(Command::TestAlert(order)).once(key);
         let alert = self.change(&call, intent, wire.validate_only).await?;
         Ok(Response::new(v1::TestAlertResponse { alert: Some(alert) }))
@@ -118,19 +105,13 @@ impl AlertHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         check(&state, call)?;
-        let answered = self
-            .ctx
-            .propose_or_dry_run(call, permit, intent, validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Alert(id) = &answered.answer else {
             return Err(status::odd_answer("an alert"));
         };
         let grant = check(&answered.state, call)?;
-        let found = answered
-            .state
-            .alerts
-            .get(id)
-            .and_then(|alert| shown(&answered.state, call, &grant, alert, None));
+        let found =
+            answered.state.alerts.get(id).and_then(|alert| shown(&answered.state, call, &grant, alert, None));
         found.ok_or_else(|| convert::refusal(&Refusal::AlertNotFound(id.to_string())))
     }
 }
@@ -171,11 +152,7 @@ fn shown(
     shown.tenant_id.clear();
     shown.tenant_slug.clear();
     shown.count = 0;
-    let is_visible = |id: &str| {
-        state
-            .find_tenant(id)
-            .is_ok_and(|tenant| grant.sees(state, tenant))
-    };
+    let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
     // A note or the name of a token may name a tenant too.
     let acknowledgement = shown.acknowledgement.as_mut();

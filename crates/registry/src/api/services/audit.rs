@@ -61,10 +61,7 @@ impl AuditService for AuditHandler {
         let reading = self.ctx.read(&call, level).await?;
         let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
         if tail.shard != FLEET && Slug::parse(&tail.shard).is_ok() {
-            tail.shard = self
-                .tenant_by_slug(&reading.state, &tail.shard)
-                .await?
-                .to_string();
+            tail.shard = self.tenant_by_slug(&reading.state, &tail.shard).await?.to_string();
         }
         check_shard(&grant, &tail.shard, &wire.shard)?;
         if wire.newest > 0 {
@@ -86,9 +83,7 @@ impl AuditService for AuditHandler {
         request: Request<v1::ListAuditEventsRequest>,
     ) -> Result<Response<v1::ListAuditEventsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        super::audit_search::list(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        super::audit_search::list(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn list_shards(
@@ -99,11 +94,7 @@ impl AuditService for AuditHandler {
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.ctx.read(&call, level).await?;
         let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
-        let heads = reading
-            .state
-            .heads
-            .iter()
-            .filter(|(name, _)| hiding(&grant, name).is_none());
+        let heads = reading.state.heads.iter().filter(|(name, _)| hiding(&grant, name).is_none());
         let shard = |(name, head): (&Arc<str>, &Head)| v1::list_shards_response::Shard {
             name: name.to_string(),
             last_sequence: head.sequence,
@@ -124,10 +115,7 @@ impl TailCursor {
                 name.to_owned()
             }
             _ => {
-                return Err(BadField::new(
-                    "shard",
-                    "must be \"fleet\", \"*\", or a tenant's id or slug",
-                ));
+                return Err(BadField::new("shard", "must be \"fleet\", \"*\", or a tenant's id or slug"));
             }
         };
         Ok(TailCursor {
@@ -292,30 +280,16 @@ mod tests {
 
     #[test]
     fn the_newest_records_are_counted_across_restores() {
-        let skipped = |from, to| RevisionBump {
-            from: Revision(from),
-            to: Revision(to),
-        };
+        let skipped = |from, to| RevisionBump { from: Revision(from), to: Revision(to) };
         // Records exist for revisions 1 to 5, 100, 101, 200 and 201.
         let state = State {
             revision: Revision(201),
             leaps: vec![skipped(6, 99), skipped(102, 199)],
             ..State::default()
         };
-        let request = v1::TailRecordsRequest {
-            shard: ALL.into(),
-            ..Default::default()
-        };
+        let request = v1::TailRecordsRequest { shard: ALL.into(), ..Default::default() };
         let tail = TailCursor::parse(&request).unwrap();
-        for (count, start) in [
-            (1, 201),
-            (2, 200),
-            (3, 101),
-            (4, 100),
-            (5, 5),
-            (9, 1),
-            (u64::MAX, 1),
-        ] {
+        for (count, start) in [(1, 201), (2, 200), (3, 101), (4, 100), (5, 5), (9, 1), (u64::MAX, 1)] {
             assert_eq!(tail.start_of_newest(&state, count), start, "{count}");
         }
     }

@@ -62,9 +62,7 @@ pub(crate) async fn sync(
         state.group_of_agent(&member).ok_or_else(removed)?;
     }
     let stored = intake::receive(&ctx.node, member, wire).await;
-    Ok(v1::SyncAuditLogResponse {
-        stored_sequence: stored.map_err(|why| BadField::new("segments", why))?,
-    })
+    Ok(v1::SyncAuditLogResponse { stored_sequence: stored.map_err(|why| BadField::new("segments", why))? })
 }
 
 /// Runs on the node that received the call. Forwarded to the leader, it returns only what waits there for the store.
@@ -82,10 +80,7 @@ pub(crate) async fn list(
     let principals = names::find(state, &wire.person);
     let was_unknown = principals.is_empty()
         && !is_other_actor(&wire.person)
-        && page
-            .after
-            .as_ref()
-            .is_none_or(|after| after.ends_with(UNKNOWN_NAME));
+        && page.after.as_ref().is_none_or(|after| after.ends_with(UNKNOWN_NAME));
     hits.set_people(principals, state.identities.profiles.clone());
     let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
     let mut not_searched = Vec::new();
@@ -104,9 +99,8 @@ pub(crate) async fn list(
     }
     if wire.log != REGISTRY && !call.is_forwarded {
         if let Err(why) = audit_store::choose(state, &ctx.node.audit_log.settings.store) {
-            not_searched.push(format!(
-                "all but the newest of PostgreSQL's records that wait on members: {why}"
-            ));
+            not_searched
+                .push(format!("all but the newest of PostgreSQL's records that wait on members: {why}"));
         }
         let deadline = (Instant::now() + STORE_TIME).min(call.deadline - MARGIN);
         let newest = ctx.state();
@@ -146,21 +140,11 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
         lookup::check_short_text("tenant", &wire.tenant)?;
     }
     if !["", REGISTRY, POSTGRES].contains(&wire.log.as_str()) {
-        return Err(BadField::new(
-            "log",
-            "must be \"registry\", \"postgres\", or empty for both",
-        ));
+        return Err(BadField::new("log", "must be \"registry\", \"postgres\", or empty for both"));
     }
-    for (field, text) in [
-        ("person", &wire.person),
-        ("action", &wire.action),
-        ("text", &wire.text),
-    ] {
+    for (field, text) in [("person", &wire.person), ("action", &wire.action), ("text", &wire.text)] {
         if text.len() > FILTER_BYTES_MAX {
-            return Err(BadField::new(
-                field,
-                format!("must be at most {FILTER_BYTES_MAX} bytes"),
-            ));
+            return Err(BadField::new(field, format!("must be at most {FILTER_BYTES_MAX} bytes")));
         }
     }
     let now = controllers::wall();
@@ -172,15 +156,7 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     if since > until {
         return Err(BadField::new("since", "is after `until`; swap them"));
     }
-    let filters = [
-        &wire.tenant,
-        &wire.person,
-        &wire.action,
-        &wire.since,
-        &wire.until,
-        &wire.text,
-        &wire.log,
-    ];
+    let filters = [&wire.tenant, &wire.person, &wire.action, &wire.since, &wire.until, &wire.text, &wire.log];
     let page = Page::parse(wire.page_size, &wire.page_token, format!("audit {filters:?}"))?;
     let mut before = start_of(until);
     if let Some(after) = &page.after {
@@ -196,26 +172,15 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
 /// Whether the filter is empty, or names an actor that is no principal.
 fn is_other_actor(person: &str) -> bool {
     let person = person.trim().to_lowercase();
-    let fixed = [
-        "",
-        "anonymous",
-        "postgres",
-        Actor::Pilot.name(),
-        Actor::Joiner.name(),
-    ];
+    let fixed = ["", "anonymous", "postgres", Actor::Pilot.name(), Actor::Joiner.name()];
     fixed.contains(&person.as_str())
-        || ["os:", "role:", "user:", "t_", "reeve_"]
-            .iter()
-            .any(|start| person.starts_with(start))
+        || ["os:", "role:", "user:", "t_", "reeve_"].iter().any(|start| person.starts_with(start))
 }
 
 fn read_token(text: &str) -> Option<(Stamp, Key)> {
     let (since, rest) = text.trim_end_matches(UNKNOWN_NAME).split_once(' ')?;
     let (time, id) = rest.split_once(' ')?;
-    Some((
-        Stamp(since.parse().ok()?),
-        (Stamp(time.parse().ok()?), id.to_owned()),
-    ))
+    Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
 }
 
 /// The records of the fleet and of a server can name any tenant.
@@ -276,9 +241,7 @@ async fn tenant_ids(
         return Ok(Vec::new());
     }
     let (archive, view, wanted) = (ctx.node.archive.clone(), state.clone(), text.to_owned());
-    let mut ids = ctx
-        .archived(move || find_tenant(&archive, &view, &wanted))
-        .await?;
+    let mut ids = ctx.archived(move || find_tenant(&archive, &view, &wanted)).await?;
     if !ids.first().is_some_and(|id| sees(grant, Some(id))) {
         return Err(status::no_tenant(text));
     }
@@ -288,9 +251,7 @@ async fn tenant_ids(
 
 /// The tenant with this id or slug, or else the last deleted one that had the slug, followed by its former ids.
 fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<TenantId>, ArchiveError> {
-    let by_id = TenantId::parse(text)
-        .ok()
-        .filter(|id| state.heads.contains_key(id.as_str()));
+    let by_id = TenantId::parse(text).ok().filter(|id| state.heads.contains_key(id.as_str()));
     if let Some(id) = by_id.or_else(|| state.find_tenant(text).ok().map(|tenant| tenant.id.clone())) {
         return Ok(history(archive, state, id)?.0);
     }

@@ -49,22 +49,14 @@ impl CaService for CaHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let is_current = |state: &State| {
             let (issuing, roots) = (&state.cluster.issuing_chain_pem, &state.cluster.root_ca_pem);
-            bundle::is_current(
-                &wire.certificate_chain_pem,
-                &wire.trusted_roots_pem,
-                issuing,
-                roots,
-            )
+            bundle::is_current(&wire.certificate_chain_pem, &wire.trusted_roots_pem, issuing, roots)
         };
         // The caller may be ahead of this node.
         let state = self.ctx.state_with(&call, is_current).await?;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let renew = !is_current(&state);
-        let is_unconfirmed = state
-            .ca
-            .rotation
-            .as_ref()
-            .is_some_and(|r| !r.confirmed.contains(&**call.caller.id()));
+        let is_unconfirmed =
+            state.ca.rotation.as_ref().is_some_and(|r| !r.confirmed.contains(&**call.caller.id()));
         if !renew && is_unconfirmed {
             let confirm = Command::Ca(Order::Confirm(state.ca.roots_changed));
             self.ctx.propose(&call, permit, Intent::new(confirm)).await?;
@@ -87,20 +79,11 @@ impl CaService for CaHandler {
         let root_key = Some(wire.secret_key.as_str()).filter(|pem| !pem.is_empty());
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let order = self
-            .ctx
-            .node
-            .authority
-            .renew_issuing(&state, root_key, wire.keep_key)
-            .map_err(not_made)?;
+        let order =
+            self.ctx.node.authority.renew_issuing(&state, root_key, wire.keep_key).map_err(not_made)?;
         let intent = Intent::new(Command::Ca(Order::Renew(order))).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::RenewCaResponse {
-            ca: Some(self.shown(&outcome.state)),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::RenewCaResponse { ca: Some(self.shown(&outcome.state)) }))
     }
 
     async fn rotate_ca(
@@ -125,23 +108,15 @@ impl CaService for CaHandler {
             }
         };
         let intent = Intent::new(Command::Ca(order)).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::RotateCaResponse {
-            ca: Some(self.shown(&outcome.state)),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::RotateCaResponse { ca: Some(self.shown(&outcome.state)) }))
     }
 }
 
 impl CaHandler {
     fn gate(&self, force: bool) -> Gate {
         let settle = 2 * self.ctx.node.authority.check_interval();
-        Gate {
-            settle_ms: u64::try_from(settle.as_millis()).unwrap_or(u64::MAX),
-            force,
-        }
+        Gate { settle_ms: u64::try_from(settle.as_millis()).unwrap_or(u64::MAX), force }
     }
 
     fn shown(&self, state: &State) -> v1::Ca {
@@ -161,13 +136,8 @@ impl CaHandler {
         v1::Ca {
             stage: stage as i32,
             stage_time: rotation.map(|rotation| time::timestamp(rotation.since)),
-            roots: bundle::certificates(&state.cluster.root_ca_pem)
-                .iter()
-                .map(certificate)
-                .collect(),
-            issuing: bundle::certificates(&state.cluster.issuing_chain_pem)
-                .first()
-                .map(certificate),
+            roots: bundle::certificates(&state.cluster.root_ca_pem).iter().map(certificate).collect(),
+            issuing: bundle::certificates(&state.cluster.issuing_chain_pem).first().map(certificate),
             renew_time: renewal_time(state).map(Into::into),
             has_root_key: state.ca.root_key.is_some(),
             roots_pem: state.cluster.root_ca_pem.clone(),
@@ -195,11 +165,7 @@ fn shown_behind(behind: Behind) -> v1::ca::Behind {
 
 /// Refuses to go back to a root under which nothing can be issued any more.
 fn check_revertible(state: &State) -> Result<(), Status> {
-    let Some(rotation) = state
-        .ca
-        .rotation
-        .as_ref()
-        .filter(|rotation| rotation.stage == Stage::Issuing)
+    let Some(rotation) = state.ca.rotation.as_ref().filter(|rotation| rotation.stage == Stage::Issuing)
     else {
         return Ok(());
     };

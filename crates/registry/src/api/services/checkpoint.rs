@@ -61,13 +61,8 @@ impl CheckpointService for CheckpointHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let intent = Intent::new(Command::Checkpoint(Order::Request)).once(self.ctx.key(&call, &wire)?);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::CreateCheckpointResponse {
-            status: Some(status_of(&outcome.state)),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::CreateCheckpointResponse { status: Some(status_of(&outcome.state)) }))
     }
 
     async fn update_checkpoint_settings(
@@ -94,17 +89,10 @@ impl CheckpointService for CheckpointHandler {
             },
         };
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        order
-            .validate()
-            .map_err(|(field, why)| error::field(field, why))?;
+        order.validate().map_err(|(field, why)| error::field(field, why))?;
         let intent = Intent::new(Command::Checkpoint(order)).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::UpdateCheckpointSettingsResponse {
-            status: Some(status_of(&outcome.state)),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::UpdateCheckpointSettingsResponse { status: Some(status_of(&outcome.state)) }))
     }
 }
 
@@ -116,9 +104,7 @@ impl CheckpointHandler {
         let mut why = format!("{name} is missing from the audit store, or was altered");
         for used in state.audit_store.used.iter().rev() {
             let read = match audit_log::store::open_used(&self.ctx.node, state, used) {
-                Ok(opened) => objects::read(&opened.store, &name)
-                    .await
-                    .map_err(|error| error.to_string()),
+                Ok(opened) => objects::read(&opened.store, &name).await.map_err(|error| error.to_string()),
                 Err(error) => Err(error),
             };
             match read {
@@ -151,11 +137,7 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
     let loss = audit_log::presence::recent_loss(state, controllers::now(state))
         .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {
-        public_key: known
-            .key
-            .as_ref()
-            .map(|key| digest::hex(&key.public))
-            .unwrap_or_default(),
+        public_key: known.key.as_ref().map(|key| digest::hex(&key.public)).unwrap_or_default(),
         retention_days: settings.retention_days,
         checkpoint_every: Some(time::duration(Duration::from_millis(settings.every_ms))),
         last: known.last.as_ref().map(written),
@@ -181,10 +163,7 @@ fn stores_of(state: &State) -> Vec<v1::checkpoint_status::Store> {
         v1::checkpoint_status::Store {
             name: used.name.to_string(),
             url: used.url.clone(),
-            region: used
-                .find(state)
-                .map(|store| store.region.to_string())
-                .unwrap_or_default(),
+            region: used.find(state).map(|store| store.region.to_string()).unwrap_or_default(),
             for_fleet: state.audit_store.used.last() == Some(used),
             for_region: region.map(|(region, _)| region.to_string()).unwrap_or_default(),
         }
@@ -199,9 +178,7 @@ fn verification_of(state: &State) -> v1::checkpoint_status::Verification {
         every: Some(time::duration(Duration::from_millis(known.interval_ms()))),
         complete_time: known.completed.map(time::timestamp),
         problems: problems.map_or(0, |problems| problems.count),
-        first_problem: problems
-            .map(|problems| problems.first.clone())
-            .unwrap_or_default(),
+        first_problem: problems.map(|problems| problems.first.clone()).unwrap_or_default(),
         accepted: problems.is_some() && known.open_problems().is_none(),
         error: verification::unverified(state, controllers::now(state)).unwrap_or_default(),
     }

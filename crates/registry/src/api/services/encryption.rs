@@ -51,13 +51,8 @@ impl EncryptionService for EncryptionHandler {
         let evidence = (!wire.withdraw).then_some(wire.evidence);
         let intent = Intent::new(Command::Encryption(Order::Attest { member, evidence })).once(key);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::AttestEncryptionResponse {
-            encryption: Some(shown(&outcome.state, &call)?),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::AttestEncryptionResponse { encryption: Some(shown(&outcome.state, &call)?) }))
     }
 
     async fn require_encryption(
@@ -78,20 +73,11 @@ impl EncryptionService for EncryptionHandler {
                 Subject::Tenant(id.ok_or_else(|| status::no_tenant(text))?.clone())
             }
         };
-        let order = Order::Require {
-            subject,
-            required: !wire.waive,
-            force: wire.force,
-        };
+        let order = Order::Require { subject, required: !wire.waive, force: wire.force };
         let intent = Intent::new(Command::Encryption(order)).once(key);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::RequireEncryptionResponse {
-            encryption: Some(shown(&outcome.state, &call)?),
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::RequireEncryptionResponse { encryption: Some(shown(&outcome.state, &call)?) }))
     }
 }
 
@@ -100,11 +86,7 @@ fn shown(state: &State, call: &AdmittedCall) -> Result<v1::Encryption, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut shown = convert::encryption::fleet(state);
     if grant.visibility().is_some() {
-        shown.tenants.retain(|slug| {
-            state
-                .find_tenant(slug)
-                .is_ok_and(|tenant| grant.sees(state, tenant))
-        });
+        shown.tenants.retain(|slug| state.find_tenant(slug).is_ok_and(|tenant| grant.sees(state, tenant)));
     }
     Ok(shown)
 }

@@ -48,20 +48,13 @@ impl ErasureService for ErasureHandler {
             confirm,
         });
         let intent = Intent::new(Command::Backup(command)).once(key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &outcome.answer else {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
         // The State of a dry run counts a record that the archive will never have.
-        let recorded = if wire.validate_only {
-            &state
-        } else {
-            &outcome.state
-        };
+        let recorded = if wire.validate_only { &state } else { &outcome.state };
         let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::EraseTenantResponse {
@@ -79,10 +72,8 @@ impl ErasureService for ErasureHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         let Some(tenant) = erase::last_erased(&state, &wire.tenant).filter(|id| grant.sees_id(id)) else {
-            let why = format!(
-                "no tenant {} was erased; `reeve tenant erase` erases a deleted one",
-                wire.tenant
-            );
+            let why =
+                format!("no tenant {} was erased; `reeve tenant erase` erases a deleted one", wire.tenant);
             return Err(error::status(Reason::TenantNotFound, why, &[]));
         };
         let family = self.family(&call, &state, tenant).await?;
@@ -114,12 +105,8 @@ impl ErasureHandler {
             let grant = policy::authorize_role(state, &call.caller, call.action())?;
             lineage.family(state, tenant, &|id| grant.sees_id(id))
         };
-        let (archive, all, id, mut whole) = (
-            self.ctx.node.archive.clone(),
-            state.clone(),
-            tenant.clone(),
-            family.clone(),
-        );
+        let (archive, all, id, mut whole) =
+            (self.ctx.node.archive.clone(), state.clone(), tenant.clone(), family.clone());
         let read = move || history::read(&archive, &all, &id, Stamp(0), &mut whole).map(|_| whole);
         Ok(self.ctx.archived(read).await.unwrap_or_else(|status| {
             family.incomplete = unread(status);
@@ -143,10 +130,8 @@ fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<Tenan
         [only] => Ok(TenantId::clone(only)),
         several => {
             let ids: Vec<&str> = several.iter().take(8).map(|id| id.as_str()).collect();
-            let why = format!(
-                "is or was the slug of several tenants; give one of their ids: {}",
-                ids.join(", ")
-            );
+            let why =
+                format!("is or was the slug of several tenants; give one of their ids: {}", ids.join(", "));
             Err(BadField::new("tenant", why).into())
         }
     }
@@ -175,15 +160,13 @@ fn shown(
             }
         });
     let copies = receipt::remaining(state, erasure, family).into_iter();
-    let copies = copies
-        .filter(|one| !one.hidden && !one.is_earlier_id)
-        .map(|one| v1::ErasureCopy {
-            tenant_id: one.id.to_string(),
-            slug: one.name.clone(),
-            deleted: !state.tenants.contains_key(&one.id),
-            masked: one.masked,
-            gone_live: one.gone_live,
-        });
+    let copies = copies.filter(|one| !one.hidden && !one.is_earlier_id).map(|one| v1::ErasureCopy {
+        tenant_id: one.id.to_string(),
+        slug: one.name.clone(),
+        deleted: !state.tenants.contains_key(&one.id),
+        masked: one.masked,
+        gone_live: one.gone_live,
+    });
     Some(v1::Erasure {
         tenant_id: tenant.to_string(),
         slug: erasure.slug.as_ref().map(ToString::to_string).unwrap_or_default(),

@@ -46,10 +46,7 @@ impl GroupService for GroupHandler {
         let region = region(wire.region)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::CreateRegion(region)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Region(name) = &answered.answer else {
             return Err(status::odd_answer("a region"));
         };
@@ -114,16 +111,9 @@ impl GroupService for GroupHandler {
         let reason = parse::reason(wire.reason)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
-        let intent = Intent::new(Command::FenceGroup { group })
-            .once(key)
-            .because(reason);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::FenceGroupResponse {
-            group: self.changed(&answered).await?,
-        }))
+        let intent = Intent::new(Command::FenceGroup { group }).once(key).because(reason);
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::FenceGroupResponse { group: self.changed(&answered).await? }))
     }
 
     async fn unfence_group(
@@ -135,19 +125,12 @@ impl GroupService for GroupHandler {
         let group = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::UnfenceGroup { group })
-            .once(key)
-            .because(reason);
-        let mut answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let intent = Intent::new(Command::UnfenceGroup { group }).once(key).because(reason);
+        let mut answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         if !wire.validate_only {
             super::opening::wait(&self.ctx, &call, &mut answered).await;
         }
-        Ok(Response::new(v1::UnfenceGroupResponse {
-            group: self.changed(&answered).await?,
-        }))
+        Ok(Response::new(v1::UnfenceGroupResponse { group: self.changed(&answered).await? }))
     }
 
     async fn cordon_group(
@@ -156,21 +139,12 @@ impl GroupService for GroupHandler {
     ) -> Result<Response<v1::CordonGroupResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let command = Command::CordonGroup {
-            group: parse::name("group", &wire.group)?,
-            cordoned: wire.cordoned,
-        };
-        let intent = Intent::new(command)
-            .once(key)
-            .because(parse::reason(wire.reason)?);
+        let command =
+            Command::CordonGroup { group: parse::name("group", &wire.group)?, cordoned: wire.cordoned };
+        let intent = Intent::new(command).once(key).because(parse::reason(wire.reason)?);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::CordonGroupResponse {
-            group: self.changed(&outcome).await?,
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::CordonGroupResponse { group: self.changed(&outcome).await? }))
     }
 
     async fn set_offline_limit(
@@ -180,17 +154,10 @@ impl GroupService for GroupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let command = Command::SetOfflineLimit(offline_limit(&wire)?);
-        let intent = Intent::new(command)
-            .once(key)
-            .because(parse::reason(wire.reason)?);
+        let intent = Intent::new(command).once(key).because(parse::reason(wire.reason)?);
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::SetOfflineLimitResponse {
-            group: self.changed(&outcome).await?,
-        }))
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::SetOfflineLimitResponse { group: self.changed(&outcome).await? }))
     }
 
     async fn get_group_config(
@@ -221,10 +188,7 @@ impl GroupService for GroupHandler {
         let name = order.group.clone();
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::UpdateGroupConfig(order)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateGroupConfigResponse {
             config: Some(convert::group_config(&answered.state, &name)),
             members: self.member_configs(&answered.state, &name).await?,
@@ -240,13 +204,8 @@ impl GroupService for GroupHandler {
         let name = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::RestartGroup { group: name.clone() })
-            .once(key)
-            .because(reason);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let intent = Intent::new(Command::RestartGroup { group: name.clone() }).once(key).because(reason);
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RestartGroupResponse {
             config: Some(convert::group_config(&answered.state, &name)),
             members: self.member_configs(&answered.state, &name).await?,
@@ -266,9 +225,7 @@ impl GroupService for GroupHandler {
         request: Request<v1::ManageReplicationRequest>,
     ) -> Result<Response<v1::ManageReplicationResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        replication::manage(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        replication::manage(&self.ctx, &call, &wire).await.map(Response::new)
     }
 }
 
@@ -277,13 +234,10 @@ impl GroupHandler {
         let group = state.group(name).map_err(|refusal| convert::refusal(&refusal))?;
         let liveness = self.ctx.liveness().await;
         let members = convert::group(state, group, &liveness.liveness, liveness.now).members;
-        let configs = members
-            .into_iter()
-            .zip(&group.members)
-            .map(|(member, stored)| v1::MemberConfig {
-                member: Some(member),
-                status: stored.facts.config.as_ref().map(convert::config_status),
-            });
+        let configs = members.into_iter().zip(&group.members).map(|(member, stored)| v1::MemberConfig {
+            member: Some(member),
+            status: stored.facts.config.as_ref().map(convert::config_status),
+        });
         Ok(configs.collect())
     }
 
@@ -304,10 +258,7 @@ impl GroupHandler {
 fn offline_limit(wire: &v1::SetOfflineLimitRequest) -> Result<offline::Set, BadField> {
     let group = parse::name("group", &wire.group)?;
     if wire.services.len() > offline::SERVICES_MAX {
-        return Err(BadField::new(
-            "services",
-            format!("must name at most {}", offline::SERVICES_MAX),
-        ));
+        return Err(BadField::new("services", format!("must name at most {}", offline::SERVICES_MAX)));
     }
     let names = wire.services.iter().enumerate();
     let names = names.map(|(index, name)| parse::name(&format!("services[{index}]"), name));
@@ -328,11 +279,7 @@ fn offline_limit(wire: &v1::SetOfflineLimitRequest) -> Result<offline::Set, BadF
 fn region(wire: Option<v1::Region>) -> Result<Region, BadField> {
     let wire = wire.ok_or_else(|| BadField::new("region", "is required"))?;
     let name = parse::name("region.name", &wire.name)?;
-    convert::line(
-        "region.display_name",
-        &wire.display_name,
-        convert::DISPLAY_NAME_BYTES_MAX,
-    )?;
+    convert::line("region.display_name", &wire.display_name, convert::DISPLAY_NAME_BYTES_MAX)?;
     let display_name = match wire.display_name.is_empty() {
         true => name.to_string(),
         false => wire.display_name,

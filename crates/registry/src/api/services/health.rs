@@ -22,18 +22,13 @@ pub(crate) async fn run(reporter: HealthReporter, consensus: Consensus) {
     let mut last_sent = None;
     reporter.set_service_status("", ServingStatus::Serving).await;
     loop {
-        let now = (
-            !consensus.published().state.cluster.id.is_empty(),
-            has_quorum(&consensus),
-        );
+        let now = (!consensus.published().state.cluster.id.is_empty(), has_quorum(&consensus));
         if last_sent != Some(now) {
             let (resolves, changes) = now;
             reporter
                 .set_service_status(ResolverServiceServer::<ResolverHandler>::NAME, serving(resolves))
                 .await;
-            reporter
-                .set_service_status(TenantServiceServer::<TenantHandler>::NAME, serving(changes))
-                .await;
+            reporter.set_service_status(TenantServiceServer::<TenantHandler>::NAME, serving(changes)).await;
             last_sent = Some(now);
         }
         let changed = tokio::time::timeout(POLL_INTERVAL, leadership.changed()).await;
@@ -45,10 +40,7 @@ pub(crate) async fn run(reporter: HealthReporter, consensus: Consensus) {
 
 fn has_quorum(consensus: &Consensus) -> bool {
     let has_leader = consensus.leadership().borrow().leader.is_some();
-    has_leader
-        && consensus
-            .staleness()
-            .is_some_and(|silence| silence <= QUORUM_SILENCE_MAX)
+    has_leader && consensus.staleness().is_some_and(|silence| silence <= QUORUM_SILENCE_MAX)
 }
 
 fn serving(serves: bool) -> ServingStatus {

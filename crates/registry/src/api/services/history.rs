@@ -30,19 +30,14 @@ impl Origins {
     /// Adds the clones that were made of a tenant since a time to its accesses.
     pub(super) fn add_clonings(&self, tenant: &TenantId, since: Stamp, access: &mut AccessLog) {
         let records = self.clonings.get(tenant).into_iter().flatten();
-        records
-            .filter(|record| record.stamp >= since)
-            .for_each(|record| access.add(record));
+        records.filter(|record| record.stamp >= since).for_each(|record| access.add(record));
     }
 }
 
 /// Reads the first record of the fleet, and of each tenant that it has or had.
 pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, ArchiveError> {
     let first = |shard: &str| -> Result<Option<RecordFields>, ArchiveError> {
-        let record = archive
-            .records(shard, 1, 1)?
-            .pop()
-            .filter(|record| record.sequence == 1);
+        let record = archive.records(shard, 1, 1)?.pop().filter(|record| record.sequence == 1);
         Ok(record.and_then(|record| audit::decode(&record.canonical).ok()))
     };
     let mut origins = Origins {
@@ -112,20 +107,13 @@ fn scan(
     let mut last = head;
     while last > 0 {
         if head - last >= RECORDS_MAX {
-            return Ok(Some(format!(
-                "only a tenant's newest {RECORDS_MAX} audit records are read"
-            )));
+            return Ok(Some(format!("only a tenant's newest {RECORDS_MAX} audit records are read")));
         }
         let count = CHUNK.min(last);
         let records = archive.records(tenant.as_str(), last - count + 1, count as usize)?;
-        let readable = records
-            .iter()
-            .filter_map(|record| audit::decode(&record.canonical).ok());
+        let readable = records.iter().filter_map(|record| audit::decode(&record.canonical).ok());
         let records: Vec<_> = readable.filter(|record| record.sequence <= last).collect();
-        records
-            .iter()
-            .filter(|record| record.stamp >= since)
-            .for_each(&mut each);
+        records.iter().filter(|record| record.stamp >= since).for_each(&mut each);
         if (records.len() as u64) < count {
             return Ok(Some("this node lacks some of its audit records".to_owned()));
         }

@@ -115,10 +115,7 @@ impl IntegrityService for IntegrityHandler {
         let requested = node.integrity.exchange(&agent, report);
         let damage = state.damage.get(&agent).into_iter().flatten();
         let damage = damage.map(|(database, damage)| (database.clone(), damage.detail.clone()));
-        Ok(Response::new(v1::SyncIntegrityResponse {
-            requested,
-            damage: damage.collect(),
-        }))
+        Ok(Response::new(v1::SyncIntegrityResponse { requested, damage: damage.collect() }))
     }
 }
 
@@ -140,11 +137,7 @@ fn select<'a>(
     tenant: &str,
 ) -> Result<(&'a Group, Vec<Option<&'a Tenant>>), Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
-    let find = |name| {
-        state
-            .group(name)
-            .map_err(|refusal| reeve_convert::refusal(&refusal))
-    };
+    let find = |name| state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal));
     match parse::name_or_none("group", group)? {
         None if tenant.is_empty() => Err(BadField::new("tenant", "or a group is required").into()),
         None => {
@@ -154,9 +147,7 @@ fn select<'a>(
         }
         Some(_) if !tenant.is_empty() => Err(BadField::new("tenant", "cannot be named with a group").into()),
         Some(name) => {
-            let group = state
-                .group(&name)
-                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+            let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let placed = state.placed.get(&name).into_iter().flatten();
             let tenants = placed.filter_map(|id: &TenantId| state.tenant(id).ok());
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =

@@ -53,9 +53,7 @@ impl LoginService for LoginHandler {
         request: Request<v1::CreateReadOnlyLoginRequest>,
     ) -> Result<Response<v1::CreateReadOnlyLoginResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        self.create(&call, Access::ReadOnly, wire)
-            .await
-            .map(Response::new)
+        self.create(&call, Access::ReadOnly, wire).await.map(Response::new)
     }
 
     async fn create_read_write_login(
@@ -83,11 +81,7 @@ impl LoginService for LoginHandler {
         request: Request<v1::ListLoginsRequest>,
     ) -> Result<Response<v1::ListLoginsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let page = Page::parse(
-            wire.page_size,
-            &wire.page_token,
-            format!("logins tenant={}", wire.tenant),
-        )?;
+        let page = Page::parse(wire.page_size, &wire.page_token, format!("logins tenant={}", wire.tenant))?;
         let after = pagination::key(page.after.as_deref(), LoginId::parse)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
@@ -125,9 +119,7 @@ impl LoginService for LoginHandler {
         let login = login_id(&wire.login)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let intent = Intent::new(Command::Login(Order::Revoke { tenant, login })).once(key);
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RevokeLoginResponse {}))
     }
 
@@ -140,10 +132,7 @@ impl LoginService for LoginHandler {
         let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
         let agent = call.caller.agent().ok_or_else(denied)?;
         if wire.statuses.is_empty() {
-            return self
-                .wait_for_list(&call, &agent, wire.known_version)
-                .await
-                .map(Response::new);
+            return self.wait_for_list(&call, &agent, wire.known_version).await.map(Response::new);
         }
         let keeps_warnings = self.ctx.state().cluster.version >= reeve_domain::version::RELEASE_0_3;
         let statuses = wire.statuses.into_iter().filter_map(|(id, status)| {
@@ -175,18 +164,10 @@ impl LoginHandler {
         lookup::check_short_text("tenant", &wire.tenant)?;
         let has_reason = !wire.reason.trim().is_empty();
         let reason = audited_reason(wire.reason, &wire.statement)?;
-        let duration = parse::length(
-            "duration",
-            wire.duration.as_ref(),
-            DURATION_DEFAULT,
-            Duration::MAX,
-        )?;
+        let duration = parse::length("duration", wire.duration.as_ref(), DURATION_DEFAULT, Duration::MAX)?;
         let network = parse::network(wire.network)?;
         let (tenant, permit, session) = {
-            let state = self
-                .ctx
-                .state_with(call, |state| state.find_tenant(&wire.tenant).is_ok())
-                .await?;
+            let state = self.ctx.state_with(call, |state| state.find_tenant(&wire.tenant).is_ok()).await?;
             let grant = policy::authorize_role(&state, &call.caller, call.action())?;
             if !has_reason && reeve_domain::policy::may_request(grant.principal().role, call.action()) {
                 let why = "your role must ask an admin for a login, with a reason; add one";
@@ -195,11 +176,7 @@ impl LoginHandler {
             let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?.id.clone();
             let permit = grant.permit(&state, Some(&tenant))?;
             let session = call.caller.session(&state);
-            (
-                tenant,
-                permit,
-                session.map(|own| session::id_of(&own.secret_hash)),
-            )
+            (tenant, permit, session.map(|own| session::id_of(&own.secret_hash)))
         };
         let password = self.ctx.node.authority.new_password();
         let password = password.map_err(|error| status::internal("making a password", &error))?;
@@ -218,8 +195,7 @@ impl LoginHandler {
         let reported = async {
             self.ctx.reach(revision).await;
             let is_pending = |login: &Login| login.status == login::Status::Pending;
-            self.wait_until(|state| !state.logins.get(&id).is_some_and(is_pending))
-                .await;
+            self.wait_until(|state| !state.logins.get(&id).is_some_and(is_pending)).await;
         };
         let _ = timeout_at(call.deadline - MARGIN, reported).await;
         match usable(&self.ctx.state(), &tenant, &id, &network) {
@@ -271,10 +247,7 @@ impl LoginHandler {
             connection_limit,
             status: Some(wire_status(&login.status)),
         });
-        Ok(v1::SyncLoginsResponse {
-            version,
-            logins: wanted.collect(),
-        })
+        Ok(v1::SyncLoginsResponse { version, logins: wanted.collect() })
     }
 
     async fn wait_until(&self, holds: impl Fn(&State) -> bool + Send) {
@@ -297,24 +270,14 @@ fn listed<'a>(state: &'a State, agent: &Name) -> Vec<(&'a Login, u32)> {
         return Vec::new();
     };
     let logins = login::of_group(state, &group.name, controllers::now(state));
-    let limit = |login: &Login| {
-        Some(
-            state
-                .tenants
-                .get(&login.tenant)?
-                .connections_max
-                .min(login::CONNECTIONS_MAX),
-        )
-    };
+    let limit =
+        |login: &Login| Some(state.tenants.get(&login.tenant)?.connections_max.min(login::CONNECTIONS_MAX));
     logins.filter_map(|login| Some((login, limit(login)?))).collect()
 }
 
 /// Never 0. Nothing else of a login changes.
 fn version(logins: &[(&Login, u32)]) -> u64 {
-    let parts: Vec<_> = logins
-        .iter()
-        .map(|(login, limit)| (&login.id, &login.status, limit))
-        .collect();
+    let parts: Vec<_> = logins.iter().map(|(login, limit)| (&login.id, &login.status, limit)).collect();
     u64::from_be_bytes(digest::of(&parts).first_chunk().copied().unwrap_or_default()) | 1
 }
 
@@ -326,10 +289,7 @@ fn usable(
     network: &str,
 ) -> Result<(v1::DatabaseLogin, v1::Resolution), Refusal> {
     let tenant = state.tenant(tenant)?;
-    let open = state
-        .logins
-        .get(id)
-        .filter(|login| login.is_open(state, controllers::now(state)));
+    let open = state.logins.get(id).filter(|login| login.is_open(state, controllers::now(state)));
     let resolution = resolve::of(state, tenant);
     let why = match open.map(|login| (login, &login.status)) {
         Some((login, login::Status::Ready | login::Status::ReadyWithWarning(_)))
@@ -378,20 +338,12 @@ fn wire_status(status: &login::Status) -> v1::LoginStatus {
         login::Status::ReadyWithWarning(warning) => (true, "", warning.as_str()),
         login::Status::Disabled(why) => (false, why.as_str(), ""),
     };
-    v1::LoginStatus {
-        ready,
-        disabled_because: disabled_because.to_owned(),
-        warning: warning.to_owned(),
-    }
+    v1::LoginStatus { ready, disabled_because: disabled_because.to_owned(), warning: warning.to_owned() }
 }
 
 fn login_id(text: &str) -> Result<LoginId, BadField> {
-    LoginId::parse(text).map_err(|_| {
-        BadField::new(
-            "login",
-            "must be an id such as l_0123456789ab from `reeve db-login ls`",
-        )
-    })
+    LoginId::parse(text)
+        .map_err(|_| BadField::new("login", "must be an id such as l_0123456789ab from `reeve db-login ls`"))
 }
 
 /// The audit log cannot be erased, and the registry has no catalog to tell a name from a value. So only keywords stay;
@@ -399,10 +351,7 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {
-        return Err(BadField::new(
-            "statement",
-            format!("may have at most {STATEMENT_BYTES_MAX} bytes"),
-        ));
+        return Err(BadField::new("statement", format!("may have at most {STATEMENT_BYTES_MAX} bytes")));
     }
     let keywords = Allowlist::default();
     let masked = reeve_schema::redact(statement, |token| keywords.allows_token(token));
@@ -411,10 +360,7 @@ fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
         statement = format!("{}… (shortened)", statement.trim_end_matches('…'));
     }
     match (reason.trim(), statement.as_str()) {
-        ("", "") => Err(BadField::new(
-            "reason",
-            "is required; say why the login is needed",
-        )),
+        ("", "") => Err(BadField::new("reason", "is required; say why the login is needed")),
         (reason, "") => Ok(reason.to_owned()),
         ("", statement) => Ok(format!("query: {statement}")),
         (reason, statement) => Ok(format!("{reason}; query: {statement}")),
@@ -424,13 +370,7 @@ fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
 /// PostgreSQL's form of a SCRAM-SHA-256 verifier (RFC 7677), for a password in ASCII.
 fn verifier(password: &str, salt: &[u8; 16]) -> String {
     let mut salted = zeroize::Zeroizing::new([0u8; 32]);
-    pbkdf2::derive(
-        pbkdf2::PBKDF2_HMAC_SHA256,
-        ITERATIONS,
-        salt,
-        password.as_bytes(),
-        salted.as_mut_slice(),
-    );
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt, password.as_bytes(), salted.as_mut_slice());
     let key = hmac::Key::new(hmac::HMAC_SHA256, salted.as_slice());
     let stored_key = hash::digest(&hash::SHA256, hmac::sign(&key, b"Client Key").as_ref());
     format!(

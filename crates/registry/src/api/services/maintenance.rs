@@ -46,11 +46,7 @@ impl MaintenanceService for MaintenanceHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let tenants = select(&state, &call, &wire, &filters)?;
         if job.full {
-            parse::confirmed(
-                &wire.confirm,
-                CONFIRMATION,
-                "because this run blocks the application",
-            )?;
+            parse::confirmed(&wire.confirm, CONFIRMATION, "because this run blocks the application")?;
         }
         let order = Start {
             id: MaintenanceId::from_random(rand::random()),
@@ -60,9 +56,7 @@ impl MaintenanceService for MaintenanceHandler {
         };
         let tenant = order.only_tenant().cloned();
         let run = self.propose(&call, Order::Start(order), tenant, key, wire.validate_only);
-        Ok(Response::new(v1::StartMaintenanceResponse {
-            maintenance: Some(run.await?),
-        }))
+        Ok(Response::new(v1::StartMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 
     async fn get_maintenance(
@@ -102,10 +96,7 @@ impl MaintenanceService for MaintenanceHandler {
             ..convert::run(run)
         });
         let runs = runs.collect();
-        Ok(Response::new(v1::ListMaintenanceResponse {
-            runs,
-            freshness: Some(reading.freshness),
-        }))
+        Ok(Response::new(v1::ListMaintenanceResponse { runs, freshness: Some(reading.freshness) }))
     }
 
     async fn cancel_maintenance(
@@ -115,9 +106,7 @@ impl MaintenanceService for MaintenanceHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let run = self.manage(&call, Order::Cancel, &wire.maintenance, key, wire.validate_only);
-        Ok(Response::new(v1::CancelMaintenanceResponse {
-            maintenance: Some(run.await?),
-        }))
+        Ok(Response::new(v1::CancelMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 
     async fn retry_maintenance(
@@ -127,9 +116,7 @@ impl MaintenanceService for MaintenanceHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let run = self.manage(&call, Order::Retry, &wire.maintenance, key, wire.validate_only);
-        Ok(Response::new(v1::RetryMaintenanceResponse {
-            maintenance: Some(run.await?),
-        }))
+        Ok(Response::new(v1::RetryMaintenanceResponse { maintenance: Some(run.await?) }))
     }
 }
 
@@ -158,17 +145,9 @@ impl MaintenanceHandler {
         key: Key,
         validate_only: bool,
     ) -> Result<v1::Maintenance, Status> {
-        let permit = policy::decide(
-            &self.ctx.state(),
-            &call.caller,
-            call.action(),
-            only_tenant.as_ref(),
-        )?;
+        let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), only_tenant.as_ref())?;
         let intent = Intent::new(Command::Maintenance(order)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(call, permit, intent, validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let Answer::Maintenance(id) = &answered.answer else {
             return Err(status::odd_answer("a maintenance run"));
         };
@@ -187,17 +166,11 @@ impl MaintenanceHandler {
         let mut tenants = convert::tenants(state, run);
         let operations = run.running.values().flatten();
         for operation in operations.filter_map(|id| state.operations.get(id)) {
-            if let Some(row) = tenants
-                .iter_mut()
-                .find(|row| row.tenant_id == operation.tenant.as_str())
-            {
+            if let Some(row) = tenants.iter_mut().find(|row| row.tenant_id == operation.tenant.as_str()) {
                 row.detail = activity(liveness.operation(operation));
             }
         }
-        Ok(v1::Maintenance {
-            tenants,
-            ..convert::run(run)
-        })
+        Ok(v1::Maintenance { tenants, ..convert::run(run) })
     }
 }
 
@@ -225,20 +198,16 @@ struct Filters {
 
 impl Filters {
     fn from_wire(wire: &v1::StartMaintenanceRequest) -> Result<Filters, BadField> {
-        for (field, named) in [
-            ("tenants", &wire.tenants),
-            ("groups", &wire.groups),
-            ("regions", &wire.regions),
-        ] {
+        for (field, named) in
+            [("tenants", &wire.tenants), ("groups", &wire.groups), ("regions", &wire.regions)]
+        {
             if named.len() > NAMED_MAX {
                 return Err(BadField::new(field, format!("at most {NAMED_MAX} are allowed")));
             }
         }
         let names = |field: &str, texts: &[String]| -> Result<Vec<Name>, BadField> {
             let texts = texts.iter().enumerate();
-            texts
-                .map(|(at, text)| parse::name(&format!("{field}[{at}]"), text))
-                .collect()
+            texts.map(|(at, text)| parse::name(&format!("{field}[{at}]"), text)).collect()
         };
         Ok(Filters {
             groups: names("groups", &wire.groups)?,
@@ -266,10 +235,7 @@ impl Filters {
 
     fn matches(&self, state: &State, tenant: &Tenant) -> bool {
         (self.groups.is_empty() || self.groups.contains(&tenant.placement.group))
-            && self
-                .channel
-                .as_ref()
-                .is_none_or(|channel| tenant.schema.channel == *channel)
+            && self.channel.as_ref().is_none_or(|channel| tenant.schema.channel == *channel)
             && self.selection.holds(state, tenant)
     }
 }
@@ -298,9 +264,7 @@ fn select(
         (true, false) => return bad("name some, or give a filter, or choose all"),
         (true, true) => {}
     }
-    filters
-        .check_names(state)
-        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+    filters.check_names(state).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let tenants = state.tenants.values();
     let tenants =
         tenants.filter(|one| is_in_use(one) && filters.matches(state, one) && grant.sees(state, one));
@@ -326,12 +290,7 @@ fn find<'a>(state: &'a State, call: &AdmittedCall, id: &MaintenanceId) -> Result
 }
 
 fn is_visible(state: &State, grant: &RoleGrant<'_>, run: &Run) -> bool {
-    let sees = |id: &TenantId| {
-        state
-            .tenants
-            .get(id)
-            .is_some_and(|tenant| grant.sees(state, tenant))
-    };
+    let sees = |id: &TenantId| state.tenants.get(id).is_some_and(|tenant| grant.sees(state, tenant));
     let may_see_deleted = run.deleted == 0 || grant.has_fleet_scope();
     grant.sees_everything() || (may_see_deleted && run.tenants().next().is_some() && run.tenants().all(sees))
 }

@@ -46,9 +46,7 @@ impl MaskService for BackupHandler {
             mask: Some(mask),
             lifetime_ms,
         }));
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::CloneMaskedResponse { operation }))
     }
 
@@ -63,9 +61,7 @@ impl MaskService for BackupHandler {
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let start = export::Start { tenant, operation };
         let command = Command::ExportMasked(Box::new(export::StartMasked { start, mask }));
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::ExportMaskedResponse { operation }))
     }
 
@@ -75,18 +71,13 @@ impl MaskService for BackupHandler {
     ) -> Result<Response<v1::DraftMaskRulesResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let rules = wire
-            .rules
-            .as_ref()
-            .map(|rules| convert::mask::rules_from_wire("rules", rules));
+        let rules = wire.rules.as_ref().map(|rules| convert::mask::rules_from_wire("rules", rules));
         let rules = rules.transpose()?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
         let operation = new_operation();
         let start = export::Start { tenant, operation };
         let command = Command::DraftMaskRules(export::StartDraft { start, rules });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::DraftMaskRulesResponse { operation }))
     }
 
@@ -125,10 +116,8 @@ impl MaskService for BackupHandler {
             confirm: wire.confirm,
             go_live: wire.go_live,
         });
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only)
-            .await?;
+        let outcome =
+            self.ctx.propose_or_dry_run(&call, permit, intent(command, key), wire.validate_only).await?;
         let grant = policy::authorize_role(&outcome.state, &call.caller, call.action())?;
         let copy = convert::mask::copy(&outcome.state, &tenant, |original| grant.sees_id(original));
         Ok(Response::new(v1::SetCopyExpiryResponse { copy }))
@@ -145,15 +134,9 @@ impl MaskService for BackupHandler {
                 && operation::assigned_to(state, agent).any(|open| open.id == id)
         })
         .await?;
-        let opened = self
-            .ctx
-            .node
-            .authority
-            .open(&state.masks.keys[&id], &mask::key_aad(&id));
+        let opened = self.ctx.node.authority.open(&state.masks.keys[&id], &mask::key_aad(&id));
         let opened = opened.map_err(|error| status::internal("decrypting a masking key", &error))?;
-        Ok(Response::new(v1::GetMaskKeyResponse {
-            secret_key: opened.to_vec(),
-        }))
+        Ok(Response::new(v1::GetMaskKeyResponse { secret_key: opened.to_vec() }))
     }
 }
 
@@ -174,15 +157,8 @@ impl BackupHandler {
             let why = "must have 16 to 1024 bytes; make one with `openssl rand -hex 32`";
             return Err(BadField::new("secret_key", why).into());
         }
-        let sealed = self
-            .ctx
-            .node
-            .authority
-            .seal(&mask::key_aad(operation), key.as_bytes());
+        let sealed = self.ctx.node.authority.seal(&mask::key_aad(operation), key.as_bytes());
         let sealed = sealed.map_err(|error| status::internal("encrypting a masking key", &error))?;
-        Ok(mask::Request {
-            rules,
-            key: Some(sealed),
-        })
+        Ok(mask::Request { rules, key: Some(sealed) })
     }
 }

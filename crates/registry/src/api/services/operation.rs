@@ -135,10 +135,7 @@ impl OperationService for OperationHandler {
         let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
-        let order = Cancel {
-            operation: operation.clone(),
-            reason,
-        };
+        let order = Cancel { operation: operation.clone(), reason };
         let changed = self
             .change(
                 &call,
@@ -147,9 +144,7 @@ impl OperationService for OperationHandler {
                 wire.validate_only,
             )
             .await?;
-        Ok(Response::new(v1::CancelOperationResponse {
-            operation: Some(changed),
-        }))
+        Ok(Response::new(v1::CancelOperationResponse { operation: Some(changed) }))
     }
 
     async fn retry_operation(
@@ -160,10 +155,7 @@ impl OperationService for OperationHandler {
         let key = self.ctx.key(&call, &wire)?;
         let operation = lookup::operation_id(&wire.operation)?;
         let reason = parse::reason(wire.reason)?;
-        let order = Retry {
-            operation: operation.clone(),
-            reason,
-        };
+        let order = Retry { operation: operation.clone(), reason };
         let changed = self
             .change(
                 &call,
@@ -172,9 +164,7 @@ impl OperationService for OperationHandler {
                 wire.validate_only,
             )
             .await?;
-        Ok(Response::new(v1::RetryOperationResponse {
-            operation: Some(changed),
-        }))
+        Ok(Response::new(v1::RetryOperationResponse { operation: Some(changed) }))
     }
 
     async fn get_operation_limits(
@@ -199,9 +189,7 @@ impl OperationService for OperationHandler {
     ) -> Result<Response<v1::SetOperationLimitsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let limits = wire
-            .limits
-            .ok_or_else(|| BadField::new("limits", "is required"))?;
+        let limits = wire.limits.ok_or_else(|| BadField::new("limits", "is required"))?;
         let order = SetLimits {
             limits: convert::wanted_limits_from_wire(limits)?,
             instead_of: wire.instead_of.map(convert::operation_limits_from_wire),
@@ -209,14 +197,9 @@ impl OperationService for OperationHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::SetOperationLimits(order)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let limits = answered.state.cluster.operation_limits();
-        Ok(Response::new(v1::SetOperationLimitsResponse {
-            limits: Some(convert::operation_limits(limits)),
-        }))
+        Ok(Response::new(v1::SetOperationLimitsResponse { limits: Some(convert::operation_limits(limits)) }))
     }
 }
 
@@ -230,23 +213,13 @@ impl OperationHandler {
         validate_only: bool,
     ) -> Result<v1::Operation, Status> {
         // Policies are evaluated for the operation's tenant, so this node must know the operation.
-        let state = self
-            .ctx
-            .state_with(call, |state| state.operations.contains_key(id))
-            .await?;
+        let state = self.ctx.state_with(call, |state| state.operations.contains_key(id)).await?;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-        if state
-            .operations
-            .get(id)
-            .is_some_and(|known| !grant.sees_operation(known))
-        {
+        if state.operations.get(id).is_some_and(|known| !grant.sees_operation(known)) {
             return Err(convert::refusal(&Refusal::OperationNotFound(id.to_string())));
         }
         let permit = grant.permit(&state, None)?;
-        let answered = self
-            .ctx
-            .propose_or_dry_run(call, permit, intent, validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await?;
         let operation = self.found(call, &answered.state, id).await?;
         Ok(self.ctx.liveness().await.operation(&operation))
     }

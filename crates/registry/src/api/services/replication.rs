@@ -79,9 +79,7 @@ pub(crate) async fn sync(
         lease_granted: receipt.renews_lease && state.is_primary(group, &agent),
         admission_version: tracker.admission_version(&state, group),
         awaited_revision: super::opening::awaited_from(&state, group, &agent),
-        needed_wal_mb: tracker
-            .needed_wal_mb(&group.primary)
-            .filter(|_| group.primary != agent),
+        needed_wal_mb: tracker.needed_wal_mb(&group.primary).filter(|_| group.primary != agent),
         revision: state.revision.0,
         cluster_id: (state.external_groups.get(&group.name))
             .map_or_else(String::new, |external| external.cluster_id.clone()),
@@ -115,9 +113,7 @@ pub(crate) async fn get(
 ) -> Result<v1::GetReplicationResponse, Status> {
     let name = parse::name("group", &wire.group)?;
     let state = read(ctx, call).await?;
-    let group = state
-        .group(&name)
-        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+    let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     // Until the cluster's version has risen, the leader may not know this call, and no member reports.
     let has_reports = state.cluster.version >= version::RELEASE_0_1;
     if has_reports && !ctx.node.consensus.is_leader() {
@@ -127,9 +123,7 @@ pub(crate) async fn get(
         true => complete_view(ctx, call, group).await?,
         false => LeaderView::default(),
     };
-    Ok(v1::GetReplicationResponse {
-        status: Some(shown(&ctx.state(), &name, &view)?),
-    })
+    Ok(v1::GetReplicationResponse { status: Some(shown(&ctx.state(), &name, &view)?) })
 }
 
 /// Carries out an operator's command.
@@ -154,21 +148,15 @@ pub(crate) async fn manage(
     }
 
     let state = read(ctx, call).await?;
-    let group = state
-        .group(&name)
-        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+    let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     let view = complete_view(ctx, call, group).await?;
     let is_repeated = state.requests.recall(call.caller.id(), &key).is_some();
     let action = match requested {
         RequestedAction::Policy(edits) => {
             let group = name.clone();
             let intent = Intent::new(Command::SetGroupPolicy(SetPolicy { group, edits, reason })).once(key);
-            let answered = ctx
-                .propose_or_dry_run(call, permit, intent, wire.validate_only)
-                .await?;
-            return Ok(v1::ManageReplicationResponse {
-                status: Some(shown(&answered.state, &name, &view)?),
-            });
+            let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
+            return Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) });
         }
         RequestedAction::Other(action) if is_repeated || state.is_external(&name) => action,
         RequestedAction::Switchover(named) if !is_repeated && state.is_external(&name) => {
@@ -220,18 +208,10 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
     };
-    let order = Manage {
-        group: name.clone(),
-        action,
-        reason,
-    };
+    let order = Manage { group: name.clone(), action, reason };
     let intent = Intent::new(Command::ManageReplication(order)).once(key);
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
-    Ok(v1::ManageReplicationResponse {
-        status: Some(shown(&answered.state, &name, &view)?),
-    })
+    let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
+    Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) })
 }
 
 /// The leader's view of a group. A new leader first gives the members time to report.
@@ -251,9 +231,7 @@ async fn complete_view(
 }
 
 fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::ReplicationStatus, Status> {
-    let group = state
-        .group(name)
-        .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+    let group = state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
     if state.is_external(name) {
         return Ok(convert::external_status(state, group, view));
     }

@@ -40,9 +40,7 @@ impl SchemaService for SchemaHandler {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let chunks = wire.chunks.into_iter().map(Chunk::new).collect();
         let intent = Intent::new(Command::UploadSchemaChunks(Upload { chunks })).once(key);
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UploadSchemaChunksResponse {}))
     }
 
@@ -58,7 +56,7 @@ impl SchemaService for SchemaHandler {
         if wire.trial {
             if !wire.validate_only {
                 return Err(
-                    BadField::new("trial", "needs validate_only; push when the trial has passed").into(),
+                    BadField::new("trial", "needs validate_only; push when the trial has passed").into()
                 );
             }
             let mut create = scratch::tenant(&self.ctx, trial::PREFIX, channel)?;
@@ -69,10 +67,8 @@ impl SchemaService for SchemaHandler {
                 push,
                 without_baseline: wire.trial_without_baseline,
             }));
-            let answered = self
-                .ctx
-                .propose(&call, permit, Intent::new(Command::Migration(order)).once(key))
-                .await?;
+            let answered =
+                self.ctx.propose(&call, permit, Intent::new(Command::Migration(order)).once(key)).await?;
             return Ok(Response::new(v1::PushSchemaResponse {
                 trial_operation: scratch::operation_id(&answered.answer)?,
                 ..Default::default()
@@ -105,16 +101,13 @@ impl SchemaService for SchemaHandler {
         let name = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::Migration(Order::DeleteChannel(name.clone()))).once(key);
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await
-            .map_err(|refused| {
-                let state = self.ctx.state();
-                match refused.code() == tonic::Code::InvalidArgument && !state.schemas.contains_key(&name) {
-                    true => not_pushed(&state, &name),
-                    false => refused,
-                }
-            })?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await.map_err(|refused| {
+            let state = self.ctx.state();
+            match refused.code() == tonic::Code::InvalidArgument && !state.schemas.contains_key(&name) {
+                true => not_pushed(&state, &name),
+                false => refused,
+            }
+        })?;
         Ok(Response::new(v1::DeleteSchemaResponse {}))
     }
 
@@ -175,10 +168,7 @@ impl SchemaService for SchemaHandler {
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         for hash in &hashes {
             let stored = state.schema_chunks.get(hash).ok_or_else(|| {
-                let why = format!(
-                    "no chunk {}; get the channel's list of files again",
-                    digest::hex(&hash.0)
-                );
+                let why = format!("no chunk {}; get the channel's list of files again", digest::hex(&hash.0));
                 error::status(Reason::SchemaNotFound, why, &[])
             })?;
             bytes += stored.chunk.bytes().len();
@@ -194,13 +184,9 @@ impl SchemaService for SchemaHandler {
 /// A copy of State for a dry run, with empty stand-ins for the chunks that the push still needs; and their hashes.
 fn assume_uploaded(state: &State, push: &Push) -> (State, Vec<ChunkHash>) {
     let missing = schema::missing_chunks(state, push);
-    let stand_in = StoredChunk {
-        chunk: Chunk::new(Vec::new()),
-        unused_since: Some(state.clock),
-    };
+    let stand_in = StoredChunk { chunk: Chunk::new(Vec::new()), unused_since: Some(state.clock) };
     let mut copy = state.clone();
-    copy.schema_chunks
-        .extend(missing.iter().map(|hash| (*hash, stand_in.clone())));
+    copy.schema_chunks.extend(missing.iter().map(|hash| (*hash, stand_in.clone())));
     (copy, missing.into_iter().collect())
 }
 
@@ -214,11 +200,7 @@ fn push_response(
         return Err(status::odd_answer("a schema"));
     };
     let Pushed { kept, added, .. } = **pushed;
-    let versions = state
-        .schemas
-        .get(name)
-        .into_iter()
-        .flat_map(|channel| &channel.versions);
+    let versions = state.schemas.get(name).into_iter().flat_map(|channel| &channel.versions);
     let added = versions.skip(kept as usize).take(added as usize);
     let tenants = tenant_counts(state, call)?.get(name).copied().unwrap_or(0);
     Ok(v1::PushSchemaResponse {

@@ -51,10 +51,8 @@ impl TenantService for TenantHandler {
                 accept_differences: import.accept_differences,
             };
             let order = migration::Order::TryImport(Box::new(trial::TryImport { create: order, load }));
-            let answered = self
-                .ctx
-                .propose(&call, permit, Intent::new(Command::Migration(order)).once(key))
-                .await?;
+            let answered =
+                self.ctx.propose(&call, permit, Intent::new(Command::Migration(order)).once(key)).await?;
             return Ok(Response::new(v1::CreateTenantResponse {
                 trial_operation: crate::api::services::scratch::operation_id(&answered.answer)?,
                 ..Default::default()
@@ -107,10 +105,7 @@ impl TenantService for TenantHandler {
         let region = parse::name_or_none("region", &wire.region)?;
         let wanted = filter(&wire)?;
         if let Some(search) = TenantSearch::parse(&wire, region.clone(), wanted)? {
-            return search
-                .list(&self.ctx, &call, &wire, level)
-                .await
-                .map(Response::new);
+            return search.list(&self.ctx, &call, &wire, level).await.map(Response::new);
         }
         let query = format!("tenants region={} state={}", wire.region, wire.state);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
@@ -123,17 +118,10 @@ impl TenantService for TenantHandler {
             .map(|(_, tenant)| tenant.as_ref())
             .filter(|tenant| grant.sees(state, tenant))
             .filter(|tenant| wanted.is_none_or(|status| tenant.status == status))
-            .filter(|tenant| {
-                region
-                    .as_ref()
-                    .is_none_or(|region| region_of(state, tenant) == Some(region))
-            });
+            .filter(|tenant| region.as_ref().is_none_or(|region| region_of(state, tenant) == Some(region)));
         let (shown, next_page_token) = page.cut(entries, |tenant| tenant.id.to_string());
         Ok(Response::new(v1::ListTenantsResponse {
-            tenants: shown
-                .into_iter()
-                .map(|tenant| convert::tenant(state, tenant))
-                .collect(),
+            tenants: shown.into_iter().map(|tenant| convert::tenant(state, tenant)).collect(),
             next_page_token,
             freshness: Some(reading.freshness),
             overviews: Vec::new(),
@@ -146,49 +134,28 @@ impl TenantService for TenantHandler {
     ) -> Result<Response<v1::UpdateTenantResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let named = wire
-            .tenant
-            .as_ref()
-            .ok_or_else(|| BadField::new("tenant", "is required"))?;
-        let text = if named.id.is_empty() {
-            &named.slug
-        } else {
-            &named.id
-        };
+        let named = wire.tenant.as_ref().ok_or_else(|| BadField::new("tenant", "is required"))?;
+        let text = if named.id.is_empty() { &named.slug } else { &named.id };
         let (id, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant.id", text).await?;
         let order = changes(id, named, &wire.update_mask)?;
-        let command = if wire
-            .update_mask
-            .iter()
-            .any(|path| LIMIT_PATHS.contains(&path.as_str()))
-        {
+        let command = if wire.update_mask.iter().any(|path| LIMIT_PATHS.contains(&path.as_str())) {
             let mut order = convert::usage::limits_from_wire(order, named, &wire.update_mask)?;
             let is_supported = self.ctx.state().cluster.version >= version::RELEASE_0_2;
             if let Some(quota) = order.quota.as_mut().filter(|_| is_supported && !wire.force) {
                 // Only the leader knows the database's size.
                 if !self.ctx.node.consensus.is_leader() {
-                    return self
-                        .ctx
-                        .at_leader(&call, &wire, |_| false)
-                        .await
-                        .map(Response::new);
+                    return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
                 }
                 let (state, tenant) = (self.ctx.state(), &order.update.tenant);
-                quota.size_bytes = self
-                    .ctx
-                    .node
-                    .usage
-                    .with_reports(|reports| reports.size_of(&state, tenant, wall()));
+                quota.size_bytes =
+                    self.ctx.node.usage.with_reports(|reports| reports.size_of(&state, tenant, wall()));
             }
             Command::Usage(usage::Order::SetLimits(Box::new(order)))
         } else {
             Command::UpdateTenant(order)
         };
         let intent = Intent::new(command).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::UpdateTenantResponse {
             tenant: changed(&answered)?,
             revision: answered.revision.0,
@@ -203,18 +170,10 @@ impl TenantService for TenantHandler {
         let key = self.ctx.key(&call, &wire)?;
         let reason = parse::reason(wire.reason)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::SuspendTenant {
-            tenant,
-            etag: parse::etag("etag", wire.etag)?,
-        };
+        let command = Command::SuspendTenant { tenant, etag: parse::etag("etag", wire.etag)? };
         let intent = Intent::new(command).once(key).because(reason);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
-        Ok(Response::new(v1::SuspendTenantResponse {
-            tenant: changed(&answered)?,
-        }))
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
+        Ok(Response::new(v1::SuspendTenantResponse { tenant: changed(&answered)? }))
     }
 
     async fn resume_tenant(
@@ -224,21 +183,13 @@ impl TenantService for TenantHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::ResumeTenant {
-            tenant,
-            etag: parse::etag("etag", wire.etag)?,
-        };
+        let command = Command::ResumeTenant { tenant, etag: parse::etag("etag", wire.etag)? };
         let intent = Intent::new(command).once(key);
-        let mut answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let mut answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         if !wire.validate_only {
             super::opening::wait(&self.ctx, &call, &mut answered).await;
         }
-        Ok(Response::new(v1::ResumeTenantResponse {
-            tenant: changed(&answered)?,
-        }))
+        Ok(Response::new(v1::ResumeTenantResponse { tenant: changed(&answered)? }))
     }
 
     async fn set_allowlist(
@@ -259,10 +210,7 @@ impl TenantService for TenantHandler {
             ends_all: wire.ends_all,
         };
         let intent = Intent::new(Command::SetAllowlist(order)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::SetAllowlistResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,
@@ -297,10 +245,7 @@ impl TenantService for TenantHandler {
             false => Command::DeleteTenant(order),
         };
         let intent = Intent::new(command).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (operation, _) = operation_of(&answered)?;
         Ok(Response::new(v1::DeleteTenantResponse {
             operation: self.shown_operation(&answered.state, &operation).await?,
@@ -340,20 +285,14 @@ pub(super) fn operation_of(answered: &ProposalOutcome) -> Result<(OperationId, T
 }
 
 pub(super) fn region_of<'a>(state: &'a State, tenant: &reeve_domain::Tenant) -> Option<&'a Name> {
-    state
-        .groups
-        .get(&tenant.placement.group)
-        .map(|group| &group.region)
+    state.groups.get(&tenant.placement.group).map(|group| &group.region)
 }
 
 /// Parses the state filter. A state that no listed tenant can have is reported as an error.
 fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::Status>, BadField> {
     let wanted = convert::status_from_wire(wire.state());
     if wanted.is_none() && wire.state != v1::tenant::State::Unspecified as i32 {
-        return Err(BadField::new(
-            "state",
-            "is not a state that a listed tenant can have",
-        ));
+        return Err(BadField::new("state", "is not a state that a listed tenant can have"));
     }
     Ok(wanted)
 }
@@ -379,10 +318,8 @@ fn changes(tenant: TenantId, from: &v1::Tenant, mask: &[String]) -> Result<Updat
             "display_name" => update.display_name = Some(parse::display_name(&from.display_name)?),
             "labels" => update.labels = Some(convert::labels_from_wire("tenant.labels", &from.labels)?),
             "settings" => {
-                update.settings = Some(convert::settings_from_wire(
-                    "tenant.settings",
-                    from.settings.as_ref(),
-                )?)
+                update.settings =
+                    Some(convert::settings_from_wire("tenant.settings", from.settings.as_ref())?)
             }
             "claims" => update.claims = Some(convert::claims_from_wire("tenant.claims", &from.claims)?),
             path if LIMIT_PATHS.contains(&path) => {}

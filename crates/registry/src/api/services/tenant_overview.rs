@@ -21,31 +21,17 @@ pub(super) struct Overviews {
 impl Overviews {
     pub(super) async fn read(ctx: &HandlerContext) -> Overviews {
         let view = ctx.liveness().await;
-        Overviews {
-            node: ctx.node.clone(),
-            liveness: view.liveness,
-            now: view.now,
-        }
+        Overviews { node: ctx.node.clone(), liveness: view.liveness, now: view.now }
     }
 
     /// Has the same grade as GetHealth.
     pub(super) fn of(&self, state: &State, tenant: &Tenant) -> v1::TenantOverview {
         let stats = self.node.database_stats.own(&tenant.id);
-        let all = health::conditions(
-            state,
-            tenant,
-            &self.liveness,
-            stats.as_ref(),
-            self.node.terms,
-            self.now,
-        );
+        let all =
+            health::conditions(state, tenant, &self.liveness, stats.as_ref(), self.node.terms, self.now);
         let worst = health::worst(&all);
-        let cause = all
-            .into_iter()
-            .find(|one| one.grade == worst && worst != Grade::Good);
-        let (condition, message) = cause
-            .map(|one| (one.name.to_owned(), one.message))
-            .unwrap_or_default();
+        let cause = all.into_iter().find(|one| one.grade == worst && worst != Grade::Good);
+        let (condition, message) = cause.map(|one| (one.name.to_owned(), one.message)).unwrap_or_default();
         let health = match worst {
             Grade::Good => Health::Good,
             Grade::Unknown => Health::Unknown,
@@ -57,32 +43,24 @@ impl Overviews {
             health: health.into(),
             condition,
             message,
-            load: self
-                .load(state, tenant)
-                .map(|(load, is_complete)| tenant_overview::Load {
-                    query_seconds_per_second: load.query_seconds,
-                    transactions_per_second: load.transactions,
-                    connections: load.connections,
-                    lock_waits: load.lock_waits,
-                    size_bytes: load.size_bytes,
-                    incomplete: !is_complete,
-                }),
+            load: self.load(state, tenant).map(|(load, is_complete)| tenant_overview::Load {
+                query_seconds_per_second: load.query_seconds,
+                transactions_per_second: load.transactions,
+                connections: load.connections,
+                lock_waits: load.lock_waits,
+                size_bytes: load.size_bytes,
+                incomplete: !is_complete,
+            }),
         }
     }
 
     /// All tenants: the highest first, equal ones by slug, and last those without recent figures.
     pub(super) fn rank(&self, state: &State, by: By) -> Vec<TenantId> {
         let value = |tenant: &Tenant| self.load(state, tenant).map_or(-1.0, |(load, _)| by.value(&load));
-        let mut all: Vec<(f64, &Tenant)> = state
-            .tenants
-            .values()
-            .map(|tenant| (value(tenant), tenant.as_ref()))
-            .collect();
+        let mut all: Vec<(f64, &Tenant)> =
+            state.tenants.values().map(|tenant| (value(tenant), tenant.as_ref())).collect();
         all.sort_unstable_by(|one, other| {
-            other
-                .0
-                .total_cmp(&one.0)
-                .then_with(|| one.1.slug.cmp(&other.1.slug))
+            other.0.total_cmp(&one.0).then_with(|| one.1.slug.cmp(&other.1.slug))
         });
         all.into_iter().map(|(_, tenant)| tenant.id.clone()).collect()
     }

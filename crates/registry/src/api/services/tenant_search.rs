@@ -142,9 +142,7 @@ impl TenantSearch {
             Sort::Load(by) => by,
             Sort::Indexed(order) => {
                 let found = index.find(&state.tenants, &self.words, order, self.page.after.as_ref());
-                return Ok(self.cut(state, found.tenants(), overviews, sees, |tenant| {
-                    order.key(tenant)
-                }));
+                return Ok(self.cut(state, found.tenants(), overviews, sees, |tenant| order.key(tenant)));
             }
         };
         let (ranking, start) = match &self.page.after {
@@ -186,25 +184,19 @@ impl TenantSearch {
             .map(|tenant| (tenant, overviews.map(|all| all.of(state, tenant))))
             .filter(|(_, overview)| self.health.is_empty() || overview.as_ref().is_some_and(has_health));
         let (shown, next_page_token) = self.page.cut(entries, |(tenant, _)| key(tenant));
-        let shown = shown
-            .into_iter()
-            .map(|(tenant, overview)| (convert::tenant(state, tenant), overview));
+        let shown = shown.into_iter().map(|(tenant, overview)| (convert::tenant(state, tenant), overview));
         (shown.collect(), next_page_token)
     }
 }
 
 fn parse_health(wire: &[i32]) -> Result<Vec<Health>, BadField> {
     if wire.len() > GRADES_MAX {
-        return Err(BadField::new(
-            "health",
-            format!("has more than {GRADES_MAX} values"),
-        ));
+        return Err(BadField::new("health", format!("has more than {GRADES_MAX} values")));
     }
     let parse = |(position, number): (usize, &i32)| match Health::try_from(*number) {
-        Ok(Health::Unspecified) | Err(_) => Err(BadField::new(
-            format!("health[{position}]"),
-            "must be good, unknown, warning or bad",
-        )),
+        Ok(Health::Unspecified) | Err(_) => {
+            Err(BadField::new(format!("health[{position}]"), "must be good, unknown, warning or bad"))
+        }
         Ok(health) => Ok(health),
     };
     wire.iter().enumerate().map(parse).collect()

@@ -50,9 +50,7 @@ impl WebhookService for WebhookHandler {
         // A retry gets the stored secret, but not a rotated one, or that of a later webhook of the same name.
         let hook = find(&outcome.state, &name)?;
         if hook.revision != outcome.revision || hook.rotation.is_some() {
-            return Err(convert::refusal(&Refusal::AlreadyExists(format!(
-                "webhook {name}"
-            ))));
+            return Err(convert::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
         }
         Ok(Response::new(v1::CreateWebhookResponse {
             webhook: Some(shown(&outcome.state, hook, &hook.progress)),
@@ -81,11 +79,7 @@ impl WebhookService for WebhookHandler {
             _ => return Err(convert::refusal(&Refusal::RequestIdReused)),
         };
         Ok(Response::new(v1::UpdateWebhookResponse {
-            webhook: Some(shown(
-                &outcome.state,
-                hook,
-                &self.ctx.node.webhooks.progress(hook),
-            )),
+            webhook: Some(shown(&outcome.state, hook, &self.ctx.node.webhooks.progress(hook))),
             secret_key,
         }))
     }
@@ -102,11 +96,7 @@ impl WebhookService for WebhookHandler {
         policy::authorize_role(state, &call.caller, call.action())?;
         // The leader of an older cluster may not know this call, and has no webhooks.
         if state.cluster.version >= version::RELEASE_0_2 && !self.ctx.node.consensus.is_leader() {
-            return self
-                .ctx
-                .at_leader(&call, &wire, |_| false)
-                .await
-                .map(Response::new);
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         }
         let entries = pagination::behind(&state.webhooks.hooks, after.as_ref())
             .map(|(_, hook)| shown(state, hook, &self.ctx.node.webhooks.progress(hook)));
@@ -136,9 +126,7 @@ impl WebhookService for WebhookHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let name = parse::name("name", &wire.name)?;
-        let outcome = self
-            .propose(&call, key, Order::Test(name.clone()), wire.validate_only)
-            .await?;
+        let outcome = self.propose(&call, key, Order::Test(name.clone()), wire.validate_only).await?;
         if wire.validate_only {
             return Ok(Response::new(v1::TestWebhookResponse::default()));
         }
@@ -166,16 +154,10 @@ impl WebhookService for WebhookHandler {
         let micros = wire.since.as_ref().and_then(time::micros);
         let micros = micros.ok_or_else(|| BadField::new("since", "must be a time from 1970 to 9999"))?;
         let since = Stamp(micros.unsigned_abs() / 1_000);
-        let order = Order::Replay {
-            name: name.clone(),
-            since,
-        };
+        let order = Order::Replay { name: name.clone(), since };
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
         let (state, log) = (&outcome.state, &outcome.state.webhooks.log);
-        let replayed = Progress {
-            scanned: log.position_before(since),
-            ..Progress::default()
-        };
+        let replayed = Progress { scanned: log.position_before(since), ..Progress::default() };
         let oldest = log.after(0).next().map(|(_, event)| event.at);
         Ok(Response::new(v1::ReplayWebhookResponse {
             events: webhooks::pending(state, find(state, &name)?, &replayed),
@@ -208,9 +190,7 @@ impl WebhookService for WebhookHandler {
             remove: each("remove", &wire.remove, allowed_hosts::parse_rule)?,
         };
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
-        Ok(Response::new(v1::ChangeAllowedHostsResponse {
-            hosts: outcome.state.allowed_hosts.rules(),
-        }))
+        Ok(Response::new(v1::ChangeAllowedHostsResponse { hosts: outcome.state.allowed_hosts.rules() }))
     }
 }
 
@@ -224,9 +204,7 @@ impl WebhookHandler {
     ) -> Result<ProposalOutcome, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
         let intent = Intent::new(Command::Webhook(order)).once(key);
-        self.ctx
-            .propose_or_dry_run(call, permit, intent, validate_only)
-            .await
+        self.ctx.propose_or_dry_run(call, permit, intent, validate_only).await
     }
 
     fn spec(&self, call: &AdmittedCall, wire: &v1::CreateWebhookRequest) -> Result<Spec, Status> {
@@ -262,9 +240,7 @@ impl WebhookHandler {
 
     fn update(&self, call: &AdmittedCall, wire: &v1::UpdateWebhookRequest) -> Result<Update, Status> {
         let name = parse::name("name", &wire.name)?;
-        let to = (!wire.url.is_empty())
-            .then(|| destination(&wire.url))
-            .transpose()?;
+        let to = (!wire.url.is_empty()).then(|| destination(&wire.url)).transpose()?;
         let types = BTreeSet::from_iter(each("event_types", &wire.event_types, EventType::parse)?);
         if wire.all_event_types && !types.is_empty() {
             return Err(BadField::new("all_event_types", "cannot be given with event_types").into());
@@ -299,11 +275,9 @@ impl WebhookHandler {
             single_sign_on: call.caller.signed_in().is_some(),
         };
         match update.summary().is_empty() {
-            true => Err(BadField::new(
-                "name",
-                "the request changes nothing; set at least one other field",
-            )
-            .into()),
+            true => {
+                Err(BadField::new("name", "the request changes nothing; set at least one other field").into())
+            }
             false => Ok(update),
         }
     }
@@ -314,30 +288,19 @@ impl WebhookHandler {
         name: &Name,
         given: &v1::SinkCredentials,
     ) -> Result<(Option<Sealed>, Option<Sealed>), Status> {
-        let seal = |part, text: &str| {
-            (!text.is_empty())
-                .then(|| self.seal(name, part, text))
-                .transpose()
-        };
+        let seal = |part, text: &str| (!text.is_empty()).then(|| self.seal(name, part, text)).transpose();
         let identity = [given.client_cert_pem.as_str(), &given.client_key_pem].concat();
-        Ok((
-            seal("client-certificate", &identity)?,
-            seal("bearer-token", &given.bearer_token)?,
-        ))
+        Ok((seal("client-certificate", &identity)?, seal("bearer-token", &given.bearer_token)?))
     }
 
     fn seal(&self, name: &Name, part: &str, text: &str) -> Result<Sealed, Status> {
         let authority = &self.ctx.node.authority;
-        authority
-            .seal(&webhook::aad(name, part), text.as_bytes())
-            .map_err(sealed)
+        authority.seal(&webhook::aad(name, part), text.as_bytes()).map_err(sealed)
     }
 
     fn new_secret(&self, name: &Name) -> Result<Sealed, Status> {
         let authority = &self.ctx.node.authority;
-        authority
-            .new_key_sealed(&webhook::aad(name, "secret"))
-            .map_err(sealed)
+        authority.new_key_sealed(&webhook::aad(name, "secret")).map_err(sealed)
     }
 
     fn secret(&self, hook: &Webhook) -> Result<String, Status> {
@@ -362,10 +325,7 @@ fn credentials(wire: Option<&v1::SinkCredentials>) -> Result<v1::SinkCredentials
     match wire {
         None => Ok(v1::SinkCredentials::default()),
         Some(wire) if wire.nats_credentials.is_empty() => sink::normalise("credentials", wire),
-        Some(_) => Err(BadField::new(
-            "credentials.nats_credentials",
-            "a webhook does not use NATS",
-        )),
+        Some(_) => Err(BadField::new("credentials.nats_credentials", "a webhook does not use NATS")),
     }
 }
 
@@ -376,16 +336,11 @@ fn each<T>(field: &str, items: &[String], parse: fn(&str) -> Result<T, String>) 
         return Err(BadField::new(field, why));
     }
     let parsed = items.iter().enumerate();
-    parsed
-        .map(|(i, text)| parse(text).map_err(|why| BadField::new(format!("{field}[{i}]"), why)))
-        .collect()
+    parsed.map(|(i, text)| parse(text).map_err(|why| BadField::new(format!("{field}[{i}]"), why))).collect()
 }
 
 fn find<'a>(state: &'a State, name: &Name) -> Result<&'a Webhook, Status> {
-    state
-        .webhooks
-        .get(name)
-        .map_err(|refusal| convert::refusal(&refusal))
+    state.webhooks.get(name).map_err(|refusal| convert::refusal(&refusal))
 }
 
 fn sealed(cause: crate::keys::Error) -> Status {
@@ -404,12 +359,7 @@ fn shown(state: &State, hook: &Webhook, progress: &Progress) -> v1::Webhook {
     v1::Webhook {
         name: hook.spec.name.to_string(),
         origin: hook.spec.origin.clone(),
-        event_types: hook
-            .spec
-            .types
-            .iter()
-            .map(|known| known.as_str().to_owned())
-            .collect(),
+        event_types: hook.spec.types.iter().map(|known| known.as_str().to_owned()).collect(),
         creator: hook.creator.clone(),
         create_time: Some(time::timestamp(hook.created)),
         delivered: progress.delivered,
@@ -418,8 +368,6 @@ fn shown(state: &State, hook: &Webhook, progress: &Progress) -> v1::Webhook {
         failing_since: failing.map(|failing| time::timestamp(failing.since)),
         error: failing.map(|failing| failing.error.clone()).unwrap_or_default(),
         credential_kinds: kinds.map(|(kind, _)| kind.to_owned()).collect(),
-        overlap_end_time: hook
-            .overlap(wall())
-            .map(|rotation| time::timestamp(rotation.overlap_end)),
+        overlap_end_time: hook.overlap(wall()).map(|rotation| time::timestamp(rotation.overlap_end)),
     }
 }

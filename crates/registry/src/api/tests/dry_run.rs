@@ -20,71 +20,29 @@ use super::*;
 use crate::policy;
 
 /// The name prefixes of read-only calls.
-const READ_VERBS: [&str; 9] = [
-    "Get",
-    "List",
-    "Resolve",
-    "BatchResolve",
-    "Watch",
-    "Wait",
-    "Tail",
-    "WhoAmI",
-    "Empty",
-];
+const READ_VERBS: [&str; 9] =
+    ["Get", "List", "Resolve", "BatchResolve", "Watch", "Wait", "Tail", "WhoAmI", "Empty"];
 /// Writes that have no dry run, and why.
 const NOT_TRIED: &[(&str, &str)] = &[
-    (
-        "AgentService/SyncReplication",
-        "a program's: what its PostgreSQL is doing",
-    ),
-    (
-        "AgentService/SyncAuditLog",
-        "a program's: what happened in its PostgreSQL",
-    ),
+    ("AgentService/SyncReplication", "a program's: what its PostgreSQL is doing"),
+    ("AgentService/SyncAuditLog", "a program's: what happened in its PostgreSQL"),
     ("LoginService/SyncLogins", "a program's: which logins work"),
-    (
-        "LoginService/CreateReadOnlyLogin",
-        "only the primary knows whether it would work",
-    ),
-    (
-        "LoginService/CreateReadWriteLogin",
-        "only the primary knows whether it would work",
-    ),
-    (
-        "LoginService/ReleaseLogin",
-        "it ends only what the caller has asked for",
-    ),
-    (
-        "AgentService/SyncStreams",
-        "a program's: what its streams have sent",
-    ),
+    ("LoginService/CreateReadOnlyLogin", "only the primary knows whether it would work"),
+    ("LoginService/CreateReadWriteLogin", "only the primary knows whether it would work"),
+    ("LoginService/ReleaseLogin", "it ends only what the caller has asked for"),
+    ("AgentService/SyncStreams", "a program's: what its streams have sent"),
     ("KeyService/ExportKeyRing", "it changes nothing"),
-    (
-        "KeyService/SyncStoreKeys",
-        "a program's: what it wrote to a store",
-    ),
+    ("KeyService/SyncStoreKeys", "a program's: what it wrote to a store"),
     ("KeyService/RewrapBackupKeys", "a program's: it changes nothing"),
     ("CaService/CheckCertificate", "a program's: which roots it trusts"),
     ("IntegrityService/SyncIntegrity", "a program's: what it has found"),
     ("IntegrityService/CheckIntegrity", "a check only reads"),
     ("UsageService/ReadErrors", "it only reads"),
     ("UsageService/SyncUsage", "a program's: what it has measured"),
-    (
-        "UsageService/CancelSession",
-        "GetActivity shows what it would cancel",
-    ),
-    (
-        "ClusterService/SaveSnapshot",
-        "a copy changes nothing; the audit log says who took it",
-    ),
-    (
-        "ClusterService/JoinNode",
-        "a program's: its token is good for one certificate",
-    ),
-    (
-        "ClusterService/RenewNode",
-        "a program's: nothing but a certificate comes of it",
-    ),
+    ("UsageService/CancelSession", "GetActivity shows what it would cancel"),
+    ("ClusterService/SaveSnapshot", "a copy changes nothing; the audit log says who took it"),
+    ("ClusterService/JoinNode", "a program's: its token is good for one certificate"),
+    ("ClusterService/RenewNode", "a program's: nothing but a certificate comes of it"),
     ("AccessService/Enroll", "a token is good for one certificate"),
     ("IdentityService/SignOut", "the caller's own session"),
     ("IdentityService/CheckSession", "the caller's own session"),
@@ -95,38 +53,14 @@ const NOT_TRIED: &[(&str, &str)] = &[
     ("IdentityService/StartBrowserSignIn", "the caller's own session"),
     ("IdentityService/FinishBrowserSignIn", "the caller's own session"),
     ("IdentityService/BackChannelLogout", "the identity provider's"),
-    (
-        "AccessService/RenewCertificate",
-        "nothing but a certificate comes of it",
-    ),
-    (
-        "AgentService/Join",
-        "a program's: its token is good for one certificate",
-    ),
-    (
-        "AgentService/Renew",
-        "a program's: nothing but a certificate comes of it",
-    ),
-    (
-        "AgentService/Session",
-        "a program's: what an agent has seen and done",
-    ),
-    (
-        "ResolverService/AcknowledgeCredential",
-        "a program's: what it holds",
-    ),
-    (
-        "AgentService/SyncStores",
-        "a program's: what it has tested and copied",
-    ),
-    (
-        "AgentService/SyncMove",
-        "a program's: whether it holds a tenant's clients",
-    ),
-    (
-        "AgentService/SyncWalArchive",
-        "a program's: what its WAL archive holds",
-    ),
+    ("AccessService/RenewCertificate", "nothing but a certificate comes of it"),
+    ("AgentService/Join", "a program's: its token is good for one certificate"),
+    ("AgentService/Renew", "a program's: nothing but a certificate comes of it"),
+    ("AgentService/Session", "a program's: what an agent has seen and done"),
+    ("ResolverService/AcknowledgeCredential", "a program's: what it holds"),
+    ("AgentService/SyncStores", "a program's: what it has tested and copied"),
+    ("AgentService/SyncMove", "a program's: whether it holds a tenant's clients"),
+    ("AgentService/SyncWalArchive", "a program's: what its WAL archive holds"),
 ];
 
 fn name(rpc: Rpc) -> &'static str {
@@ -143,9 +77,7 @@ pub(super) fn tried() -> BTreeSet<&'static str> {
         let mut methods = services.filter(|s| s.name() == service).flat_map(|s| &s.method);
         let input = methods.find(|m| m.name() == method).unwrap().input_type();
         let mut messages = files().flat_map(|file| &file.message_type);
-        let request = messages
-            .find(|m| input == format!(".reeve.v1.{}", m.name()))
-            .unwrap();
+        let request = messages.find(|m| input == format!(".reeve.v1.{}", m.name())).unwrap();
         request.field.iter().any(|field| field.name() == "validate_only")
     };
     Rpc::ALL.iter().filter(is_tried).map(|rpc| name(*rpc)).collect()
@@ -166,20 +98,11 @@ fn every_change_can_be_tried_or_says_why_not() {
         );
         // Writes must reject unknown fields: an ignored field could be `validate_only`.
         let is_read_whole = policy::is_change(policy::action(*rpc));
-        assert!(
-            is_read_whole || !tried.contains(name),
-            "{name} is not read as a change"
-        );
-        assert!(
-            !is_read_whole || !is_read_only,
-            "{name} is read as a change, and is named like a look"
-        );
+        assert!(is_read_whole || !tried.contains(name), "{name} is not read as a change");
+        assert!(!is_read_whole || !is_read_only, "{name} is read as a change, and is named like a look");
     }
     for (call, why) in NOT_TRIED {
-        assert!(
-            Rpc::ALL.iter().any(|rpc| name(*rpc) == *call),
-            "{call} ({why}) is no call"
-        );
+        assert!(Rpc::ALL.iter().any(|rpc| name(*rpc) == *call), "{call} ({why}) is no call");
     }
 }
 
@@ -203,11 +126,7 @@ macro_rules! try_and_mean {
             request.validate_only = false;
             let did = $client.$call(request.clone()).await.unwrap().into_inner();
             let changed = $world.state();
-            assert!(
-                changed.revision > after.state.revision,
-                "{} was meant",
-                stringify!($call)
-            );
+            assert!(changed.revision > after.state.revision, "{} was meant", stringify!($call));
             request.validate_only = true;
             // The request was executed under this id, so it gets its original response.
             assert!($client.$call(request).await.is_ok());
@@ -236,24 +155,15 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let operation = made.operation.unwrap().id;
     assert_eq!(hand.order().await.name, "create_roles");
     let mut operations = OperationServiceClient::new(world.channel_as(ADMIN));
-    let cancel = v1::CancelOperationRequest {
-        operation: operation.clone(),
-        ..Default::default()
-    };
+    let cancel = v1::CancelOperationRequest { operation: operation.clone(), ..Default::default() };
     let (would, _) = try_and_mean!(world, seen, operations.cancel_operation(cancel));
     assert_eq!(would.operation.unwrap().state(), v1::operation::State::Undoing);
     let undo = hand.order().await;
     assert_eq!(hand.report(&undo, Outcome::Failed, undo.epoch).await, "");
-    let retry = v1::RetryOperationRequest {
-        operation,
-        ..Default::default()
-    };
+    let retry = v1::RetryOperationRequest { operation, ..Default::default() };
     try_and_mean!(world, seen, operations.retry_operation(retry));
     let limits = v1::SetOperationLimitsRequest {
-        limits: Some(v1::OperationLimits {
-            per_server: 9,
-            per_region: 65,
-        }),
+        limits: Some(v1::OperationLimits { per_server: 9, per_region: 65 }),
         ..Default::default()
     };
     let (would, did) = try_and_mean!(world, seen, operations.set_operation_limits(limits));
@@ -271,16 +181,10 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let (would, did) = try_and_mean!(world, seen, tenants.update_tenant(update));
     assert_eq!(would.tenant.unwrap().display_name, "Allowed");
     assert_eq!(would.revision, did.revision);
-    let suspend = v1::SuspendTenantRequest {
-        tenant: "allowed".into(),
-        ..Default::default()
-    };
+    let suspend = v1::SuspendTenantRequest { tenant: "allowed".into(), ..Default::default() };
     let (would, _) = try_and_mean!(world, seen, tenants.suspend_tenant(suspend));
     assert_eq!(would.tenant.unwrap().state(), v1::tenant::State::Suspended);
-    let resume = v1::ResumeTenantRequest {
-        tenant: "allowed".into(),
-        ..Default::default()
-    };
+    let resume = v1::ResumeTenantRequest { tenant: "allowed".into(), ..Default::default() };
     try_and_mean!(world, seen, tenants.resume_tenant(resume));
     let allow = v1::SetAllowlistRequest {
         tenant: "allowed".into(),
@@ -290,73 +194,41 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let (would, did) = try_and_mean!(world, seen, tenants.set_allowlist(allow));
     let kind = |operation: Option<v1::Operation>| operation.unwrap().kind();
     assert_eq!(kind(would.operation), kind(did.operation));
-    let delete = v1::DeleteTenantRequest {
-        tenant: "deleted".into(),
-        confirm: "deleted".into(),
-        ..Default::default()
-    };
+    let delete =
+        v1::DeleteTenantRequest { tenant: "deleted".into(), confirm: "deleted".into(), ..Default::default() };
     try_and_mean!(world, seen, tenants.delete_tenant(delete));
 
     let mut databases = DatabaseServiceClient::new(world.channel_as(ADMIN));
-    let rotate = v1::RotateCredentialRequest {
-        tenant: "rotated".into(),
-        ..Default::default()
-    };
+    let rotate = v1::RotateCredentialRequest { tenant: "rotated".into(), ..Default::default() };
     try_and_mean!(world, seen, databases.rotate_credential(rotate));
-    let scan = v1::ScanIsolationRequest {
-        tenant: "scanned".into(),
-        ..Default::default()
-    };
+    let scan = v1::ScanIsolationRequest { tenant: "scanned".into(), ..Default::default() };
     try_and_mean!(world, seen, databases.scan_isolation(scan));
 
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     let region = v1::CreateRegionRequest {
-        region: Some(v1::Region {
-            name: "eu".into(),
-            ..Default::default()
-        }),
+        region: Some(v1::Region { name: "eu".into(), ..Default::default() }),
         ..Default::default()
     };
     let (would, did) = try_and_mean!(world, seen, groups.create_region(region));
     assert_eq!(would, did);
-    let fence = v1::FenceGroupRequest {
-        group: "vn-1".into(),
-        confirm: "vn-1".into(),
-        ..Default::default()
-    };
+    let fence = v1::FenceGroupRequest { group: "vn-1".into(), confirm: "vn-1".into(), ..Default::default() };
     let (would, _) = try_and_mean!(world, seen, groups.fence_group(fence));
     assert!(would.group.unwrap().fenced);
-    let unfence = v1::UnfenceGroupRequest {
-        group: "vn-1".into(),
-        ..Default::default()
-    };
+    let unfence = v1::UnfenceGroupRequest { group: "vn-1".into(), ..Default::default() };
     try_and_mean!(world, seen, groups.unfence_group(unfence));
     for cordoned in [true, false] {
-        let cordon = v1::CordonGroupRequest {
-            group: "vn-1".into(),
-            cordoned,
-            ..Default::default()
-        };
+        let cordon = v1::CordonGroupRequest { group: "vn-1".into(), cordoned, ..Default::default() };
         let (would, _) = try_and_mean!(world, seen, groups.cordon_group(cordon));
         assert_eq!(would.group.unwrap().cordoned, cordoned);
     }
     let mut encryption = v1::encryption_service_client::EncryptionServiceClient::new(world.channel_as(ADMIN));
-    let attest = v1::AttestEncryptionRequest {
-        member: "vn-1".into(),
-        evidence: "vol-1".into(),
-        ..Default::default()
-    };
+    let attest =
+        v1::AttestEncryptionRequest { member: "vn-1".into(), evidence: "vol-1".into(), ..Default::default() };
     try_and_mean!(world, seen, encryption.attest_encryption(attest));
-    let require = v1::RequireEncryptionRequest {
-        tenant: "scanned".into(),
-        ..Default::default()
-    };
+    let require = v1::RequireEncryptionRequest { tenant: "scanned".into(), ..Default::default() };
     try_and_mean!(world, seen, encryption.require_encryption(require));
     let mut webhooks = v1::webhook_service_client::WebhookServiceClient::new(world.channel_as(ADMIN));
-    let allow = v1::ChangeAllowedHostsRequest {
-        add: vec!["loopback".into()],
-        ..Default::default()
-    };
+    let allow = v1::ChangeAllowedHostsRequest { add: vec!["loopback".into()], ..Default::default() };
     try_and_mean!(world, seen, webhooks.change_allowed_hosts(allow));
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let create = v1::CreateWebhookRequest {
@@ -367,10 +239,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     std::thread::spawn(move || drop(endpoint.accept()));
     let (would, _) = try_and_mean!(world, seen, webhooks.create_webhook(create));
     assert_eq!(would.secret_key, "");
-    let test = v1::TestWebhookRequest {
-        name: "billing".into(),
-        ..Default::default()
-    };
+    let test = v1::TestWebhookRequest { name: "billing".into(), ..Default::default() };
     try_and_mean!(world, seen, webhooks.test_webhook(test));
     let replay = v1::ReplayWebhookRequest {
         name: "billing".into(),
@@ -378,123 +247,74 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     try_and_mean!(world, seen, webhooks.replay_webhook(replay));
-    let update = v1::UpdateWebhookRequest {
-        name: "billing".into(),
-        rotate_secret: true,
-        ..Default::default()
-    };
+    let update =
+        v1::UpdateWebhookRequest { name: "billing".into(), rotate_secret: true, ..Default::default() };
     let (would, _) = try_and_mean!(world, seen, webhooks.update_webhook(update));
     assert_eq!(would.secret_key, "");
-    let remove = v1::RemoveWebhookRequest {
-        name: "billing".into(),
-        ..Default::default()
-    };
+    let remove = v1::RemoveWebhookRequest { name: "billing".into(), ..Default::default() };
     try_and_mean!(world, seen, webhooks.remove_webhook(remove));
     let mut checkpoints =
         v1::checkpoint_service_client::CheckpointServiceClient::new(world.channel_as(ADMIN));
-    let settings = v1::UpdateCheckpointSettingsRequest {
-        retention_days: 3_653,
-        ..Default::default()
-    };
+    let settings = v1::UpdateCheckpointSettingsRequest { retention_days: 3_653, ..Default::default() };
     try_and_mean!(world, seen, checkpoints.update_checkpoint_settings(settings));
-    let create = v1::CreateCheckpointRequest {
-        request_id: id(),
-        validate_only: true,
-    };
+    let create = v1::CreateCheckpointRequest { request_id: id(), validate_only: true };
     let refused = checkpoints.create_checkpoint(create).await.unwrap_err();
     assert_eq!(reason(&refused), "STORE_NOT_FOUND");
     seen.insert("create_checkpoint");
     let mut ca = v1::ca_service_client::CaServiceClient::new(world.channel_as(ADMIN));
-    let renew = v1::RenewCaRequest {
-        keep_key: true,
-        ..Default::default()
-    };
+    let renew = v1::RenewCaRequest { keep_key: true, ..Default::default() };
     try_and_mean!(world, seen, ca.renew_ca(renew));
-    let start = v1::RotateCaRequest {
-        step: v1::rotate_ca_request::Step::Start as i32,
-        ..Default::default()
-    };
+    let start = v1::RotateCaRequest { step: v1::rotate_ca_request::Step::Start as i32, ..Default::default() };
     try_and_mean!(world, seen, ca.rotate_ca(start));
     let offline = v1::SetOfflineLimitRequest {
         group: "vn-1".into(),
-        limit: Some(prost_types::Duration {
-            seconds: 60,
-            nanos: 0,
-        }),
+        limit: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
         ..Default::default()
     };
     let (would, _) = try_and_mean!(world, seen, groups.set_offline_limit(offline));
     assert_eq!(would.group.unwrap().offline_limit.unwrap().seconds, 60);
     let configure = v1::UpdateGroupConfigRequest {
         group: "vn-1".into(),
-        set: vec![v1::PostgresSetting {
-            name: "work_mem".into(),
-            value: "8MB".into(),
-            revision: 0,
-        }],
+        set: vec![v1::PostgresSetting { name: "work_mem".into(), value: "8MB".into(), revision: 0 }],
         ..Default::default()
     };
     let (would, _) = try_and_mean!(world, seen, groups.update_group_config(configure));
     assert_eq!(would.config.unwrap().settings[0].value, "8MB");
-    let restart = v1::RestartGroupRequest {
-        group: "vn-1".into(),
-        ..Default::default()
-    };
+    let restart = v1::RestartGroupRequest { group: "vn-1".into(), ..Default::default() };
     try_and_mean!(world, seen, groups.restart_group(restart));
     super::services::replication::join_standby(&world, "vn-2").await;
     let durability = v1::ManageReplicationRequest {
         group: "vn-1".into(),
-        action: Some(v1::manage_replication_request::Action::SetDurability(
-            v1::Durability::Async.into(),
-        )),
+        action: Some(v1::manage_replication_request::Action::SetDurability(v1::Durability::Async.into())),
         ..Default::default()
     };
     let (would, _) = try_and_mean!(world, seen, groups.manage_replication(durability));
     assert_eq!(would.status.unwrap().durability(), v1::Durability::Async);
 
     let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
-    let upload = v1::UploadSchemaChunksRequest {
-        chunks: vec![vec![1]],
-        ..Default::default()
-    };
+    let upload = v1::UploadSchemaChunksRequest { chunks: vec![vec![1]], ..Default::default() };
     let push = super::services::schema::push_of(&upload.chunks);
     let channel = push.channel.clone();
     try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
     let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
     assert_eq!(would.added_versions, did.added_versions);
-    let unused = v1::PushSchemaRequest {
-        channel: "unused".into(),
-        ..super::services::schema::push_of(&[vec![1]])
-    };
+    let unused =
+        v1::PushSchemaRequest { channel: "unused".into(), ..super::services::schema::push_of(&[vec![1]]) };
     try_and_mean!(world, seen, schemas.push_schema(unused));
-    let delete = v1::DeleteSchemaRequest {
-        channel: "unused".into(),
-        ..Default::default()
-    };
+    let delete = v1::DeleteSchemaRequest { channel: "unused".into(), ..Default::default() };
     try_and_mean!(world, seen, schemas.delete_schema(delete));
 
     let mut migrations = MigrationServiceClient::new(world.channel_as(ADMIN));
-    let pin = v1::PinTenantRequest {
-        tenant: "allowed".into(),
-        ..Default::default()
-    };
+    let pin = v1::PinTenantRequest { tenant: "allowed".into(), ..Default::default() };
     try_and_mean!(world, seen, migrations.pin_tenant(pin));
-    let check = v1::CheckDriftRequest {
-        channel: channel.clone(),
-        ..Default::default()
-    };
+    let check = v1::CheckDriftRequest { channel: channel.clone(), ..Default::default() };
     try_and_mean!(world, seen, migrations.check_drift(check));
-    let start = v1::StartRolloutRequest {
-        channel: channel.clone(),
-        ..Default::default()
-    };
+    let start = v1::StartRolloutRequest { channel: channel.clone(), ..Default::default() };
     try_and_mean!(world, seen, migrations.start_rollout(start));
     let exec = v1::ExecRolloutRequest {
         channel: "code".into(),
         version: "1.0".into(),
-        template: super::services::schema::push_of(&[vec![1]]).versions[0]
-            .file
-            .clone(),
+        template: super::services::schema::push_of(&[vec![1]]).versions[0].file.clone(),
         ..Default::default()
     };
     let (would, did) = try_and_mean!(world, seen, migrations.exec_rollout(exec));
@@ -542,15 +362,9 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     let (_, raised) = try_and_mean!(
         world,
         seen,
-        alerts.test_alert(v1::TestAlertRequest {
-            validate_only: true,
-            ..Default::default()
-        })
+        alerts.test_alert(v1::TestAlertRequest { validate_only: true, ..Default::default() })
     );
-    let acknowledge = v1::AcknowledgeAlertRequest {
-        alert: raised.alert.unwrap().id,
-        ..Default::default()
-    };
+    let acknowledge = v1::AcknowledgeAlertRequest { alert: raised.alert.unwrap().id, ..Default::default() };
     try_and_mean!(world, seen, alerts.acknowledge_alert(acknowledge));
 
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
@@ -582,44 +396,21 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         assert_eq!(created.token.is_empty(), validate_only);
         assert_eq!(world.state().identities.tokens.is_empty(), validate_only);
     }
-    let revoke = v1::RevokeApiTokenRequest {
-        name: "portal".into(),
-        ..Default::default()
-    };
+    let revoke = v1::RevokeApiTokenRequest { name: "portal".into(), ..Default::default() };
     try_and_mean!(world, seen, identity.revoke_api_token(revoke));
     let mut revoke = v1::RevokeEnrollmentTokenRequest::default();
     for validate_only in [true, false] {
-        let create = v1::CreateEnrollmentTokenRequest {
-            name: "pods".into(),
-            validate_only,
-            ..Default::default()
-        };
-        let created = identity
-            .create_enrollment_token(create)
-            .await
-            .unwrap()
-            .into_inner();
+        let create =
+            v1::CreateEnrollmentTokenRequest { name: "pods".into(), validate_only, ..Default::default() };
+        let created = identity.create_enrollment_token(create).await.unwrap().into_inner();
         assert_eq!(created.token.is_empty(), validate_only);
-        assert_eq!(
-            world.state().identities.enrollment_tokens.is_empty(),
-            validate_only
-        );
+        assert_eq!(world.state().identities.enrollment_tokens.is_empty(), validate_only);
         revoke.id = created.enrollment_token.unwrap().id;
     }
     try_and_mean!(world, seen, identity.revoke_enrollment_token(revoke));
-    identity
-        .create_sign_in_link(v1::CreateSignInLinkRequest::default())
-        .await
-        .unwrap();
+    identity.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await.unwrap();
     let end = v1::EndSessionRequest {
-        session_id: world
-            .state()
-            .identities
-            .sessions
-            .keys()
-            .next()
-            .unwrap()
-            .to_string(),
+        session_id: world.state().identities.sessions.keys().next().unwrap().to_string(),
         ..Default::default()
     };
     try_and_mean!(world, seen, identity.end_session(end));
@@ -652,10 +443,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     };
     let refused = cluster.remove_node(remove).await.unwrap_err();
     assert_eq!(reason(&refused), "WRONG_STATE");
-    let transfer = v1::TransferLeaderRequest {
-        validate_only: true,
-        ..Default::default()
-    };
+    let transfer = v1::TransferLeaderRequest { validate_only: true, ..Default::default() };
     let refused = cluster.transfer_leader(transfer).await.unwrap_err();
     assert_eq!(reason(&refused), "WRONG_STATE");
     let erase = v1::EraseTenantRequest {
@@ -665,10 +453,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     let mut erasures = v1::erasure_service_client::ErasureServiceClient::new(world.channel_as(ADMIN));
-    assert_eq!(
-        reason(&erasures.erase_tenant(erase).await.unwrap_err()),
-        "TENANT_NOT_FOUND"
-    );
+    assert_eq!(reason(&erasures.erase_tenant(erase).await.unwrap_err()), "TENANT_NOT_FOUND");
     let revoke = v1::RevokeLoginRequest {
         request_id: id(),
         tenant: "nobody".into(),
@@ -676,10 +461,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         validate_only: true,
     };
     let mut logins = v1::login_service_client::LoginServiceClient::new(world.channel_as(ADMIN));
-    assert_eq!(
-        reason(&logins.revoke_login(revoke).await.unwrap_err()),
-        "TENANT_NOT_FOUND"
-    );
+    assert_eq!(reason(&logins.revoke_login(revoke).await.unwrap_err()), "TENANT_NOT_FOUND");
     seen.extend(["erase_tenant", "revoke_login"]);
     // `services::backup` has the dry runs of its service, and of MaskService.
     let mut all = tried();
@@ -709,10 +491,7 @@ async fn who_tries_is_refused_as_who_means_it() {
         validate_only,
         ..Default::default()
     };
-    let refused = tenants
-        .suspend_tenant(suspend("stale", "t.1", true))
-        .await
-        .unwrap_err();
+    let refused = tenants.suspend_tenant(suspend("stale", "t.1", true)).await.unwrap_err();
     assert_eq!(reason(&refused), "ETAG_MISMATCH");
     tenants.suspend_tenant(suspend("used", "", false)).await.unwrap();
     let resume = v1::ResumeTenantRequest {
@@ -724,10 +503,7 @@ async fn who_tries_is_refused_as_who_means_it() {
     let refused = tenants.resume_tenant(resume).await.unwrap_err();
     assert_eq!(reason(&refused), "REQUEST_ID_REUSED");
     let mut others = TenantServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
-    let refused = others
-        .suspend_tenant(suspend("mine", "", true))
-        .await
-        .unwrap_err();
+    let refused = others.suspend_tenant(suspend("mine", "", true)).await.unwrap_err();
     assert_eq!(reason(&refused), "PERMISSION_DENIED");
     let delete = v1::DeleteTenantRequest {
         request_id: id(),

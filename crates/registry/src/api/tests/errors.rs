@@ -31,29 +31,17 @@ async fn a_bad_word_is_named_by_its_field() {
     let mut odd = wanted("Chợ Rẫy");
     odd.slug = "Chợ Rẫy".into();
     assert_eq!(field(tenants.create_tenant(odd).await.unwrap_err()), "slug");
-    let odd = v1::ListTenantsRequest {
-        state: v1::tenant::State::Deleted as i32,
-        ..Default::default()
-    };
+    let odd = v1::ListTenantsRequest { state: v1::tenant::State::Deleted as i32, ..Default::default() };
     assert_eq!(field(tenants.list_tenants(odd).await.unwrap_err()), "state");
-    let odd = v1::UpdateTenantRequest {
-        request_id: id(),
-        ..Default::default()
-    };
+    let odd = v1::UpdateTenantRequest { request_id: id(), ..Default::default() };
     assert_eq!(field(tenants.update_tenant(odd).await.unwrap_err()), "tenant");
 
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    assert_eq!(
-        field(resolver.resolve(v1::ResolveRequest::default()).await.unwrap_err()),
-        "claim"
-    );
+    assert_eq!(field(resolver.resolve(v1::ResolveRequest::default()).await.unwrap_err()), "claim");
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     let odd = v1::CreateRegionRequest {
         request_id: id(),
-        region: Some(v1::Region {
-            name: "Việt".into(),
-            ..Default::default()
-        }),
+        region: Some(v1::Region { name: "Việt".into(), ..Default::default() }),
         ..Default::default()
     };
     assert_eq!(field(groups.create_region(odd).await.unwrap_err()), "region.name");
@@ -64,18 +52,11 @@ async fn a_page_token_is_good_for_its_own_query() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
-    let page = |page_token: String| v1::ListPrincipalsRequest {
-        page_size: 1,
-        page_token,
-        ..Default::default()
-    };
+    let page =
+        |page_token: String| v1::ListPrincipalsRequest { page_size: 1, page_token, ..Default::default() };
     let (mut seen, mut token) = (Vec::new(), String::new());
     loop {
-        let shown = access
-            .list_principals(page(token.clone()))
-            .await
-            .unwrap()
-            .into_inner();
+        let shown = access.list_principals(page(token.clone())).await.unwrap().into_inner();
         seen.extend(shown.principals.into_iter().map(|p| p.id));
         if shown.next_page_token.is_empty() {
             break;
@@ -85,10 +66,7 @@ async fn a_page_token_is_good_for_its_own_query() {
     assert_eq!(seen.len(), world.state().principals.len());
 
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
-    let other = v1::ListGroupsRequest {
-        page_token: token,
-        ..Default::default()
-    };
+    let other = v1::ListGroupsRequest { page_token: token, ..Default::default() };
     let refused = groups.list_groups(other).await.unwrap_err();
     assert_eq!(reeve_proto::error::info(&refused).metadata["field"], "page_token");
 }
@@ -127,29 +105,12 @@ async fn where_nothing_can_be_placed_each_group_says_why() {
 #[tokio::test]
 async fn who_comes_too_fast_is_told_when_to_come_back() {
     let one = NonZeroU32::MIN;
-    let world = TestNode::with_rates(Rates {
-        read: Rate {
-            per_second: one,
-            burst: one,
-        },
-        ..Rates::default()
-    })
-    .await;
+    let world =
+        TestNode::with_rates(Rates { read: Rate { per_second: one, burst: one }, ..Rates::default() }).await;
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
-    assert!(
-        groups
-            .list_regions(v1::ListRegionsRequest::default())
-            .await
-            .is_ok()
-    );
-    let refused = groups
-        .list_regions(v1::ListRegionsRequest::default())
-        .await
-        .unwrap_err();
-    assert_eq!(
-        (refused.code(), reason(&refused)),
-        (Code::ResourceExhausted, "RATE_LIMITED")
-    );
+    assert!(groups.list_regions(v1::ListRegionsRequest::default()).await.is_ok());
+    let refused = groups.list_regions(v1::ListRegionsRequest::default()).await.unwrap_err();
+    assert_eq!((refused.code(), reason(&refused)), (Code::ResourceExhausted, "RATE_LIMITED"));
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
     let page = world.node.metrics.page().unwrap();
     let counted = "reeve_ratelimit_rejections_total{class=\"read\"} 1\n";

@@ -52,11 +52,7 @@ impl FakeAgent {
         facts: v1::MemberFacts,
     ) -> Result<(FakeAgent, Welcome), Status> {
         let (up, requests) = mpsc::channel(16);
-        let hello = Hello {
-            boot_id: id(),
-            facts: Some(facts),
-            ..Default::default()
-        };
+        let hello = Hello { boot_id: id(), facts: Some(facts), ..Default::default() };
         up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut agent = AgentServiceClient::new(channel);
         let mut down = agent.session(ReceiverStream::new(requests)).await?.into_inner();
@@ -69,9 +65,7 @@ impl FakeAgent {
     }
 
     pub(super) async fn next(&mut self) -> Down {
-        let next = tokio::time::timeout(TIMEOUT, self.down.message())
-            .await
-            .expect("the session is silent");
+        let next = tokio::time::timeout(TIMEOUT, self.down.message()).await.expect("the session is silent");
         next.unwrap().unwrap().message.unwrap()
     }
 
@@ -128,20 +122,11 @@ impl FakeAgent {
 }
 
 pub(super) fn session_request(message: Up) -> v1::SessionRequest {
-    v1::SessionRequest {
-        message: Some(message),
-    }
+    v1::SessionRequest { message: Some(message) }
 }
 
-pub(super) const ONBOARD: [&str; 7] = [
-    "create_roles",
-    "create_database",
-    "open_doors",
-    "migrate",
-    "seed",
-    "probe",
-    "audit",
-];
+pub(super) const ONBOARD: [&str; 7] =
+    ["create_roles", "create_database", "open_doors", "migrate", "seed", "probe", "audit"];
 
 /// A node with a connected agent and one tenant being onboarded.
 pub(super) async fn onboarding(slug: &str) -> (TestNode, FakeAgent, v1::CreateTenantResponse) {
@@ -176,14 +161,9 @@ pub(super) async fn wait_for(world: &TestNode, holds: impl Fn(&reeve_domain::Sta
             newer.await;
         }
     };
-    tokio::time::timeout(TIMEOUT, comes_true)
-        .await
-        .expect("it did not come true");
+    tokio::time::timeout(TIMEOUT, comes_true).await.expect("it did not come true");
 }
 
 pub(super) fn resolve(key: &str) -> v1::ResolveRequest {
-    v1::ResolveRequest {
-        claim: slug(key),
-        ..Default::default()
-    }
+    v1::ResolveRequest { claim: slug(key), ..Default::default() }
 }

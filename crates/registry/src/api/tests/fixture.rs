@@ -57,18 +57,11 @@ impl TestNode {
     }
 
     pub(super) async fn with_rates(rates: Rates) -> TestNode {
-        TestNode::with_limits(Limits {
-            rates,
-            ..Limits::default()
-        })
-        .await
+        TestNode::with_limits(Limits { rates, ..Limits::default() }).await
     }
 
     pub(super) async fn with_limits(limits: Limits) -> TestNode {
-        let options = Options {
-            limits,
-            ..Options::default()
-        };
+        let options = Options { limits, ..Options::default() };
         TestNode::with(options).await
     }
 
@@ -80,9 +73,7 @@ impl TestNode {
         let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem).unwrap();
         let key = Arc::new(KeyRing::from(RootKey::new(&[5; 32])));
 
-        let usage = Usage::Node {
-            hosts: vec!["127.0.0.1".into()],
-        };
+        let usage = Usage::Node { hosts: vec!["127.0.0.1".into()] };
         let signer = credentials_of(&issuer, &root.cert_pem, "spiffe://hospital/node/1", usage);
         let node = node(&folder, key.clone(), signer).await;
         node.consensus.initialize("127.0.0.1:1").await.unwrap();
@@ -91,16 +82,10 @@ impl TestNode {
             cluster_id: "c1".into(),
             root_ca_pem: root.cert_pem.clone(),
             issuing_chain_pem: format!("{}{}", issuing.cert_pem, root.cert_pem),
-            root_ca_key: Some(
-                key.seal(crate::authority::ROOT_CA_KEY, root.key_pem.as_bytes())
-                    .unwrap(),
-            ),
+            root_ca_key: Some(key.seal(crate::authority::ROOT_CA_KEY, root.key_pem.as_bytes()).unwrap()),
             issuing_key: key.seal(ISSUING_KEY, issuing.key_pem.as_bytes()).unwrap(),
             audit_key: seal_new_key(key.as_ref(), FLEET_AUDIT_KEY).unwrap(),
-            regions: vec![Region {
-                name: Name::parse("vn").unwrap(),
-                display_name: "Vietnam".into(),
-            }],
+            regions: vec![Region { name: Name::parse("vn").unwrap(), display_name: "Vietnam".into() }],
             admin: ADMIN.into(),
             node: NodeId(1),
             api_address: "127.0.0.1:7400".into(),
@@ -119,9 +104,7 @@ impl TestNode {
             issuer,
             folder,
         };
-        let usage = Usage::Node {
-            hosts: vec!["127.0.0.1".into()],
-        };
+        let usage = Usage::Node { hosts: vec!["127.0.0.1".into()] };
         let credentials = world.credentials("spiffe://hospital/node/1", usage);
         let tls = server_config(&credentials, ClientAuth::Optional).unwrap();
         let router = routes(world.node.clone(), options, world.shutdown.clone()).unwrap();
@@ -140,10 +123,7 @@ impl TestNode {
     /// Like `channel_as`, with a window so small that a client that does not read causes backpressure at once.
     pub(super) fn narrow_channel_as(&self, id: &str) -> Channel {
         let connector = connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap();
-        let tuning = Tuning {
-            stream_window_bytes: 64,
-            ..Tuning::default()
-        };
+        let tuning = Tuning { stream_window_bytes: 64, ..Tuning::default() };
         channel(&self.address.to_string(), connector, &tuning).unwrap()
     }
 
@@ -163,18 +143,10 @@ impl TestNode {
 
     /// Keeps this node's gauges up to date until the test ends.
     pub(super) fn watch_gauges(&self) {
-        let usage = Usage::Node {
-            hosts: vec!["127.0.0.1".into()],
-        };
+        let usage = Usage::Node { hosts: vec!["127.0.0.1".into()] };
         let credentials = self.credentials("spiffe://hospital/node/1", usage);
         let folder = self.folder.path().join("raft");
-        telemetry::spawn(
-            &self.node,
-            credentials,
-            folder,
-            &Default::default(),
-            &Default::default(),
-        );
+        telemetry::spawn(&self.node, credentials, folder, &Default::default(), &Default::default());
     }
 
     /// The current State.
@@ -187,9 +159,7 @@ fn credentials_of(issuer: &Issuer, root_pem: &str, id: &str, usage: Usage) -> Cr
     let request = KeyRequest::generate().unwrap();
     let id = SpiffeId::parse(id).unwrap();
     let hour = Duration::from_secs(3600);
-    let issued = issuer
-        .issue(&request.csr_pem, &id, &usage, hour, SystemTime::now())
-        .unwrap();
+    let issued = issuer.issue(&request.csr_pem, &id, &usage, hour, SystemTime::now()).unwrap();
     Credentials::from_pem(&issued.chain_pem, &request.key_pem, root_pem).unwrap()
 }
 
@@ -204,18 +174,10 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
         snapshot_entries: 10_000,
         trailing_entries: 1_000,
         compare_every: Duration::from_secs(600),
-        disk: DiskSettings {
-            reserve_bytes: 1 << 20,
-            ballast_bytes: 0,
-            slow_flush: Duration::from_secs(10),
-        },
+        disk: DiskSettings { reserve_bytes: 1 << 20, ballast_bytes: 0, slow_flush: Duration::from_secs(10) },
     };
     let metrics = Arc::new(Metrics::new(1, "hospital"));
-    let sink = ChangeSink {
-        archive: archive.clone(),
-        hub: hub.clone(),
-        metrics: metrics.clone(),
-    };
+    let sink = ChangeSink { archive: archive.clone(), hub: hub.clone(), metrics: metrics.clone() };
     Consensus::make_folder(&settings.data_dir, "hospital", 1).unwrap();
     let fatal = Fatal::new(|why| panic!("{why}"));
     let recalled = Consensus::recall(&settings, &EnvelopeKey::new(&[1; 32]), &fatal).unwrap();
@@ -267,10 +229,7 @@ async fn propose(node: &NodeContext, actor: Actor, command: Command) {
         seed: Seed::default(),
         command,
     };
-    let proposal = ForwardedProposal {
-        entry,
-        caller: Vec::new(),
-    };
+    let proposal = ForwardedProposal { entry, caller: Vec::new() };
     let deadline = Instant::now() + Duration::from_secs(20);
     let committed = node.consensus.propose(proposal, deadline).await.unwrap();
     committed.outcome.unwrap();
@@ -301,9 +260,7 @@ struct LazyDialer;
 
 impl Dialer for LazyDialer {
     fn channel(&self, _node: u64, address: &str) -> Channel {
-        Endpoint::from_shared(format!("http://{address}"))
-            .unwrap()
-            .connect_lazy()
+        Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy()
     }
 }
 

@@ -57,12 +57,8 @@ async fn enrol(world: &TestNode, role: v1::Role, name: &str, tenants: &[&str]) -
     let (token_id, token_secret) = token(world, wanted).await;
     let mut nobody = AccessServiceClient::new(world.channel_as_nobody());
     let csr_pem = request().csr_pem;
-    let enrolled = nobody.enroll(v1::EnrollRequest {
-        oidc_token: String::new(),
-        token_id,
-        token_secret,
-        csr_pem,
-    });
+    let enrolled =
+        nobody.enroll(v1::EnrollRequest { oidc_token: String::new(), token_id, token_secret, csr_pem });
     let enrolled = enrolled.await.unwrap().into_inner();
     world.channel_as(&enrolled.principal_id)
 }
@@ -86,21 +82,8 @@ async fn join_agent(world: &TestNode, name: &str) -> Channel {
         external: false,
     });
     let joined = joined.await.unwrap().into_inner();
-    assert_eq!(
-        (
-            joined.agent.as_str(),
-            joined.group.as_str(),
-            joined.region.as_str()
-        ),
-        (name, name, "vn")
-    );
-    assert_eq!(
-        joined
-            .postgres_certificate_chain_pem
-            .matches("BEGIN CERTIFICATE")
-            .count(),
-        3
-    );
+    assert_eq!((joined.agent.as_str(), joined.group.as_str(), joined.region.as_str()), (name, name, "vn"));
+    assert_eq!(joined.postgres_certificate_chain_pem.matches("BEGIN CERTIFICATE").count(), 3);
     world.channel_as(&format!("spiffe://hospital/agent/{name}"))
 }
 
@@ -109,22 +92,13 @@ fn wanted(slug: &str) -> v1::CreateTenantRequest {
     v1::CreateTenantRequest {
         request_id: id(),
         slug: slug.into(),
-        region_policy: Some(v1::RegionPolicy {
-            home: "vn".into(),
-            allowed: vec![],
-        }),
-        schema: Some(v1::SchemaPolicy {
-            channel: "ehr".into(),
-            ..Default::default()
-        }),
+        region_policy: Some(v1::RegionPolicy { home: "vn".into(), allowed: vec![] }),
+        schema: Some(v1::SchemaPolicy { channel: "ehr".into(), ..Default::default() }),
         ..Default::default()
     }
 }
 
 /// A claim on a slug.
 fn slug(slug: &str) -> Option<v1::Claim> {
-    Some(v1::Claim {
-        kind: v1::claim::Kind::Slug as i32,
-        key: slug.into(),
-    })
+    Some(v1::Claim { kind: v1::claim::Kind::Slug as i32, key: slug.into() })
 }

@@ -11,11 +11,7 @@ use super::*;
 const MORE: usize = 10;
 
 fn operations(page_token: String) -> v1::ListOperationsRequest {
-    v1::ListOperationsRequest {
-        page_size: 3,
-        page_token,
-        ..Default::default()
-    }
+    v1::ListOperationsRequest { page_size: 3, page_token, ..Default::default() }
 }
 
 #[tokio::test]
@@ -23,10 +19,7 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
     let (world, mut hand, _) = onboarding("t").await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     for number in 0..MORE {
-        tenants
-            .create_tenant(wanted(&format!("t-{number}")))
-            .await
-            .unwrap();
+        tenants.create_tenant(wanted(&format!("t-{number}"))).await.unwrap();
     }
     let mut known: Vec<_> = world.state().operations.values().cloned().collect();
     known.sort_by(|one, two| two.created.cmp(&one.created).then_with(|| one.id.cmp(&two.id)));
@@ -36,44 +29,26 @@ async fn operations_are_listed_once_the_newest_first_also_while_others_begin_and
     let (mut seen, mut token) = (Vec::new(), String::new());
     let mut number = 0;
     loop {
-        let page = client
-            .list_operations(operations(token))
-            .await
-            .unwrap()
-            .into_inner();
+        let page = client.list_operations(operations(token)).await.unwrap().into_inner();
         seen.extend(page.operations.into_iter().map(|operation| operation.id));
         token = page.next_page_token;
         if token.is_empty() {
             break;
         }
         // A new operation sorts before all remaining pages, and an updated one keeps its position.
-        tenants
-            .create_tenant(wanted(&format!("later-{number}")))
-            .await
-            .unwrap();
+        tenants.create_tenant(wanted(&format!("later-{number}"))).await.unwrap();
         let order = hand.order().await;
-        hand.report(&order, v1::step_report::Outcome::Done, order.epoch)
-            .await;
+        hand.report(&order, v1::step_report::Outcome::Done, order.epoch).await;
         number += 1;
     }
     // Two that began in one millisecond are in the order of their ids.
     seen.retain(|id| known.contains(id));
     assert_eq!(seen, known);
 
-    let first = client
-        .list_operations(operations(String::new()))
-        .await
-        .unwrap()
-        .into_inner();
+    let first = client.list_operations(operations(String::new())).await.unwrap().into_inner();
     let newest = first.operations[0].id.clone();
-    assert!(
-        !known.contains(&newest),
-        "a listing that begins now begins with the newest"
-    );
-    let other = v1::ListOperationsRequest {
-        tenant: "t".into(),
-        ..operations(first.next_page_token)
-    };
+    assert!(!known.contains(&newest), "a listing that begins now begins with the newest");
+    let other = v1::ListOperationsRequest { tenant: "t".into(), ..operations(first.next_page_token) };
     let refused = client.list_operations(other).await.unwrap_err();
     assert_eq!(info(&refused).metadata["field"], "page_token");
 }

@@ -29,10 +29,7 @@ impl Store {
         for path in with_folder(&inside.join("blobs")).map_err(disk("listing the blobs"))? {
             self.sync_with(File::sync_all, &File::open(path).map_err(disk("opening a blob"))?)?;
         }
-        self.sync_with(
-            File::sync_all,
-            &File::open(inside).map_err(disk("opening the folder"))?,
-        )?;
+        self.sync_with(File::sync_all, &File::open(inside).map_err(disk("opening the folder"))?)?;
         watermark::write(&self.dir, last).map_err(disk("setting the durable watermark"))
     }
 

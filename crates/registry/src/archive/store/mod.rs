@@ -114,10 +114,7 @@ impl Store {
             return Err(ArchiveError::Short { found: last, durable });
         }
         if last > 0 && !known.gaps.holds(last) {
-            store.change(last)?.ok_or(ArchiveError::Short {
-                found: last - 1,
-                durable: last,
-            })?;
+            store.change(last)?.ok_or(ArchiveError::Short { found: last - 1, durable: last })?;
         }
         // A process that was killed may have left what it fetched in the machine's memory alone.
         store.sync_with(File::sync_data, &store.file)?;
@@ -169,16 +166,12 @@ impl Store {
     }
 
     fn seal(&self, tree: &str, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, ArchiveError> {
-        self.cipher
-            .seal(&entry_aad(tree.as_bytes(), key), plain)
-            .map_err(ArchiveError::Seal)
+        self.cipher.seal(&entry_aad(tree.as_bytes(), key), plain).map_err(ArchiveError::Seal)
     }
 
     fn unseal(&self, tree: &str, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, ArchiveError> {
         let damaged = |_| ArchiveError::damaged(format!("{tree} {}", hex::encode(key)));
-        self.cipher
-            .open(&entry_aad(tree.as_bytes(), key), sealed)
-            .map_err(damaged)
+        self.cipher.open(&entry_aad(tree.as_bytes(), key), sealed).map_err(damaged)
     }
 
     fn kept(&self) -> Result<Option<Coverage>, ArchiveError> {

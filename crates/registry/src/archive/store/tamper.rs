@@ -9,9 +9,7 @@ use crate::archive::{Change, block};
 impl Store {
     /// Leaves a block behind that `known` does not know of, as a power cut does.
     pub fn leave_behind(&self, change: &Change) {
-        let [block] = &block::pack([change]).unwrap()[..] else {
-            panic!()
-        };
+        let [block] = &block::pack([change]).unwrap()[..] else { panic!() };
         let key = block.first.to_be_bytes();
         let sealed = self.seal("blocks", &key, &block.bytes).unwrap();
         self.blocks.insert(key, sealed).unwrap();
@@ -19,10 +17,7 @@ impl Store {
 
     /// Says of itself that it is laid out in another way.
     pub fn claim_layout(&self, layout: u32) {
-        let known = Coverage {
-            layout,
-            ..Coverage::default()
-        };
+        let known = Coverage { layout, ..Coverage::default() };
         self.know(known).unwrap();
         self.db.flush().unwrap();
     }

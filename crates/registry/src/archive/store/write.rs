@@ -56,8 +56,7 @@ impl Store {
         for change in &fresh {
             for operation in &change.retired {
                 written += INDEXED_BYTES;
-                self.operations
-                    .insert(operation.id.as_str(), &change.revision.0.to_be_bytes())?;
+                self.operations.insert(operation.id.as_str(), &change.revision.0.to_be_bytes())?;
             }
         }
         self.wrote(written)?;
@@ -66,9 +65,8 @@ impl Store {
 
     /// Has the records of these changes found, and knows of them from then on.
     fn index(&self, changes: &[&Change], known: Coverage, now: Instant) -> Result<(), ArchiveError> {
-        let records = changes
-            .iter()
-            .filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
+        let records =
+            changes.iter().filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
         if known.layout < PAGES {
             for (record, at) in records {
                 self.audit.write_single(&record.shard, record.sequence, at)?;
@@ -108,9 +106,7 @@ impl Store {
     /// Before anything is packed: while this fails, more and more changes wait, and each that comes tries again.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
-        self.block_file
-            .reserve_space()
-            .map_err(disk("preallocating space for blocks"))?;
+        self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;
         if self.block_file.is_empty() {
             watermark::shut_out_earlier_programs(&self.dir)
                 .map_err(disk("advancing the durable watermark"))?;
@@ -153,11 +149,7 @@ impl Store {
     /// The same for an operation.
     pub fn index_operation(&self, id: &OperationId, revision: u64) -> Result<bool, ArchiveError> {
         let at = revision.to_be_bytes();
-        if self
-            .operations
-            .get(id.as_str())?
-            .is_some_and(|there| *there == at)
-        {
+        if self.operations.get(id.as_str())?.is_some_and(|there| *there == at) {
             return Ok(false);
         }
         self.operations.insert(id.as_str(), &at)?;
@@ -196,12 +188,7 @@ impl Store {
 
     /// Knows this from now on, and says so on the disk, or else as soon as it can.
     pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
-        self.owe(PendingWrite {
-            at: Instant::now(),
-            records: 0,
-            shards: Vec::new(),
-            known,
-        });
+        self.owe(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
         self.write_down(|_| true)
     }
 

@@ -43,10 +43,7 @@ fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_who
     changes.extend(fleet.changes(QUEUE_MAX + 5));
     write(&archive, &changes[3..]);
     follow(&archive, &fleet);
-    assert!(matches!(
-        archive.records("fleet", 1, 10),
-        Err(ArchiveError::Opening)
-    ));
+    assert!(matches!(archive.records("fleet", 1, 10), Err(ArchiveError::Opening)));
     assert!(archive.changes(Revision(1), 10).unwrap_err().passes());
 
     slow.0.set(()).unwrap();
@@ -68,10 +65,9 @@ fn a_large_one_that_cannot_be_opened_says_so_later_and_nothing_of_it_is_durable(
     let file = std::fs::File::options().write(true).open(folder.join("sled/db"));
     file.unwrap().set_len(SMALL_BYTES_MAX + 1).unwrap();
     let (failed, has_failed) = std::sync::mpsc::channel();
-    let archive = Archive::open_soon(folder, Arc::new(ChecksumCipher), move |error| {
-        failed.send(error).unwrap()
-    })
-    .unwrap();
+    let archive =
+        Archive::open_soon(folder, Arc::new(ChecksumCipher), move |error| failed.send(error).unwrap())
+            .unwrap();
     follow(&archive, &ChangeGenerator::default());
     assert!(matches!(has_failed.recv().unwrap(), ArchiveError::Store(_)));
     assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));

@@ -25,11 +25,7 @@ const OFFSETS: usize = 300;
 fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);
-    stored(
-        fleet,
-        changes,
-        [BLOCK_FILE - 1, BLOCK_FILE, INDEX_PAGES, INDEX_PAGES],
-    )
+    stored(fleet, changes, [BLOCK_FILE - 1, BLOCK_FILE, INDEX_PAGES, INDEX_PAGES])
 }
 
 /// The same of few changes that are so large that the store keeps each in a file of its own.
@@ -70,11 +66,7 @@ fn is_all_there(archive: &Archive, changes: &[Change]) -> Result<bool, ArchiveEr
     for operation in changes.iter().flat_map(|change| &change.retired) {
         operations &= archive.operation(&operation.id)?.as_ref() == Some(operation);
     }
-    Ok(read == changes
-        && records
-            .iter()
-            .eq(changes.iter().filter_map(|c| c.record.as_deref()))
-        && operations)
+    Ok(read == changes && records.iter().eq(changes.iter().filter_map(|c| c.record.as_deref())) && operations)
 }
 
 /// What became of one flipped bit.
@@ -106,11 +98,7 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
         }
     }
     if let Ok(records) = archive.records("fleet", 1, 1_000) {
-        assert_eq!(
-            records.len(),
-            changes.len(),
-            "{what}: it ended early, and said nothing"
-        );
+        assert_eq!(records.len(), changes.len(), "{what}: it ended early, and said nothing");
     }
     checked(&archive).unwrap_or_else(|error| panic!("{what}: {error}"));
     let gap = archive.gap().unwrap();
@@ -128,10 +116,7 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
         let named = locations
             .iter()
             .all(|location| is_sleds(location) && is_sleds(&name) || location.contains(&name));
-        assert!(
-            named && !locations.is_empty(),
-            "{what}: {became:?}, and it is told of {locations:?}"
-        );
+        assert!(named && !locations.is_empty(), "{what}: {became:?}, and it is told of {locations:?}");
     }
     // A peer has it all.
     while let Some((from, to)) = archive.gap().unwrap() {
@@ -139,24 +124,15 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
         write(&archive, &missing.cloned().collect::<Vec<_>>());
     }
     checked(&archive).unwrap_or_else(|error| panic!("{what}, filled: {error}"));
-    assert!(
-        archive.gap().unwrap().is_none(),
-        "{what}: it is not whole when it was filled"
-    );
-    assert!(
-        is_all_there(&archive, changes).unwrap(),
-        "{what}: {became:?}, {locations:?}"
-    );
+    assert!(archive.gap().unwrap().is_none(), "{what}: it is not whole when it was filled");
+    assert!(is_all_there(&archive, changes).unwrap(), "{what}: {became:?}, {locations:?}");
     became
 }
 
 /// All places of a small file; of a large one its beginning, its end, and a seeded choice of what lies between.
 fn flip_offsets(path: &Path) -> Vec<usize> {
     let bytes = std::fs::read(path).unwrap();
-    let used = bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last| last + 1);
+    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if used <= OFFSETS {
         return (0..bytes.len().min(OFFSETS)).collect();
     }
@@ -175,34 +151,22 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
     let (dir, fleet, changes) = written();
     let archive = open(dir.path());
     follow(&archive, &fleet);
-    assert!(matches!(
-        archive.operation(&OperationId::from_random(9_999)),
-        Err(ArchiveError::Unchecked)
-    ));
+    assert!(matches!(archive.operation(&OperationId::from_random(9_999)), Err(ArchiveError::Unchecked)));
     checked(&archive).unwrap();
-    assert!(
-        archive.damages().locations().is_empty(),
-        "{:?}",
-        archive.damages().locations()
-    );
+    assert!(archive.damages().locations().is_empty(), "{:?}", archive.damages().locations());
     assert!(is_all_there(&archive, &changes).unwrap());
     close(archive);
 
     let files = files(&dir.path().join("archive"));
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     for needed in ["blocks", "durable", "sled/conf", "sled/db", "sled/snap."] {
-        assert!(
-            names.iter().any(|name| name.contains(needed)),
-            "{needed}: {names:?}"
-        );
+        assert!(names.iter().any(|name| name.contains(needed)), "{needed}: {names:?}");
     }
     for file in files {
         let file = file.strip_prefix(dir.path()).unwrap();
         let mut became = std::collections::BTreeMap::<FlipOutcome, usize>::new();
         for at in flip_offsets(&dir.path().join(file)) {
-            *became
-                .entry(flip(dir.path(), &fleet, &changes, file, at))
-                .or_default() += 1;
+            *became.entry(flip(dir.path(), &fleet, &changes, file, at)).or_default() += 1;
         }
         println!("{}: {became:?}", file.display());
         let is_all_read = file.ends_with("blocks");
@@ -222,21 +186,12 @@ fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
         let blob = blob.strip_prefix(dir.path()).unwrap();
         for index in 0..BLOB_OFFSETS {
             // The head of the file, its end, and what lies between.
-            let at = if index < 8 {
-                index
-            } else {
-                last * (index - 7) / (BLOB_OFFSETS - 8)
-            };
-            *became
-                .entry(flip(dir.path(), &fleet, &changes, blob, at))
-                .or_default() += 1;
+            let at = if index < 8 { index } else { last * (index - 7) / (BLOB_OFFSETS - 8) };
+            *became.entry(flip(dir.path(), &fleet, &changes, blob, at)).or_default() += 1;
         }
     }
     println!("{became:?}");
-    assert!(
-        became.keys().any(|became| *became != FlipOutcome::Harmless),
-        "nobody reads these files"
-    );
+    assert!(became.keys().any(|became| *became != FlipOutcome::Harmless), "nobody reads these files");
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
@@ -267,10 +222,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     let (from, to) = archive.gap().unwrap().expect("a hole");
     assert!(Revision(100) < from && to < Revision(200), "{from} to {to}");
     let locations = archive.damages().locations().join("\n");
-    assert!(
-        locations.contains(&format!("revisions {from} to {to}")),
-        "{locations}"
-    );
+    assert!(locations.contains(&format!("revisions {from} to {to}")), "{locations}");
     write(&archive, &changes[from.0 as usize - 1..to.0 as usize]);
     checked(&archive).unwrap();
 
@@ -286,10 +238,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
     store.audit.lose("fleet", 319);
     checked(&archive).unwrap();
     let locations = archive.damages().locations().join("\n");
-    assert!(
-        locations.contains("lost record 319 of shard fleet"),
-        "{locations}"
-    );
+    assert!(locations.contains("lost record 319 of shard fleet"), "{locations}");
     assert!(archive.is_whole() && is_all_there(&archive, &changes).unwrap());
 }
 
@@ -300,10 +249,7 @@ fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it()
     let archive = open(dir.path());
     write(&archive, &changes[..4]);
     archive.flush_durable().unwrap();
-    let other = Change {
-        events: Arc::default(),
-        ..changes[7].clone()
-    };
+    let other = Change { events: Arc::default(), ..changes[7].clone() };
     archive.shared.store().unwrap().leave_behind(&other);
     close(archive);
 
@@ -312,11 +258,7 @@ fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it()
     archive.flush_durable().unwrap();
     let store = archive.shared.store().unwrap();
     assert_eq!(store.keys_within(1, 4).unwrap().len(), 1);
-    assert_eq!(
-        store.keys_within(5, 12).unwrap().len(),
-        1,
-        "one run, and nothing inside of it"
-    );
+    assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "one run, and nothing inside of it");
     let read = archive.events(Revision(7), 1).unwrap();
     assert_eq!(read, [(Revision(8), changes[7].events.clone())]);
 }

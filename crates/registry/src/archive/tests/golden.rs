@@ -11,10 +11,7 @@ fn changes() -> Vec<Change> {
     let found = include_str!("../../../../domain/tests/golden/v1/Found.hex");
     let region = include_str!("../../../../domain/tests/golden/v1/CreateRegion.hex");
     let mut changes = Vec::new();
-    for (text, actor) in [
-        (found, reeve_domain::Actor::Founder),
-        (region, reeve_domain::Actor::Pilot),
-    ] {
+    for (text, actor) in [(found, reeve_domain::Actor::Founder), (region, reeve_domain::Actor::Pilot)] {
         let text: String = text.split_whitespace().collect();
         let mut entry: reeve_domain::Entry = reeve_codec::entry::decode(&hex::decode(text).unwrap()).unwrap();
         (entry.actor, entry.request) = (actor, None);
@@ -44,10 +41,7 @@ fn every_change_and_a_block_of_them_is_read_as_it_was_written() {
         let name = format!("archive.v1/change_{}", change.revision);
         let kept = gold::kept(&name, change);
         assert_eq!(kept.revision, change.revision);
-        assert_eq!(
-            (kept.events.len(), kept.retired.len()),
-            (change.events.len(), change.retired.len())
-        );
+        assert_eq!((kept.events.len(), kept.retired.len()), (change.events.len(), change.retired.len()));
         written.extend(gold::bytes(&name));
     }
 

@@ -29,11 +29,7 @@ fn pages_are_used_once_every_program_knows_them_and_what_was_written_before_stay
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(300);
     // The last is a start, before any State is known.
-    let sessions = [
-        (INDEX_PAGES - 1, (100, 0)),
-        (INDEX_PAGES, (100, 3)),
-        (0, (100, 4)),
-    ];
+    let sessions = [(INDEX_PAGES - 1, (100, 0)), (INDEX_PAGES, (100, 3)), (0, (100, 4))];
     for (upto, (version, entries)) in (100..).step_by(100).zip(sessions) {
         let archive = open_at(dir.path(), version);
         write(&archive, &changes[upto - 100..upto]);
@@ -61,9 +57,7 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
     let store = Store::open(&dir.path().join("archive"), Arc::new(ChecksumCipher)).unwrap();
     let began = Instant::now();
     for (step, some) in (0u32..).zip(changes.chunks(10)) {
-        store
-            .write(some, INDEX_PAGES, began + GATHERING / 2 * step)
-            .unwrap();
+        store.write(some, INDEX_PAGES, began + GATHERING / 2 * step).unwrap();
         store.empty_buffers();
         let left = after_a_kill(dir.path());
         let archive = open(left.path());
@@ -105,9 +99,7 @@ fn reported_and_too_early() -> [u32; 2] {
     watched.get_or_init(|| Arc::downgrade(&store));
     let began = Instant::now();
     for (step, some) in (0u32..).zip(mixed().chunks(10)) {
-        store
-            .write(some, INDEX_PAGES, began + GATHERING / 2 * step)
-            .unwrap();
+        store.write(some, INDEX_PAGES, began + GATHERING / 2 * step).unwrap();
     }
     store.flush().unwrap();
     counts.each_ref().map(|count| count.load(Ordering::Relaxed))

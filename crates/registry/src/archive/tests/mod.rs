@@ -37,13 +37,9 @@ impl Cipher for ChecksumCipher {
     }
 
     fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        let (plain, tag) = sealed
-            .split_at_checked(sealed.len().saturating_sub(32))
-            .ok_or("short")?;
+        let (plain, tag) = sealed.split_at_checked(sealed.len().saturating_sub(32)).ok_or("short")?;
         let own = reeve_domain::digest::of_bytes(&[aad, plain]);
-        (own == tag)
-            .then(|| plain.to_vec())
-            .ok_or_else(|| "changed".to_owned())
+        (own == tag).then(|| plain.to_vec()).ok_or_else(|| "changed".to_owned())
     }
 }
 
@@ -119,10 +115,7 @@ impl ChangeGenerator {
     }
 
     fn state(&self) -> Arc<State> {
-        let mut state = State {
-            revision: Revision(self.revision),
-            ..State::default()
-        };
+        let mut state = State { revision: Revision(self.revision), ..State::default() };
         state.heads.insert("fleet".into(), self.head);
         Arc::new(state)
     }
@@ -227,10 +220,7 @@ fn what_was_flushed_is_there_after_a_restart() {
     assert_eq!(archive.records("fleet", 690, 100).unwrap().len(), 11);
     assert_eq!(archive.records("fleet", 701, 100).unwrap().len(), 0);
     assert_eq!(archive.changes(Revision(1), 1_000).unwrap(), changes);
-    assert_eq!(
-        archive.events(Revision(699), 10).unwrap(),
-        [(Revision(700), [Event::Node].into())]
-    );
+    assert_eq!(archive.events(Revision(699), 10).unwrap(), [(Revision(700), [Event::Node].into())]);
     assert!(archive.is_whole());
 }
 
@@ -258,16 +248,10 @@ fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
     write(&archive, &changes[10..]);
     // The same store, whose writer hears nothing.
     let nobody = JobSender::new(std::sync::mpsc::sync_channel(0).0, std::thread::current());
-    let deaf = Archive {
-        shared: archive.shared.clone(),
-        jobs: Arc::new(nobody),
-    };
+    let deaf = Archive { shared: archive.shared.clone(), jobs: Arc::new(nobody) };
     deaf.shared.queued.fetch_add(1, Ordering::SeqCst);
     assert_eq!(deaf.changes(Revision(3), 8).unwrap(), changes[2..10]);
-    assert!(matches!(
-        deaf.changes(Revision(3), 19),
-        Err(ArchiveError::Stopped)
-    ));
+    assert!(matches!(deaf.changes(Revision(3), 19), Err(ArchiveError::Stopped)));
     assert_eq!(archive.changes(Revision(3), 19).unwrap(), changes[2..]);
 }
 
@@ -283,18 +267,12 @@ fn a_hole_is_never_served_and_closes_when_it_is_filled() {
     assert_eq!(archive.records("fleet", 1, 10).unwrap().len(), 10);
     for from in [1, 11, 15] {
         let refused = archive.records("fleet", from, 20);
-        assert!(
-            matches!(refused, Err(ArchiveError::Incomplete { to: 30, .. })),
-            "{from}: {refused:?}"
-        );
+        assert!(matches!(refused, Err(ArchiveError::Incomplete { to: 30, .. })), "{from}: {refused:?}");
     }
     assert_eq!(archive.records("fleet", 21, 20).unwrap().len(), 10);
     assert_eq!(archive.gap().unwrap(), Some((Revision(11), Revision(20))));
     let unknown = OperationId::from_random(1);
-    assert!(matches!(
-        archive.operation(&unknown),
-        Err(ArchiveError::Incomplete { .. })
-    ));
+    assert!(matches!(archive.operation(&unknown), Err(ArchiveError::Incomplete { .. })));
 
     write(&archive, &changes[10..20]);
     assert_eq!(archive.records("fleet", 1, 100).unwrap().len(), 30);
@@ -309,10 +287,7 @@ fn a_tail_that_the_state_names_and_the_archive_lacks_is_missing() {
     let archive = open(dir.path());
     write(&archive, &changes[..6]);
     follow(&archive, &fleet);
-    assert!(matches!(
-        archive.records("fleet", 1, 100),
-        Err(ArchiveError::Incomplete { from: 7, to: 9, .. })
-    ));
+    assert!(matches!(archive.records("fleet", 1, 100), Err(ArchiveError::Incomplete { from: 7, to: 9, .. })));
     assert_eq!(archive.gap().unwrap(), Some((Revision(7), Revision(9))));
 }
 
@@ -323,10 +298,7 @@ fn what_a_restore_leapt_over_is_not_missing() {
     fleet.revision += 1_000_000;
     let after = fleet.changes(3);
     let mut state = State::clone(&fleet.state());
-    state.leaps = vec![RevisionBump {
-        from: Revision(5),
-        to: Revision(1_000_004),
-    }];
+    state.leaps = vec![RevisionBump { from: Revision(5), to: Revision(1_000_004) }];
     let state = Arc::new(state);
     let follow = |archive: &Archive| {
         let state = state.clone();
@@ -336,10 +308,7 @@ fn what_a_restore_leapt_over_is_not_missing() {
     follow(&archive);
     assert_eq!(archive.gap().unwrap(), Some((Revision(1), Revision(4))));
     write(&archive, &before);
-    assert_eq!(
-        archive.gap().unwrap(),
-        Some((Revision(1_000_005), Revision(1_000_007)))
-    );
+    assert_eq!(archive.gap().unwrap(), Some((Revision(1_000_005), Revision(1_000_007))));
     write(&archive, &after);
     assert!(archive.is_whole());
     let all = [before, after.clone()].concat();
@@ -394,11 +363,7 @@ fn what_was_fetched_again_in_other_portions_hides_what_was_there() {
             write(&archive, some);
             archive.flush_durable().unwrap();
         }
-        assert_eq!(
-            archive.changes(Revision(1), 100).unwrap(),
-            changes,
-            "{portion} at once"
-        );
+        assert_eq!(archive.changes(Revision(1), 100).unwrap(), changes, "{portion} at once");
     }
     follow(&archive, &fleet);
     assert_eq!(archive.records("fleet", 1, 100).unwrap().len(), 40);
@@ -426,10 +391,7 @@ fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
     write(&archive, &changes[..5]);
     assert!(archive.seems_whole());
     archive.reach(&fleet.state()).unwrap();
-    assert!(
-        !archive.seems_whole(),
-        "the store may not know yet what is missing"
-    );
+    assert!(!archive.seems_whole(), "the store may not know yet what is missing");
     assert!(archive.gap().unwrap().is_some());
     assert!(!archive.seems_whole());
     write(&archive, &changes[5..]);

@@ -38,13 +38,7 @@ fn open(folder: &Path) -> (Archive, StandaloneStateMachine) {
 }
 
 fn bootstrap_command() -> Command {
-    let parts = Parts {
-        kid: "k",
-        version: 1,
-        nonce: &[],
-        aad: "",
-        ciphertext: &[],
-    };
+    let parts = Parts { kid: "k", version: 1, nonce: &[], aad: "", ciphertext: &[] };
     let key = Sealed::new(parts).unwrap();
     Command::Found(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
@@ -68,10 +62,8 @@ async fn apply(machine: &mut StandaloneStateMachine, indexes: std::ops::Range<u6
         let (actor, command) = match index {
             1 => (Actor::Founder, bootstrap_command()),
             _ => {
-                let region = Region {
-                    name: Name::parse(&format!("r{index}")).unwrap(),
-                    display_name: String::new(),
-                };
+                let region =
+                    Region { name: Name::parse(&format!("r{index}")).unwrap(), display_name: String::new() };
                 (Actor::Pilot, Command::CreateRegion(region))
             }
         };
@@ -126,11 +118,7 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
         }
     };
     let (archive, machine) = open(after.path());
-    assert_eq!(
-        machine.state_reader()().revision,
-        revision,
-        "the snapshot is there"
-    );
+    assert_eq!(machine.state_reader()().revision, revision, "the snapshot is there");
     archive.gap().unwrap()
 }
 

@@ -93,10 +93,7 @@ fn what_was_fetched_and_cannot_be_flushed_is_tried_again_after_a_pause_and_until
     archive.write_all(changes).unwrap();
     assert!((0..200).all(|_| !archive.is_whole()));
     let tries = disk.refused.load(Ordering::SeqCst);
-    assert!(
-        tries > 0 && AGAIN * (tries - 1) <= began.elapsed(),
-        "{tries} tries"
-    );
+    assert!(tries > 0 && AGAIN * (tries - 1) <= began.elapsed(), "{tries} tries");
 
     disk.fill(false);
     while !archive.is_whole() {

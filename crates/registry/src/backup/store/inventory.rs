@@ -29,10 +29,7 @@ impl BackupStore {
         let offset = self.store.path(self.names.begin());
         let own_begin = self.names.begin();
         let mut found = BTreeMap::new();
-        let mut all = self
-            .store
-            .objects()
-            .list_with_offset(self.store.prefix(), &offset);
+        let mut all = self.store.objects().list_with_offset(self.store.prefix(), &offset);
         while let Some(object) = all.try_next().await? {
             let Some(name) = self.store.name_of(&object.location) else {
                 continue;
@@ -60,10 +57,7 @@ impl BackupStore {
         let mut named = BTreeSet::new();
         let marks: Vec<Slot> = found.values().filter_map(ObjectKind::mark).collect();
         for slot in marks {
-            let files: Vec<_> = found
-                .iter()
-                .filter(|(_, o)| **o == ObjectKind::File(slot))
-                .collect();
+            let files: Vec<_> = found.iter().filter(|(_, o)| **o == ObjectKind::File(slot)).collect();
             let name = match files.as_slice() {
                 [] => None,
                 // Nobody else can set this mark, so it is this one's; else the mark says whose.

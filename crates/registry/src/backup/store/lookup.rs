@@ -28,8 +28,7 @@ pub struct StoredBackup {
 impl StoredBackup {
     pub async fn find(url: &str, s3: &S3Settings) -> Result<StoredBackup, BackupStoreError> {
         let wrong = |why| StoreError::new(Reason::Settings, why);
-        s3.validate()
-            .map_err(|(field, why)| wrong(format!("{field}: {why}")))?;
+        s3.validate().map_err(|(field, why)| wrong(format!("{field}: {why}")))?;
         let location = Location::parse(url).map_err(wrong)?;
         match location.split() {
             Some((parent, name)) if name.ends_with(".snapshot") || name.ends_with(".kept") => {
@@ -52,17 +51,10 @@ impl StoredBackup {
         let missing = || StoreError::new(Reason::Missing, format!("{path} does not exist"));
         let mark = read_mark(store.objects(), &path).await?.ok_or_else(missing)?;
         if mark.file.contains('/') || !mark.file.ends_with(".snapshot") {
-            let what = format!(
-                "{path} names {:?}, which is not a snapshot in the same folder",
-                mark.file
-            );
+            let what = format!("{path} names {:?}, which is not a snapshot in the same folder", mark.file);
             return Err(StoreError::new(Reason::Damaged, what).into());
         }
-        Ok(StoredBackup {
-            path: store.path(&mark.file),
-            store,
-            mark: Some(mark),
-        })
+        Ok(StoredBackup { path: store.path(&mark.file), store, mark: Some(mark) })
     }
 
     /// Its name in the store.
@@ -124,13 +116,9 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
             continue;
         };
         // Programs of before wrote the beginning of the cluster's id.
-        let same = clusters
-            .keys()
-            .find(|known| known.starts_with(&cluster) || cluster.starts_with(*known))
-            .cloned();
-        let entry = clusters
-            .entry(same.unwrap_or(cluster))
-            .or_insert((slot, name.clone()));
+        let same =
+            clusters.keys().find(|known| known.starts_with(&cluster) || cluster.starts_with(*known)).cloned();
+        let entry = clusters.entry(same.unwrap_or(cluster)).or_insert((slot, name.clone()));
         if slot >= entry.0 {
             *entry = (slot, name);
         }
@@ -145,10 +133,8 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
         (Some(last), _) => {
             newest.push(last);
             let names: Vec<_> = newest.into_iter().map(|(_, name)| name).collect();
-            let what = format!(
-                "there are backups of several clusters under {url}; name one: {}",
-                names.join(", ")
-            );
+            let what =
+                format!("there are backups of several clusters under {url}; name one: {}", names.join(", "));
             Err(StoreError::new(Reason::Settings, what).into())
         }
     }

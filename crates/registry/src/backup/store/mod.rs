@@ -132,9 +132,7 @@ impl BackupStore {
         + Send
         + 'static,
     ) -> Result<SlotOutcome, BackupStoreError> {
-        let name = self
-            .names
-            .file(slot, header.revision, header.node, rand::random());
+        let name = self.names.file(slot, header.revision, header.node, rand::random());
         let file = self.store.path(&name);
         let written = self.write(&file, root, header.clone(), write).await;
         let report = match written {
@@ -198,17 +196,11 @@ impl BackupStore {
         }
         // A writer that is still at it ends now.
         drop(pieces);
-        let written = writing
-            .await
-            .map_err(|error| BackupStoreError::Ended(error.to_string()))?;
+        let written = writing.await.map_err(|error| BackupStoreError::Ended(error.to_string()))?;
         let finished: Result<_, BackupStoreError> = match (put, written) {
             (Err(error), _) => Err(error.into()),
             (Ok(()), Err(error)) => Err(error.into()),
-            (Ok(()), Ok(sum)) => upload
-                .finish()
-                .await
-                .map(|()| sum)
-                .map_err(BackupStoreError::from),
+            (Ok(()), Ok(sum)) => upload.finish().await.map(|()| sum).map_err(BackupStoreError::from),
         };
         let sum = match finished {
             Ok(sum) => sum,
@@ -227,10 +219,7 @@ impl BackupStore {
             });
         }
         let report = read(self.store.objects(), file, Some(root)).await?;
-        let is_same = report
-            .inside
-            .as_ref()
-            .is_some_and(|inside| inside.header == expected)
+        let is_same = report.inside.as_ref().is_some_and(|inside| inside.header == expected)
             && report.sum == hex::encode(sum);
         match is_same {
             true => Ok(report),
@@ -248,10 +237,7 @@ impl BackupStore {
             false => PutMode::Create,
         };
         let at = self.store.path(&self.names.mark(slot));
-        let put = self
-            .store
-            .objects()
-            .put_opts(&at, PutPayload::from(bytes), PutOptions::from(mode));
+        let put = self.store.objects().put_opts(&at, PutPayload::from(bytes), PutOptions::from(mode));
         let Err(error) = put.await else {
             return Ok(true);
         };
@@ -274,10 +260,7 @@ async fn read_mark(store: &dyn ObjectStore, at: &Path) -> Result<Option<Completi
         found => found?,
     };
     let odd = |why: String| {
-        StoreError::new(
-            Reason::Damaged,
-            format!("{at} is not a valid completion marker: {why}"),
-        )
+        StoreError::new(Reason::Damaged, format!("{at} is not a valid completion marker: {why}"))
     };
     if found.meta.size > MARK_BYTES_MAX {
         return Err(odd(format!("it is {} bytes long", found.meta.size)).into());
@@ -316,9 +299,7 @@ async fn read(
         }
     }
     drop(send);
-    let read = reading
-        .await
-        .map_err(|error| BackupStoreError::Ended(error.to_string()))?;
+    let read = reading.await.map_err(|error| BackupStoreError::Ended(error.to_string()))?;
     match failure {
         Some(failure) => Err(failure.into()),
         None => Ok(read?.0),

@@ -33,17 +33,11 @@ pub struct ObjectNames {
 impl ObjectNames {
     pub fn new(cluster: &str, cluster_id: &str) -> ObjectNames {
         let id: String = cluster_id.chars().take(EARLIER_ID).collect();
-        ObjectNames {
-            own: format!("{cluster}-{cluster_id}-"),
-            earlier: format!("{cluster}-{id}-"),
-        }
+        ObjectNames { own: format!("{cluster}-{cluster_id}-"), earlier: format!("{cluster}-{id}-") }
     }
 
     pub fn file(&self, slot: Slot, revision: u64, node: u64, chance: u32) -> String {
-        format!(
-            "{}{:013}-r{revision}-n{node}-{chance:08x}{FILE}",
-            self.own, slot.0
-        )
+        format!("{}{:013}-r{revision}-n{node}-{chance:08x}{FILE}", self.own, slot.0)
     }
 
     pub fn mark(&self, slot: Slot) -> String {
@@ -122,15 +116,9 @@ mod tests {
         let id = ObjectNames::new("hospital", "0123456789");
         let earlier = "hospital-01234567-1764000000000-r9.snapshot";
         assert_eq!(id.read(earlier), Some(ObjectKind::Earlier(AT)));
-        assert_eq!(
-            id.read(&format!("{earlier}.part")),
-            Some(ObjectKind::EarlierPart(AT))
-        );
+        assert_eq!(id.read(&format!("{earlier}.part")), Some(ObjectKind::EarlierPart(AT)));
         assert!(names.mark(AT).starts_with(names.begin()) && earlier.starts_with(id.begin()));
-        assert_eq!(
-            mark_of_any(&names.mark(AT)),
-            Some(("hospital-0190-ab".into(), AT))
-        );
+        assert_eq!(mark_of_any(&names.mark(AT)), Some(("hospital-0190-ab".into(), AT)));
         assert_eq!(earlier_of_any(earlier), Some(("hospital-01234567".into(), AT)));
         assert_eq!(earlier_of_any(&names.file(AT, 7, 2, 9)), None);
     }

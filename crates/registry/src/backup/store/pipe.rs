@@ -24,10 +24,7 @@ pub(super) struct ChannelReader {
 
 impl ChannelReader {
     pub(super) fn new(from: mpsc::Receiver<io::Result<Bytes>>) -> ChannelReader {
-        ChannelReader {
-            from,
-            piece: Bytes::new(),
-        }
+        ChannelReader { from, piece: Bytes::new() }
     }
 }
 

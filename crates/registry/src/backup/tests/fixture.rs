@@ -129,8 +129,5 @@ impl TestRegistry {
 }
 
 fn region(name: &str) -> Region {
-    Region {
-        name: Name::parse(name).unwrap(),
-        display_name: name.to_uppercase(),
-    }
+    Region { name: Name::parse(name).unwrap(), display_name: name.to_uppercase() }
 }

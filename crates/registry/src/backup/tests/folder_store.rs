@@ -15,9 +15,7 @@ pub(super) const ID: &str = "0123456789";
 
 pub(super) fn names(folder: &Path) -> BTreeSet<String> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
-    entries
-        .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .collect()
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
 /// A node keeps what it has, or loses half of it on the way.
@@ -37,11 +35,7 @@ pub(super) async fn keep_world(
     node: u64,
     lost: bool,
 ) -> Result<SlotOutcome, BackupStoreError> {
-    let header = Header {
-        saved_ms: slot + 3,
-        node,
-        ..world.header()
-    };
+    let header = Header { saved_ms: slot + 3, node, ..world.header() };
     let write = move |save: &mut dyn FnMut(BackupSource<'_>) -> Result<(), BackupError>| {
         let changes = world.changes.clone();
         save(BackupSource {
@@ -71,9 +65,7 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     let folder = dir.path().join("kept");
     let store = open(&folder, ID);
     assert_eq!(newest(&store).await, None);
-    keep(&open(&folder, "99999999"), 1_000_000_000_000, 1, false)
-        .await
-        .unwrap();
+    keep(&open(&folder, "99999999"), 1_000_000_000_000, 1, false).await.unwrap();
     // One that a program of before kept, and what one left half done.
     let earlier = "hospital-01234567-1000000002000-r9.snapshot";
     std::fs::write(folder.join(earlier), "whole").unwrap();
@@ -81,10 +73,7 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     std::fs::write(folder.join("letter.txt"), "to somebody").unwrap();
     let others = names(&folder);
     for slot in [1_000_000_030_000, 1_000_000_004_000] {
-        assert!(matches!(
-            keep(&store, slot, 1, false).await.unwrap(),
-            SlotOutcome::Ours(_)
-        ));
+        assert!(matches!(keep(&store, slot, 1, false).await.unwrap(), SlotOutcome::Ours(_)));
     }
     let half = "hospital-0123456789-1000000004000-r9-n3-00000001.snapshot";
     for left in [half.to_owned(), format!("{half}#7")] {
@@ -99,11 +88,7 @@ async fn the_newest_are_kept_and_nobody_elses_are_touched() {
     let left = names(&folder);
     let gone: Vec<_> = others.difference(&left).cloned().collect();
     assert_eq!(gone, [earlier.to_owned(), format!("{earlier}.part")]);
-    assert_eq!(
-        left.iter().filter(|name| name.contains(ID)).count(),
-        4,
-        "{left:?}"
-    );
+    assert_eq!(left.iter().filter(|name| name.contains(ID)).count(), 4, "{left:?}");
 
     // Age takes all but the newest, however old that is.
     let seen = store.inventory().await.unwrap();
@@ -126,11 +111,7 @@ async fn a_mark_is_set_once_and_only_for_what_is_whole() {
 
     let lost = keep(&store, 1_000_000_060_000, 1, true).await.unwrap_err();
     assert!(lost.to_string().contains("archive ends before"), "{lost}");
-    assert_eq!(
-        newest(&store).await,
-        Some(Slot(1_000_000_000_000)),
-        "half a backup counts"
-    );
+    assert_eq!(newest(&store).await, Some(Slot(1_000_000_000_000)), "half a backup counts");
     assert_eq!(names(dir.path()), before.0);
 }
 
@@ -141,11 +122,7 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
     let find = async |url: &str| StoredBackup::find(url, &S3Settings::default()).await;
     let none = find(&url).await.err().unwrap();
     assert!(none.to_string().contains("no complete backup"), "{none}");
-    std::fs::write(
-        dir.path().join("hospital-01234567-0999999999999-r1.snapshot"),
-        "of before",
-    )
-    .unwrap();
+    std::fs::write(dir.path().join("hospital-01234567-0999999999999-r1.snapshot"), "of before").unwrap();
     keep(&store, 1_000_000_000_000, 1, false).await.unwrap();
     let SlotOutcome::Ours(name) = keep(&store, 1_000_000_060_000, 1, false).await.unwrap() else {
         panic!("somebody else kept it");
@@ -155,14 +132,9 @@ async fn the_newest_of_a_folder_is_found_without_a_node() {
     source.verify(Some(Arc::new(key()))).await.unwrap();
     assert_eq!(find(&format!("{url}/{name}")).await.unwrap().name(), name);
 
-    keep(&open(dir.path(), "other"), 1_000_000_000_000, 1, false)
-        .await
-        .unwrap();
+    keep(&open(dir.path(), "other"), 1_000_000_000_000, 1, false).await.unwrap();
     let two = find(&url).await.err().unwrap().to_string();
-    assert!(
-        two.contains("several clusters") && two.contains("hospital-other-"),
-        "{two}"
-    );
+    assert!(two.contains("several clusters") && two.contains("hospital-other-"), "{two}");
 }
 
 #[test]

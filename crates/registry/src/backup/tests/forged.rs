@@ -9,9 +9,7 @@ use crate::backup::{BackupError, check};
 fn refused(file: &[u8]) -> String {
     let outside = check(file, None, &mut |_| Ok(()));
     assert!(outside.is_ok(), "its sums are not right: {outside:?}");
-    check(file, Some(&key()), &mut |_| Ok(()))
-        .unwrap_err()
-        .to_string()
+    check(file, Some(&key()), &mut |_| Ok(())).unwrap_err().to_string()
 }
 
 /// The same file with other frames, and sums that fit them.
@@ -71,26 +69,15 @@ fn a_state_that_is_not_the_headers_is_refused() {
 #[test]
 fn an_archive_with_a_hole_or_a_changed_record_is_refused() {
     let world = TestRegistry::busy();
-    let hole: Vec<_> = world
-        .changes
-        .iter()
-        .filter(|c| c.revision.0 != 4)
-        .cloned()
-        .collect();
+    let hole: Vec<_> = world.changes.iter().filter(|c| c.revision.0 != 4).cloned().collect();
     let message = refused(&world.save_as(&world.header(), &hole));
-    assert!(
-        message.contains("found revision 5 where 4 was expected"),
-        "{message}"
-    );
+    assert!(message.contains("found revision 5 where 4 was expected"), "{message}");
 
     let mut changed = world.changes.clone();
     let record = changed[3].record.as_mut().unwrap();
     Arc::make_mut(record).canonical[30] ^= 1;
     let message = refused(&world.save_as(&world.header(), &changed));
-    assert!(
-        message.contains("audit chain in it is broken") && message.contains("record 4"),
-        "{message}"
-    );
+    assert!(message.contains("audit chain in it is broken") && message.contains("record 4"), "{message}");
 
     let mut short = world.changes.clone();
     short.last_mut().unwrap().record = None;
@@ -109,11 +96,7 @@ fn a_format_of_tomorrow_is_named() {
             format: u32,
             more: &'static str,
         }
-        frames[0].body = rmp_serde::to_vec_named(&FutureHeader {
-            format: 2,
-            more: "than we know",
-        })
-        .unwrap();
+        frames[0].body = rmp_serde::to_vec_named(&FutureHeader { format: 2, more: "than we know" }).unwrap();
     });
     let message = check(newer.as_slice(), None, &mut |_| Ok(())).unwrap_err();
     assert!(matches!(message, BackupError::Format { found: 2 }), "{message}");

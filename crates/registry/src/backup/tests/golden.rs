@@ -30,10 +30,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
         (report.inside.unwrap(), state.unwrap())
     };
     let (inside, _) = verify(&file);
-    assert_eq!(
-        (inside.header.format, inside.header.cluster_id.as_str()),
-        (FORMAT, "c-1")
-    );
+    assert_eq!((inside.header.format, inside.header.cluster_id.as_str()), (FORMAT, "c-1"));
 
     let dir = tempfile::tempdir().unwrap();
     let root_key = dir.path().join("root.key");
@@ -57,10 +54,7 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     fs::write(&order.file, TestRegistry::busy().save()).unwrap();
     let (inside, before) = verify(&order.file);
     let made = restore(&order).await.unwrap();
-    assert_eq!(
-        (made.from_revision, made.records),
-        (before.revision.0, inside.records + 1)
-    );
+    assert_eq!((made.from_revision, made.records), (before.revision.0, inside.records + 1));
     let again = restore(&order).await.unwrap_err().to_string();
     assert!(again.contains("already exists"), "{again}");
 
@@ -71,17 +65,11 @@ async fn a_file_of_every_format_verifies_and_one_of_a_supported_version_restores
     }
     let data = node.join("data");
     let folder = SurvivingNode::take(&data).unwrap();
-    assert_eq!(
-        (folder.cluster.as_str(), folder.node_id),
-        ("hospital", made.node_id)
-    );
+    assert_eq!((folder.cluster.as_str(), folder.node_id), ("hospital", made.node_id));
     let sealer = open_or_make(&data, "hospital", &key()).unwrap();
     let (state, missing) = read_survivor(&data, "hospital", sealer.clone(), |_| Ok(())).unwrap();
     assert_eq!(missing, None);
-    assert_eq!(
-        (state.revision.0, state.regions.len()),
-        (made.revision, before.regions.len())
-    );
+    assert_eq!((state.revision.0, state.regions.len()), (made.revision, before.regions.len()));
     let cipher = std::sync::Arc::new(ArchiveCipher::new(sealer));
     // The restore's own thread may hold the archive for a moment more.
     let copy = dir.path().join("archive");

@@ -18,20 +18,14 @@ fn a_copy_is_read_back_as_it_was_and_says_nothing_without_its_key() {
         Ok(())
     };
     let (report, state) = check(file.as_slice(), Some(&key()), take).unwrap();
-    assert_eq!(
-        (state, received),
-        (Some(world.state.clone()), world.changes.clone())
-    );
+    assert_eq!((state, received), (Some(world.state.clone()), world.changes.clone()));
     let inside = report.inside.unwrap();
     assert_eq!(inside.records, world.changes.len() as u64);
     assert_eq!(inside.header.state_hash, world.state.hash());
 
     let (outside, nothing) = check(file.as_slice(), None, &mut |_| Ok(())).unwrap();
     assert!(outside.inside.is_none() && nothing.is_none());
-    assert_eq!(
-        (outside.bytes, outside.blocks),
-        (file.len() as u64, report.blocks)
-    );
+    assert_eq!((outside.bytes, outside.blocks), (file.len() as u64, report.blocks));
     for text in ["hospital", "cho-ray", "region", "spiffe"] {
         let is_visible = file.windows(text.len()).any(|bytes| bytes == text.as_bytes());
         assert!(!is_visible, "{text} can be read in the file");
@@ -50,10 +44,7 @@ fn a_flipped_bit_is_found_where_it_is_also_without_the_key() {
             // A length that grew swallows what follows; nothing before it is blamed.
             Err(BackupError::Damaged { at, .. }) => {
                 let byte = byte as u64;
-                assert!(
-                    at <= byte && byte < at + (1 << 20),
-                    "byte {byte} was found at {at}"
-                );
+                assert!(at <= byte && byte < at + (1 << 20), "byte {byte} was found at {at}");
             }
             other => panic!("byte {byte}: {other:?}"),
         }

@@ -69,9 +69,7 @@ async fn what_is_kept_in_a_bucket_comes_back_whole() {
     let store = open(&server);
     assert_eq!(newest(&store).await, None);
     server.plant("reeve/letter.txt", b"to somebody").unwrap();
-    server
-        .plant("other/hospital-0123456789-1000000000000.kept", b"{}")
-        .unwrap();
+    server.plant("other/hospital-0123456789-1000000000000.kept", b"{}").unwrap();
     let other = BackupStore::open(URL, &settings(&server), "hospital", "0123456780").unwrap();
     name(keep(&other, FIRST, 1, false).await.unwrap());
     let others = server.objects("reeve").unwrap();
@@ -114,55 +112,22 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
     std::fs::write(open_to_all.path(), SECRET_KEY).unwrap();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
     std::fs::set_permissions(open_to_all.path(), mode).unwrap();
-    let skewed = Server::start(Options {
-        clock_skew_s: 0,
-        ..Options::default()
-    })
-    .await
-    .unwrap();
+    let skewed = Server::start(Options { clock_skew_s: 0, ..Options::default() }).await.unwrap();
 
     type Change = Box<dyn Fn(&mut S3Settings)>;
     let wrong = server.wrong_key_file();
     let also_wrong = wrong.clone();
     let elsewhere = settings(&skewed);
     let cases: Vec<(Reason, &str, Change)> = vec![
-        (
-            Reason::WrongKey,
-            URL,
-            Box::new(move |s3| s3.secret_key_file = wrong.clone()),
-        ),
-        (
-            Reason::WrongKey,
-            URL,
-            Box::new(move |s3| s3.access_key_file = also_wrong.clone()),
-        ),
+        (Reason::WrongKey, URL, Box::new(move |s3| s3.secret_key_file = wrong.clone())),
+        (Reason::WrongKey, URL, Box::new(move |s3| s3.access_key_file = also_wrong.clone())),
         (Reason::NoBucket, "s3://no-such-bucket/reeve", Box::new(|_| {})),
-        (
-            Reason::Unreachable,
-            URL,
-            Box::new(move |s3| s3.endpoint = closed.clone()),
-        ),
+        (Reason::Unreachable, URL, Box::new(move |s3| s3.endpoint = closed.clone())),
         (Reason::Untrusted, URL, Box::new(|s3| s3.ca_file = PathBuf::new())),
-        (
-            Reason::ClockSkew,
-            URL,
-            Box::new(move |s3| *s3 = elsewhere.clone()),
-        ),
-        (
-            Reason::Credentials,
-            URL,
-            Box::new(|s3| s3.secret_key_file = "/no/such/file".into()),
-        ),
-        (
-            Reason::Credentials,
-            URL,
-            Box::new(move |s3| s3.secret_key_file = open_to_all.path().to_owned()),
-        ),
-        (
-            Reason::Settings,
-            URL,
-            Box::new(|s3| s3.ca_file = "/no/such/file".into()),
-        ),
+        (Reason::ClockSkew, URL, Box::new(move |s3| *s3 = elsewhere.clone())),
+        (Reason::Credentials, URL, Box::new(|s3| s3.secret_key_file = "/no/such/file".into())),
+        (Reason::Credentials, URL, Box::new(move |s3| s3.secret_key_file = open_to_all.path().to_owned())),
+        (Reason::Settings, URL, Box::new(|s3| s3.ca_file = "/no/such/file".into())),
     ];
     for (reason, url, change) in cases {
         let mut s3 = good.clone();
@@ -181,31 +146,16 @@ async fn each_trouble_has_its_name_and_tells_no_key() {
 
 #[tokio::test]
 async fn uploads_carry_the_checksum_that_object_lock_requires() {
-    let options = Options {
-        object_lock: true,
-        ..Options::default()
-    };
+    let options = Options { object_lock: true, ..Options::default() };
     let server = Server::start(options).await.unwrap();
     name(keep(&open(&server), FIRST, 1, false).await.unwrap());
-    name(
-        keep_world(large(), &open(&server), SECOND, 1, false)
-            .await
-            .unwrap(),
-    );
+    name(keep_world(large(), &open(&server), SECOND, 1, false).await.unwrap());
 
-    let s3 = S3Settings {
-        checksum: false,
-        ..settings(&server)
-    };
+    let s3 = S3Settings { checksum: false, ..settings(&server) };
     let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
-    let trouble = keep(&store, SECOND + 60_000, 1, false)
-        .await
-        .unwrap_err()
-        .diagnosis();
+    let trouble = keep(&store, SECOND + 60_000, 1, false).await.unwrap_err().diagnosis();
     assert!(
-        trouble
-            .what
-            .contains("InvalidRequest: Content-MD5 OR x-amz-checksum- HTTP header is required"),
+        trouble.what.contains("InvalidRequest: Content-MD5 OR x-amz-checksum- HTTP header is required"),
         "{trouble}"
     );
 }
@@ -274,12 +224,7 @@ async fn a_store_that_stumbles_is_asked_again() {
     server.fail(Rule::first(2, "PUT", ".snapshot", Fault::Busy));
     server.fail(Rule::first(1, "PUT", ".snapshot", Fault::Cut { after: 1_000 }));
     server.fail(Rule::first(1, "PUT", ".kept", Fault::Busy));
-    server.fail(Rule::first(
-        1,
-        "GET",
-        ".snapshot",
-        Fault::CutAnswer { after: 900 },
-    ));
+    server.fail(Rule::first(1, "GET", ".snapshot", Fault::CutAnswer { after: 900 }));
     server.fail(Rule::first(1, "GET", "list-type", Fault::Busy));
     name(keep(&store, FIRST, 1, false).await.unwrap());
     assert_eq!(newest(&store).await, Some(Slot(FIRST)));
@@ -301,19 +246,13 @@ async fn a_mark_whose_answer_was_lost_is_known_as_ones_own() {
 #[tokio::test]
 async fn a_store_that_stands_still_is_given_up_and_nothing_counts() {
     let server = server().await;
-    let s3 = S3Settings {
-        patience_ms: 200,
-        ..settings(&server)
-    };
+    let s3 = S3Settings { patience_ms: 200, ..settings(&server) };
     let store = BackupStore::open(URL, &s3, "hospital", ID).unwrap();
     for fault in [Fault::Stall { after: 1_000 }, Fault::Cut { after: 1_000 }] {
         server.fail(Rule::each("PUT", ".snapshot", fault));
         let error = keep(&store, FIRST, 1, false).await.unwrap_err();
         let cause = error.diagnosis().cause;
-        assert!(
-            matches!(cause, Cause::Store(Reason::Stalled | Reason::Cut)),
-            "{error}"
-        );
+        assert!(matches!(cause, Cause::Store(Reason::Stalled | Reason::Cut)), "{error}");
         server.heal();
         assert_eq!(newest(&open(&server)).await, None);
         assert!(server.objects("reeve").unwrap().is_empty());
@@ -328,11 +267,7 @@ async fn of_two_at_once_one_is_kept() {
     for slot in (0..4).map(|n| FIRST + n * 60_000) {
         let (one, two) = tokio::join!(keep(&one, slot, 1, false), keep(&two, slot, 2, false));
         let kept = [one.unwrap(), two.unwrap()];
-        assert_eq!(
-            kept.iter().filter(|kept| **kept == SlotOutcome::Theirs).count(),
-            1,
-            "{kept:?}"
-        );
+        assert_eq!(kept.iter().filter(|kept| **kept == SlotOutcome::Theirs).count(), 1, "{kept:?}");
     }
     let names = server.objects("reeve").unwrap();
     assert_eq!(names.len(), 8, "{names:?}");
@@ -342,10 +277,7 @@ async fn of_two_at_once_one_is_kept() {
     let (one, two) = tokio::join!(keep(&one, slot, 1, false), keep(&two, slot, 2, false));
     simulated::PLANTED.set(None);
     let kept = [one.unwrap(), two.unwrap()];
-    assert!(
-        !kept.contains(&SlotOutcome::Theirs),
-        "the mutant went unnoticed: {kept:?}"
-    );
+    assert!(!kept.contains(&SlotOutcome::Theirs), "the mutant went unnoticed: {kept:?}");
 }
 
 #[tokio::test]
@@ -354,18 +286,8 @@ async fn a_large_one_goes_in_parts_and_leaves_none_behind() {
     let store = open(&server);
     server.fail(Rule::first(1, "PUT", "partNumber=2", Fault::Busy));
     let kept = name(keep_world(large(), &store, FIRST, 1, false).await.unwrap());
-    assert!(
-        std::fs::metadata(server.folder().join("reeve").join(&kept))
-            .unwrap()
-            .len()
-            > 16 << 20
-    );
-    assert!(
-        server
-            .requests()
-            .iter()
-            .any(|request| request.contains("partNumber=3"))
-    );
+    assert!(std::fs::metadata(server.folder().join("reeve").join(&kept)).unwrap().len() > 16 << 20);
+    assert!(server.requests().iter().any(|request| request.contains("partNumber=3")));
     assert_eq!(server.uploads(), [""; 0]);
 
     // A part that never comes through: given up at once.
@@ -397,11 +319,7 @@ async fn what_a_node_that_died_had_begun_is_swept_by_the_next() {
 
     let next = open(&server);
     let none = next.inventory().await.unwrap();
-    assert_eq!(
-        next.sweep_uploads(&none).await.unwrap(),
-        0,
-        "an upload that may go on"
-    );
+    assert_eq!(next.sweep_uploads(&none).await.unwrap(), 0, "an upload that may go on");
     name(keep(&next, FIRST, 2, false).await.unwrap());
     let seen = next.inventory().await.unwrap();
     assert_eq!(next.sweep_uploads(&seen).await.unwrap(), 1);
@@ -449,11 +367,6 @@ async fn what_is_not_read_back_as_it_was_does_not_count() {
 
 #[tokio::test]
 async fn a_server_on_this_machine_may_speak_plain_http() {
-    let server = Server::start(Options {
-        tls: false,
-        ..Options::default()
-    })
-    .await
-    .unwrap();
+    let server = Server::start(Options { tls: false, ..Options::default() }).await.unwrap();
     name(keep(&open(&server), FIRST, 1, false).await.unwrap());
 }

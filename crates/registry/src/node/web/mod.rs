@@ -57,10 +57,7 @@ pub(super) async fn serve(
     let settings = reeve_web::Settings {
         url: url.clone(),
         offers_sso: config.sso.is_enabled(),
-        body: BodyLimits {
-            bytes: web.body_bytes,
-            timeout: Duration::from_millis(web.request_ms),
-        },
+        body: BodyLimits { bytes: web.body_bytes, timeout: Duration::from_millis(web.request_ms) },
     };
     let server = Server {
         router: reeve_web::router(Gateway::new(grpc), &settings),
@@ -70,8 +67,7 @@ pub(super) async fn serve(
         idle_timeout: Duration::from_millis(web.idle_ms),
         stop: part.stop.clone(),
     };
-    part.tasks
-        .spawn(server.accept(listener, connection_limits(web), part.tasks.clone()));
+    part.tasks.spawn(server.accept(listener, connection_limits(web), part.tasks.clone()));
     info!(%url, "serving the REST API and the console");
     Ok(())
 }

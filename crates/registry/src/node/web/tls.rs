@@ -50,11 +50,7 @@ struct CertificateFiles {
 
 impl OperatorCertificate {
     fn open(web: &Web, provider: Arc<CryptoProvider>) -> Result<OperatorCertificate> {
-        let files = CertificateFiles {
-            cert: web.cert.clone(),
-            key: web.key.clone(),
-            provider,
-        };
+        let files = CertificateFiles { cert: web.cert.clone(), key: web.key.clone(), provider };
         let modified = files.modified();
         let loaded = Mutex::new((files.read()?, modified));
         Ok(OperatorCertificate { files, loaded })
@@ -73,10 +69,7 @@ impl ResolvesServerCert for OperatorCertificate {
                     loaded.0 = certificate;
                 }
                 // A renewal may have replaced one file but not yet the other.
-                Err(error) => warn!(
-                    error = format!("{error:#}"),
-                    "keeping the previous web certificate"
-                ),
+                Err(error) => warn!(error = format!("{error:#}"), "keeping the previous web certificate"),
             }
         }
         Some(loaded.0.clone())
@@ -92,21 +85,11 @@ impl CertificateFiles {
         let chain =
             CertificateDer::pem_file_iter(&self.cert).and_then(|chain| chain.collect::<Result<Vec<_>, _>>());
         let chain = chain.with_context(|| format!("web.cert: cannot read {}", self.cert.display()))?;
-        ensure!(
-            !chain.is_empty(),
-            "web.cert: {} has no PEM certificate",
-            self.cert.display()
-        );
+        ensure!(!chain.is_empty(), "web.cert: {} has no PEM certificate", self.cert.display());
         let key = PrivateKeyDer::from_pem_file(&self.key);
-        let key = key.with_context(|| {
-            format!(
-                "web.key: cannot read a PEM private key from {}",
-                self.key.display()
-            )
-        })?;
+        let key = key
+            .with_context(|| format!("web.key: cannot read a PEM private key from {}", self.key.display()))?;
         let certified = CertifiedKey::from_der(chain, key, &self.provider);
-        Ok(Arc::new(certified.context(
-            "web.key: is not the key of the first certificate in web.cert",
-        )?))
+        Ok(Arc::new(certified.context("web.key: is not the key of the first certificate in web.cert")?))
     }
 }

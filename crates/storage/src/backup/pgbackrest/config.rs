@@ -31,10 +31,8 @@ pub enum Credentials {
 
 /// `path` is the repository's absolute path, or its prefix in the bucket.
 pub fn repository(path: &Path, passphrase: &str, bucket: Option<Bucket>) -> io::Result<Vec<Setting>> {
-    let mut settings = vec![
-        ("repo1-cipher-type", "aes-256-cbc".to_owned()),
-        ("repo1-cipher-pass", passphrase.to_owned()),
-    ];
+    let mut settings =
+        vec![("repo1-cipher-type", "aes-256-cbc".to_owned()), ("repo1-cipher-pass", passphrase.to_owned())];
     if let Some(bucket) = bucket {
         settings.extend(bucket.settings()?);
     }
@@ -54,11 +52,7 @@ pub fn lines(settings: &[Setting]) -> Result<String, String> {
 
 impl Bucket {
     fn settings(self) -> io::Result<Vec<Setting>> {
-        let region = if self.region.is_empty() {
-            "us-east-1"
-        } else {
-            &self.region
-        };
+        let region = if self.region.is_empty() { "us-east-1" } else { &self.region };
         let style = if self.virtual_hosted { "host" } else { "path" };
         let mut settings = vec![
             ("repo1-type", "s3".to_owned()),
@@ -110,10 +104,7 @@ mod tests {
             };
             let settings = repository(Path::new("vn/instances/one"), "secret", Some(bucket)).unwrap();
             let text = lines(&settings).unwrap();
-            assert!(
-                text.contains(&format!("\nrepo1-s3-endpoint={expected}\n")),
-                "{text}"
-            );
+            assert!(text.contains(&format!("\nrepo1-s3-endpoint={expected}\n")), "{text}");
             assert!(text.ends_with("\nrepo1-path=/vn/instances/one\n"), "{text}");
         }
     }

@@ -61,11 +61,7 @@ pub fn segments(files: &str) -> impl Iterator<Item = Segment> {
 pub fn summary(error: &str, chars_max: usize) -> String {
     let start = error.split("***").next().unwrap_or_default();
     let words = start.split_whitespace().collect::<Vec<_>>().join(" ");
-    words
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(chars_max)
-        .collect()
+    words.chars().filter(|c| !c.is_control()).take(chars_max).collect()
 }
 
 /// pgBackRest takes only absolute paths, without doubled or trailing slashes.

@@ -23,10 +23,7 @@ impl Change for EditPerson {
                 .t("Identities that have had the same address cannot approve each other's requests."),
             verb: visit.t("Save"),
             back: path(&["access"]),
-            fields: vec![
-                field("display_name", visit.t("Name")),
-                field("email", visit.t("E-mail")),
-            ],
+            fields: vec![field("display_name", visit.t("Name")), field("email", visit.t("E-mail"))],
             ..Dialog::default()
         })
     }
@@ -40,15 +37,10 @@ impl Change for EditPerson {
             email: email.to_owned(),
             validate_only: attempt.validate_only,
         };
-        let response = IdentityServiceClient::new(visit.channel())
-            .update_person(change(request))
-            .await?;
+        let response = IdentityServiceClient::new(visit.channel()).update_person(change(request)).await?;
         let person = response.into_inner().principal.unwrap_or_default();
         Ok(Outcome {
-            command: arguments(
-                &["principal", "edit", id],
-                &[("--name", name), ("--email", email)],
-            ),
+            command: arguments(&["principal", "edit", id], &[("--name", name), ("--email", email)]),
             facts: vec![
                 (visit.t("Name"), text(person.display_name)),
                 (visit.t("E-mail"), text(person.email)),
@@ -84,9 +76,7 @@ impl Change for RevokePrincipal {
             confirm: id.to_owned(),
             validate_only: attempt.validate_only,
         };
-        let response = AccessServiceClient::new(visit.channel())
-            .revoke_principal(change(request))
-            .await?;
+        let response = AccessServiceClient::new(visit.channel()).revoke_principal(change(request)).await?;
         let response = response.into_inner();
         let principal = response.principal.unwrap_or_default();
         let mut facts = vec![
@@ -96,16 +86,10 @@ impl Change for RevokePrincipal {
         for access in &response.remaining_access {
             let role = visit.word(access.role().as_str_name());
             let what = text(format!("{} {} ({role})", access.kind, access.id));
-            facts.push((
-                visit.t("Still valid"),
-                lines([what, code(&access.revoke_command)]),
-            ));
+            facts.push((visit.t("Still valid"), lines([what, code(&access.revoke_command)])));
         }
         Ok(Outcome {
-            command: arguments(
-                &["principal", "revoke", id],
-                &[("--reason", reason), ("--confirm", id)],
-            ),
+            command: arguments(&["principal", "revoke", id], &[("--reason", reason), ("--confirm", id)]),
             facts,
             next: path(&["access"]),
         })
@@ -135,15 +119,10 @@ impl Change for RevokeToken {
             reason: visit.field("reason").to_owned(),
             validate_only: attempt.validate_only,
         };
-        let response = IdentityServiceClient::new(visit.channel())
-            .revoke_api_token(change(request))
-            .await?;
+        let response = IdentityServiceClient::new(visit.channel()).revoke_api_token(change(request)).await?;
         let token = response.into_inner().api_token.unwrap_or_default();
         Ok(Outcome {
-            command: arguments(
-                &["token", "revoke", visit.target()],
-                &[("--reason", visit.field("reason"))],
-            ),
+            command: arguments(&["token", "revoke", visit.target()], &[("--reason", visit.field("reason"))]),
             facts: vec![
                 (visit.t("Principal"), code(&token.principal_id)),
                 (visit.t("Role"), text(visit.word(token.role().as_str_name()))),
@@ -158,11 +137,7 @@ async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let mut client = IdentityServiceClient::new(visit.channel());
     let mut page_token = String::new();
     loop {
-        let request = v1::ListApiTokensRequest {
-            page_size: 1000,
-            page_token,
-            read: local(),
-        };
+        let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };
         let page = client.list_api_tokens(read(request)).await?.into_inner();
         let found = page.api_tokens.iter().find(|token| token.name == visit.target());
         if found.is_some() || page.next_page_token.is_empty() {
@@ -197,9 +172,7 @@ impl Change for RevokeEnrollmentToken {
             reason: reason.to_owned(),
             validate_only: attempt.validate_only,
         };
-        IdentityServiceClient::new(visit.channel())
-            .revoke_enrollment_token(change(request))
-            .await?;
+        IdentityServiceClient::new(visit.channel()).revoke_enrollment_token(change(request)).await?;
         Ok(Outcome {
             command: arguments(&["enrollment-token", "revoke", id], &[("--reason", reason)]),
             facts: vec![(visit.t("Id"), code(id))],
@@ -229,9 +202,7 @@ impl Change for EndSession {
             validate_only: attempt.validate_only,
             ..Default::default()
         };
-        IdentityServiceClient::new(visit.channel())
-            .end_session(change(request))
-            .await?;
+        IdentityServiceClient::new(visit.channel()).end_session(change(request)).await?;
         Ok(Outcome {
             command: arguments(&["session", "end", visit.target()], &[]),
             facts: vec![(visit.t("Id"), code(visit.target()))],

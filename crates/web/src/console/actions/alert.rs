@@ -62,18 +62,13 @@ impl Change for Acknowledge {
             undo,
             validate_only: attempt.validate_only,
         };
-        let response = AlertServiceClient::new(visit.channel())
-            .acknowledge_alert(change(request))
-            .await?;
+        let response = AlertServiceClient::new(visit.channel()).acknowledge_alert(change(request)).await?;
         let alert = response.into_inner().alert.unwrap_or_default();
         let mut command = arguments(&["alert", "ack", id], &[("--note", note)]);
         command.extend(undo.then(|| "--undo".to_owned()));
         Ok(Outcome {
             command,
-            facts: vec![
-                (visit.t("Alert"), message(&alert.message)),
-                (visit.t("Note"), text(note)),
-            ],
+            facts: vec![(visit.t("Alert"), message(&alert.message)), (visit.t("Note"), text(note))],
             next: path(&["alerts"]),
         })
     }

@@ -43,9 +43,7 @@ impl Change for Decide {
             reason: reason.to_owned(),
             validate_only: attempt.validate_only,
         };
-        let response = PolicyServiceClient::new(visit.channel())
-            .decide_approval(change(request))
-            .await?;
+        let response = PolicyServiceClient::new(visit.channel()).decide_approval(change(request)).await?;
         let approval = response.into_inner().approval.unwrap_or_default();
         let verb = if approve { "approve" } else { "reject" };
         Ok(Outcome {
@@ -54,10 +52,7 @@ impl Change for Decide {
                 (visit.t("By"), code(visit.kind_and_name(&approval.requester))),
                 (visit.t("Asks to"), text(&approval.summary)),
                 (visit.t("Reason"), text(&approval.request_reason)),
-                (
-                    visit.t("Action"),
-                    text(format!("{} {}", approval.action, approval.target)),
-                ),
+                (visit.t("Action"), text(format!("{} {}", approval.action, approval.target))),
                 (visit.t("Request"), text(&approval.fields)),
                 (visit.t("Policy"), text(&approval.policy)),
             ],

@@ -39,10 +39,7 @@ impl Change for Switchover {
             effect,
             verb: visit.t("Switch over"),
             back: path(&["groups", &group.name]),
-            fields: vec![
-                Field::select("to", label, visit.field("to"), choices),
-                reason_field(visit),
-            ],
+            fields: vec![Field::select("to", label, visit.field("to"), choices), reason_field(visit)],
             name_to_type: Some(group.name),
             // A group keeps its name, but after a change of primary the same form would switch it back.
             subject: group.primary,
@@ -57,27 +54,16 @@ impl Change for Switchover {
             group: group.name.clone(),
             reason: reason.to_owned(),
             validate_only: attempt.validate_only,
-            action: Some(Action::Switchover(manage_replication_request::Switchover {
-                to: to.to_owned(),
-            })),
+            action: Some(Action::Switchover(manage_replication_request::Switchover { to: to.to_owned() })),
             ..Default::default()
         };
-        let response = GroupServiceClient::new(visit.channel())
-            .manage_replication(change(request))
-            .await?;
+        let response = GroupServiceClient::new(visit.channel()).manage_replication(change(request)).await?;
         let status = response.into_inner().status.unwrap_or_default();
         let with_region = |name: &str| {
             let member = status.members.iter().find(|member| member.name == name);
-            text(format!(
-                "{name} ({})",
-                member.map_or(&group.region, |member| &member.region)
-            ))
+            text(format!("{name} ({})", member.map_or(&group.region, |member| &member.region)))
         };
-        let options = [
-            ("--to", to),
-            ("--reason", reason),
-            ("--confirm", attempt.confirm.as_str()),
-        ];
+        let options = [("--to", to), ("--reason", reason), ("--confirm", attempt.confirm.as_str())];
         Ok(Outcome {
             command: arguments(&["group", "switchover", &group.name], &options),
             facts: vec![

@@ -31,19 +31,11 @@ impl Change for Start {
         let effect = visit.t("It runs in the background, and the tenant can read and write meanwhile.");
         let kinds = KINDS.map(|(verb, kind)| (verb.to_owned(), maintenance::kind_name(visit, kind)));
         let fields = vec![
-            Field::select(
-                "kind",
-                visit.t("Maintenance"),
-                visit.field_or("kind", "vacuum"),
-                kinds.into(),
-            ),
+            Field::select("kind", visit.t("Maintenance"), visit.field_or("kind", "vacuum"), kinds.into()),
             Field::text("table", visit.t("Table"), visit.field("table"))
                 .with_hint(visit.t("Optional. Without it, every table is included.")),
         ];
-        Ok(Dialog {
-            fields,
-            ..about(&tenant, title, effect, visit.t("Start maintenance"))
-        })
+        Ok(Dialog { fields, ..about(&tenant, title, effect, visit.t("Start maintenance")) })
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
@@ -104,43 +96,17 @@ impl Change for Manage {
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
-        let Attempt {
-            request_id,
-            validate_only,
-            subject,
-            ..
-        } = attempt;
+        let Attempt { request_id, validate_only, subject, .. } = attempt;
         let mut client = MaintenanceServiceClient::new(visit.channel());
         let (verb, run) = match self {
             Manage::Cancel => {
-                let request = v1::CancelMaintenanceRequest {
-                    request_id,
-                    maintenance: subject,
-                    validate_only,
-                };
-                (
-                    "cancel",
-                    client
-                        .cancel_maintenance(change(request))
-                        .await?
-                        .into_inner()
-                        .maintenance,
-                )
+                let request =
+                    v1::CancelMaintenanceRequest { request_id, maintenance: subject, validate_only };
+                ("cancel", client.cancel_maintenance(change(request)).await?.into_inner().maintenance)
             }
             Manage::Retry => {
-                let request = v1::RetryMaintenanceRequest {
-                    request_id,
-                    maintenance: subject,
-                    validate_only,
-                };
-                (
-                    "retry",
-                    client
-                        .retry_maintenance(change(request))
-                        .await?
-                        .into_inner()
-                        .maintenance,
-                )
+                let request = v1::RetryMaintenanceRequest { request_id, maintenance: subject, validate_only };
+                ("retry", client.retry_maintenance(change(request)).await?.into_inner().maintenance)
             }
         };
         let run = run.unwrap_or_default();

@@ -40,136 +40,40 @@ pub(super) fn all() -> Vec<ChangeRoute> {
     vec![
         route("/new-tenant", Action::CreateTenant, &tenant::Create),
         route("/tenants/{tenant}/edit", Action::ChangeTenant, &tenant_edit::Edit),
-        route(
-            "/tenants/{tenant}/suspend",
-            Action::ChangeTenant,
-            &tenant::Suspend,
-        ),
+        route("/tenants/{tenant}/suspend", Action::ChangeTenant, &tenant::Suspend),
         route("/tenants/{tenant}/resume", Action::ChangeTenant, &tenant::Resume),
         route("/tenants/{tenant}/back-up", Action::ChangeTenant, &tenant::BackUp),
-        route(
-            "/tenants/{tenant}/maintain",
-            Action::ChangeTenant,
-            &maintenance::Start,
-        ),
-        route(
-            "/maintenance/{maintenance}/cancel",
-            Action::ChangeTenant,
-            &maintenance::Manage::Cancel,
-        ),
-        route(
-            "/maintenance/{maintenance}/retry",
-            Action::ChangeTenant,
-            &maintenance::Manage::Retry,
-        ),
+        route("/tenants/{tenant}/maintain", Action::ChangeTenant, &maintenance::Start),
+        route("/maintenance/{maintenance}/cancel", Action::ChangeTenant, &maintenance::Manage::Cancel),
+        route("/maintenance/{maintenance}/retry", Action::ChangeTenant, &maintenance::Manage::Retry),
         route("/tenants/{tenant}/move", Action::ChangeTenant, &moving::Move),
         route("/tenants/{tenant}/switch", Action::ChangeTenant, &moving::Switch),
-        route(
-            "/tenants/{tenant}/restore",
-            Action::DeleteTenant,
-            &restore::Restore,
-        ),
-        route(
-            "/tenants/{tenant}/undo-restore",
-            Action::DeleteTenant,
-            &restore::Undo,
-        ),
-        route(
-            "/tenants/{tenant}/cancel-statement",
-            Action::ChangeTenant,
-            &session::Signal::Cancel,
-        ),
-        route(
-            "/tenants/{tenant}/end-session",
-            Action::ChangeTenant,
-            &session::Signal::End,
-        ),
+        route("/tenants/{tenant}/restore", Action::DeleteTenant, &restore::Restore),
+        route("/tenants/{tenant}/undo-restore", Action::DeleteTenant, &restore::Undo),
+        route("/tenants/{tenant}/cancel-statement", Action::ChangeTenant, &session::Signal::Cancel),
+        route("/tenants/{tenant}/end-session", Action::ChangeTenant, &session::Signal::End),
         route("/tenants/{tenant}/delete", Action::DeleteTenant, &tenant::Delete),
-        route(
-            "/groups/{group}/switchover",
-            Action::ChangeGroup,
-            &group::Switchover,
-        ),
-        route(
-            "/rollouts/{rollout}/pause",
-            Action::ChangeTenant,
-            &rollout::Manage::Pause,
-        ),
-        route(
-            "/rollouts/{rollout}/resume",
-            Action::ChangeTenant,
-            &rollout::Manage::Resume,
-        ),
-        route(
-            "/rollouts/{rollout}/rollback",
-            Action::ChangeTenant,
-            &rollout::Manage::Rollback,
-        ),
-        route(
-            "/streams/{stream}/pause",
-            Action::ChangeTenant,
-            &stream::Manage::Pause,
-        ),
-        route(
-            "/streams/{stream}/resume",
-            Action::ChangeTenant,
-            &stream::Manage::Resume,
-        ),
-        route(
-            "/streams/{stream}/resnapshot",
-            Action::ChangeTenant,
-            &stream::Manage::Resnapshot,
-        ),
-        route(
-            "/streams/{stream}/rm",
-            Action::ChangeTenant,
-            &stream::Manage::Delete,
-        ),
-        route(
-            "/alerts/{alert}/acknowledge",
-            Action::ChangeAlert,
-            &alert::Acknowledge::Add,
-        ),
-        route(
-            "/alerts/{alert}/unacknowledge",
-            Action::ChangeAlert,
-            &alert::Acknowledge::Undo,
-        ),
-        route(
-            "/approvals/{approval}/approve",
-            Action::CancelOperation,
-            &approval::Decide::Approve,
-        ),
-        route(
-            "/approvals/{approval}/reject",
-            Action::CancelOperation,
-            &approval::Decide::Reject,
-        ),
-        route(
-            "/access/principals/{principal}/revoke",
-            Action::ChangeAccess,
-            &access::RevokePrincipal,
-        ),
-        route(
-            "/access/principals/{principal}/edit",
-            Action::ChangeAccess,
-            &access::EditPerson,
-        ),
-        route(
-            "/access/tokens/{token}/revoke",
-            Action::ChangeAccess,
-            &access::RevokeToken,
-        ),
+        route("/groups/{group}/switchover", Action::ChangeGroup, &group::Switchover),
+        route("/rollouts/{rollout}/pause", Action::ChangeTenant, &rollout::Manage::Pause),
+        route("/rollouts/{rollout}/resume", Action::ChangeTenant, &rollout::Manage::Resume),
+        route("/rollouts/{rollout}/rollback", Action::ChangeTenant, &rollout::Manage::Rollback),
+        route("/streams/{stream}/pause", Action::ChangeTenant, &stream::Manage::Pause),
+        route("/streams/{stream}/resume", Action::ChangeTenant, &stream::Manage::Resume),
+        route("/streams/{stream}/resnapshot", Action::ChangeTenant, &stream::Manage::Resnapshot),
+        route("/streams/{stream}/rm", Action::ChangeTenant, &stream::Manage::Delete),
+        route("/alerts/{alert}/acknowledge", Action::ChangeAlert, &alert::Acknowledge::Add),
+        route("/alerts/{alert}/unacknowledge", Action::ChangeAlert, &alert::Acknowledge::Undo),
+        route("/approvals/{approval}/approve", Action::CancelOperation, &approval::Decide::Approve),
+        route("/approvals/{approval}/reject", Action::CancelOperation, &approval::Decide::Reject),
+        route("/access/principals/{principal}/revoke", Action::ChangeAccess, &access::RevokePrincipal),
+        route("/access/principals/{principal}/edit", Action::ChangeAccess, &access::EditPerson),
+        route("/access/tokens/{token}/revoke", Action::ChangeAccess, &access::RevokeToken),
         route(
             "/access/enrollment-tokens/{token}/revoke",
             Action::ChangeAccess,
             &access::RevokeEnrollmentToken,
         ),
-        route(
-            "/access/sessions/{session}/revoke",
-            Action::ChangeAccess,
-            &access::EndSession,
-        ),
+        route("/access/sessions/{session}/revoke", Action::ChangeAccess, &access::EndSession),
     ]
 }
 
@@ -235,11 +139,8 @@ impl Outcome {
     /// The outcome of a call that starts an operation: its steps, and then its page.
     fn of_operation(visit: &Visit, command: Vec<String>, operation: Option<v1::Operation>) -> Outcome {
         let operation = operation.unwrap_or_default();
-        let steps: Vec<String> = operation
-            .steps
-            .iter()
-            .map(|step| reeve_proto::step_label(&step.name))
-            .collect();
+        let steps: Vec<String> =
+            operation.steps.iter().map(|step| reeve_proto::step_label(&step.name)).collect();
         Outcome {
             command,
             facts: vec![
@@ -251,8 +152,7 @@ impl Outcome {
     }
 
     fn with_fact(mut self, label: String, value: Markup) -> Outcome {
-        self.facts
-            .insert(self.facts.len().saturating_sub(1), (label, value));
+        self.facts.insert(self.facts.len().saturating_sub(1), (label, value));
         self
     }
 }
@@ -294,17 +194,10 @@ pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -
     if has_form && !matches!(step, "review" | "run") {
         return Ok(form_page(visit, &dialog, None));
     }
-    let is_confirmed = dialog
-        .name_to_type
-        .as_deref()
-        .is_none_or(|name| name == visit.field("confirm"));
+    let is_confirmed = dialog.name_to_type.as_deref().is_none_or(|name| name == visit.field("confirm"));
     let is_real = step == "run" && is_confirmed;
     let attempt = Attempt {
-        request_id: if is_real {
-            visit.field("request_id").to_owned()
-        } else {
-            new_request_id()
-        },
+        request_id: if is_real { visit.field("request_id").to_owned() } else { new_request_id() },
         validate_only: !is_real,
         confirm: dialog.name_to_type.clone().unwrap_or_default(),
         subject: dialog.subject.clone(),
@@ -348,11 +241,7 @@ fn form_page(visit: &Visit, dialog: &Dialog, refused: Option<&Status>) -> Reply 
     fields.push(dialog.subject_field());
     let form = markup::block("card", form::post(&visit.address.path, &fields, buttons));
     let status = refused.map_or(StatusCode::OK, page::http_status);
-    page_of(
-        dialog,
-        status,
-        vec![refused.map_or_else(nothing, page::refusal), form],
-    )
+    page_of(dialog, status, vec![refused.map_or_else(nothing, page::refusal), form])
 }
 
 fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: bool) -> Reply {
@@ -365,32 +254,14 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     let passed = markup::badge(Tone::Good, visit.t("passed"));
     let unchanged =
         markup::paragraph(visit.t("The registry has checked this change. Nothing has been changed yet."));
-    body.push(markup::section(
-        visit.t("Dry run"),
-        passed,
-        join([unchanged, markup::facts(outcome.facts)]),
-    ));
-    let mut words: Vec<String> = std::iter::once("reeve".to_owned())
-        .chain(outcome.command)
-        .collect();
+    body.push(markup::section(visit.t("Dry run"), passed, join([unchanged, markup::facts(outcome.facts)])));
+    let mut words: Vec<String> = std::iter::once("reeve".to_owned()).chain(outcome.command).collect();
     if !words.iter().any(|word| word.starts_with("--reason")) {
         words.extend(arguments(&[], &[("--reason", visit.field("reason"))]));
     }
-    body.push(markup::section(
-        visit.t("The same from a terminal"),
-        nothing(),
-        markup::command(&words),
-    ));
+    body.push(markup::section(visit.t("The same from a terminal"), nothing(), markup::command(&words)));
     body.push(confirmation(visit, dialog, &new_request_id()));
-    page_of(
-        dialog,
-        if was_mistyped {
-            StatusCode::BAD_REQUEST
-        } else {
-            StatusCode::OK
-        },
-        body,
-    )
+    page_of(dialog, if was_mistyped { StatusCode::BAD_REQUEST } else { StatusCode::OK }, body)
 }
 
 /// After a timeout the change may have been made, so a second try repeats the request id. After a refusal it needs a new
@@ -401,11 +272,7 @@ fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
         true => visit.field("request_id").to_owned(),
         false => new_request_id(),
     };
-    page_of(
-        dialog,
-        status,
-        vec![page::refusal(failed), confirmation(visit, dialog, &request_id)],
-    )
+    page_of(dialog, status, vec![page::refusal(failed), confirmation(visit, dialog, &request_id)])
 }
 
 fn confirmation(visit: &Visit, dialog: &Dialog, request_id: &str) -> Markup {
@@ -455,33 +322,19 @@ mod tests {
         async fn call(&self, _: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
             let failure = self.failure.filter(|_| !attempt.validate_only);
             self.calls.lock().push(attempt);
-            failure.map_or_else(
-                || Ok(Outcome::default()),
-                |code| Err(Status::new(code, "refused")),
-            )
+            failure.map_or_else(|| Ok(Outcome::default()), |code| Err(Status::new(code, "refused")))
         }
     }
 
     /// Returns the page, and for each call whether it was a dry run.
     async fn send(form: &str, is_post: bool, failure: Option<tonic::Code>) -> (String, Vec<bool>) {
-        let change = Recorded {
-            calls: Mutex::default(),
-            failure,
-        };
+        let change = Recorded { calls: Mutex::default(), failure };
         let form = format!("{form}&subject=t_new");
-        let shown = match advance(&Visit::with_role(Role::Admin, &form), &change, is_post)
-            .await
-            .unwrap()
-        {
+        let shown = match advance(&Visit::with_role(Role::Admin, &form), &change, is_post).await.unwrap() {
             Reply::Page(page) => join(page.body).to_string(),
             Reply::Redirect(_) => "redirect".to_owned(),
         };
-        let dry_runs = change
-            .calls
-            .into_inner()
-            .iter()
-            .map(|call| call.validate_only)
-            .collect();
+        let dry_runs = change.calls.into_inner().iter().map(|call| call.validate_only).collect();
         (shown, dry_runs)
     }
 
@@ -490,12 +343,7 @@ mod tests {
         for (form, is_post, expected, dry_runs) in [
             ("step=run&confirm=cho-ray", false, "Review", vec![]),
             ("step=edit&reason=kept", true, "value=\"kept\"", vec![]),
-            (
-                "step=review&confirm=cho-ray",
-                true,
-                "Type cho-ray to confirm",
-                vec![true],
-            ),
+            ("step=review&confirm=cho-ray", true, "Type cho-ray to confirm", vec![true]),
             ("step=run", true, "Nothing was changed", vec![true]),
             ("step=run&confirm=cho-ra", true, "Nothing was changed", vec![true]),
             ("step=run&confirm=cho-ray", true, "redirect", vec![false]),
@@ -514,16 +362,9 @@ mod tests {
             ("step=review&subject=t_old", true),
             ("subject=t_old", false),
         ] {
-            let change = Recorded {
-                calls: Mutex::default(),
-                failure: None,
-            };
+            let change = Recorded { calls: Mutex::default(), failure: None };
             let reply = advance(&Visit::with_role(Role::Admin, form), &change, is_post).await;
-            assert_eq!(
-                reply.err().map(|status| status.code()),
-                Some(tonic::Code::Aborted),
-                "{form}"
-            );
+            assert_eq!(reply.err().map(|status| status.code()), Some(tonic::Code::Aborted), "{form}");
             assert!(change.calls.lock().is_empty(), "{form}");
         }
     }
@@ -531,10 +372,7 @@ mod tests {
     #[tokio::test]
     async fn the_request_id_is_kept_only_while_the_outcome_is_unknown() {
         let form = "step=run&confirm=cho-ray&request_id=first-try";
-        for (code, is_kept) in [
-            (tonic::Code::Unavailable, true),
-            (tonic::Code::PermissionDenied, false),
-        ] {
+        for (code, is_kept) in [(tonic::Code::Unavailable, true), (tonic::Code::PermissionDenied, false)] {
             let (shown, _) = send(form, true, Some(code)).await;
             assert!(shown.contains("refused"), "{shown}");
             assert_eq!(shown.contains("first-try"), is_kept, "{shown}");
@@ -544,9 +382,6 @@ mod tests {
     #[test]
     fn a_value_is_never_read_as_an_option() {
         let options = [("--reason", "--force"), ("--to", ""), ("--as", "b")];
-        assert_eq!(
-            arguments(&["restore", "a"], &options),
-            ["restore", "a", "--reason=--force", "--as", "b"]
-        );
+        assert_eq!(arguments(&["restore", "a"], &options), ["restore", "a", "--reason=--force", "--as", "b"]);
     }
 }

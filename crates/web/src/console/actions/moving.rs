@@ -36,22 +36,10 @@ impl Change for Move {
         };
         let online = visit.t("The move is online where that is possible: the tenant pauses only to switch.");
         let modes = vec![
-            (
-                "auto".to_owned(),
-                visit.t("Switch when the copy is current, inside the maintenance window"),
-            ),
-            (
-                "online".to_owned(),
-                visit.t("The same, but fail if the move cannot be online"),
-            ),
-            (
-                "now".to_owned(),
-                visit.t("Switch when the copy is current, at any time"),
-            ),
-            (
-                "manual".to_owned(),
-                visit.t("Keep the copy current until I switch"),
-            ),
+            ("auto".to_owned(), visit.t("Switch when the copy is current, inside the maintenance window")),
+            ("online".to_owned(), visit.t("The same, but fail if the move cannot be online")),
+            ("now".to_owned(), visit.t("Switch when the copy is current, at any time")),
+            ("manual".to_owned(), visit.t("Keep the copy current until I switch")),
             ("offline".to_owned(), visit.t("Move offline")),
         ];
         Ok(Dialog {
@@ -74,9 +62,7 @@ impl Change for Move {
             "manual" => (v1::SwitchMode::Manual, &["--switch", "manual"]),
             "offline" => (v1::SwitchMode::Unspecified, &["--offline"]),
             _ => {
-                return Err(Status::invalid_argument(
-                    visit.t("Choose one of the listed values."),
-                ));
+                return Err(Status::invalid_argument(visit.t("Choose one of the listed values.")));
             }
         };
         let offline = visit.field("mode") == "offline";
@@ -122,12 +108,8 @@ impl Change for Switch {
             ("wait".to_owned(), visit.t("Try again until they have ended")),
             ("end".to_owned(), visit.t("End them, and roll them back")),
         ];
-        let field = Field::select(
-            "transactions",
-            visit.t("Long transactions"),
-            visit.field("transactions"),
-            choices,
-        );
+        let field =
+            Field::select("transactions", visit.t("Long transactions"), visit.field("transactions"), choices);
         Ok(Dialog {
             fields: vec![field],
             name_to_type: Some(tenant.slug.clone()),

@@ -23,24 +23,13 @@ impl Change for Restore {
         let tenant = tenant::get(visit).await?;
         let list = backups::list(visit, &tenant.id).await?;
         let mut choices = Vec::new();
-        for backup in list
-            .backups
-            .iter()
-            .filter(|backup| backup.state() == v1::backup::State::Verified)
-        {
+        for backup in list.backups.iter().filter(|backup| backup.state() == v1::backup::State::Verified) {
             let time = format::utc(backup.data_time.unwrap_or_default());
-            choices.push((
-                backup.id.clone(),
-                format!("{time} · {}", visit.word(backup.kind().as_str_name())),
-            ));
+            choices
+                .push((backup.id.clone(), format!("{time} · {}", visit.word(backup.kind().as_str_name()))));
         }
-        let selected = visit
-            .field_or("backup", choices.first().map_or("", |(id, _)| id.as_str()))
-            .to_owned();
-        let window = list
-            .summary
-            .and_then(|summary| summary.window)
-            .unwrap_or_default();
+        let selected = visit.field_or("backup", choices.first().map_or("", |(id, _)| id.as_str())).to_owned();
+        let window = list.summary.and_then(|summary| summary.window).unwrap_or_default();
         let time_hint = match window.ranges.last().and_then(|range| range.end_time) {
             Some(end) => visit.fill("The latest that is known to be restorable is {}. Type latest for the end of the WAL archive.", &[&format::utc(end)]),
             None => visit.t("No point in time can be restored yet."),
@@ -96,11 +85,7 @@ impl Change for Restore {
                 validate_only: attempt.validate_only,
                 ..Default::default()
             };
-            client
-                .restore_tenant(visit.change_with_reason(request))
-                .await?
-                .into_inner()
-                .operation
+            client.restore_tenant(visit.change_with_reason(request)).await?.into_inner().operation
         } else {
             let request = v1::CloneTenantRequest {
                 request_id: attempt.request_id,
@@ -110,19 +95,12 @@ impl Change for Restore {
                 validate_only: attempt.validate_only,
                 ..Default::default()
             };
-            client
-                .clone_tenant(visit.change_with_reason(request))
-                .await?
-                .into_inner()
-                .operation
+            client.clone_tenant(visit.change_with_reason(request)).await?.into_inner().operation
         };
         let data_time = operation.as_ref().and_then(|operation| operation.data_time);
         let restored = match backup {
             "" => markup::text(&exact_time),
-            backup => join([
-                markup::text(data_time.map(format::utc).unwrap_or_default()),
-                code(backup),
-            ]),
+            backup => join([markup::text(data_time.map(format::utc).unwrap_or_default()), code(backup)]),
         };
         Ok(Outcome::of_operation(visit, command, operation).with_fact(visit.t("Restores"), restored))
     }
@@ -166,20 +144,14 @@ impl Change for Undo {
         };
         let mut client = BackupServiceClient::new(visit.channel());
         let response = client.undo_restore(visit.change_with_reason(request)).await?;
-        Ok(Outcome::of_operation(
-            visit,
-            command,
-            response.into_inner().operation,
-        ))
+        Ok(Outcome::of_operation(visit, command, response.into_inner().operation))
     }
 }
 
 /// What the form says to restore, and for a point in time that time in RFC 3339.
 fn source(visit: &Visit) -> Result<(Source, String), Status> {
     match (visit.field("backup"), visit.field("time")) {
-        ("", "") => Err(Status::invalid_argument(
-            visit.t("Choose a backup, or type a point in time."),
-        )),
+        ("", "") => Err(Status::invalid_argument(visit.t("Choose a backup, or type a point in time."))),
         (backup, "") => Ok((Source::Backup(backup.to_owned()), String::new())),
         ("", typed) if typed.eq_ignore_ascii_case("latest") => {
             Ok((Source::LatestTime(true), "latest".to_owned()))
@@ -189,14 +161,9 @@ fn source(visit: &Visit) -> Result<(Source, String), Status> {
                 let why = visit.t("Write the time with UTC or an offset, such as 2026-11-23 22:15:00+07:00.");
                 return Err(Status::invalid_argument(why));
             };
-            Ok((
-                Source::Time(time::from_micros(at.as_microsecond())),
-                at.to_string(),
-            ))
+            Ok((Source::Time(time::from_micros(at.as_microsecond())), at.to_string()))
         }
-        _ => Err(Status::invalid_argument(
-            visit.t("Choose a backup or a point in time, not both."),
-        )),
+        _ => Err(Status::invalid_argument(visit.t("Choose a backup or a point in time, not both."))),
     }
 }
 

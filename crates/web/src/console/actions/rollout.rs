@@ -72,10 +72,7 @@ impl Change for Manage {
             facts: vec![
                 (visit.t("Version"), rollouts::versions(&rollout)),
                 (visit.t("New state"), rollouts::state_badge(visit, &rollout)),
-                (
-                    visit.t("Tenants"),
-                    text(visit.count(rollouts::totals(&rollout.waves).1)),
-                ),
+                (visit.t("Tenants"), text(visit.count(rollouts::totals(&rollout.waves).1))),
                 (visit.t("Versions to undo"), text(down.join(", "))),
             ],
             next: path(&["rollouts", &rollout.id]),

@@ -48,11 +48,7 @@ impl Change for Signal {
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
         let request = self.request(visit, &attempt.subject)?;
-        let option = if request.terminate {
-            "--terminate"
-        } else {
-            "--cancel"
-        };
+        let option = if request.terminate { "--terminate" } else { "--cancel" };
         let options = [(option, visit.field("pid")), ("--member", visit.field("member"))];
         let mut outcome = Outcome {
             command: arguments(&["tenant", "activity", visit.target()], &options),
@@ -62,9 +58,7 @@ impl Change for Signal {
         if attempt.validate_only {
             outcome.facts = describe(visit, &request, &activity::get(visit, &request.tenant).await?)?;
         } else {
-            UsageServiceClient::new(visit.channel())
-                .cancel_session(change(request))
-                .await?;
+            UsageServiceClient::new(visit.channel()).cancel_session(change(request)).await?;
         }
         Ok(outcome)
     }
@@ -78,22 +72,14 @@ impl Signal {
                 visit.t("This address names no session. Choose one on the tenant's page."),
             )
         };
-        let start = |name: &str| {
-            visit
-                .field(name)
-                .parse()
-                .map(time::from_micros)
-                .map_err(|_| incomplete())
-        };
+        let start = |name: &str| visit.field(name).parse().map(time::from_micros).map_err(|_| incomplete());
         Ok(v1::CancelSessionRequest {
             tenant: tenant_id.to_owned(),
             pid: visit.field("pid").parse().map_err(|_| incomplete())?,
             member: visit.field("member").to_owned(),
             terminate: self == Signal::End,
             session_start_time: Some(start("session_start")?),
-            statement_start_time: (self == Signal::Cancel)
-                .then(|| start("statement_start"))
-                .transpose()?,
+            statement_start_time: (self == Signal::Cancel).then(|| start("statement_start")).transpose()?,
         })
     }
 }
@@ -110,10 +96,7 @@ fn describe(
 ) -> Result<Vec<(String, Markup)>, Status> {
     let member = members.iter().find(|one| one.member == request.member);
     if let Some(silent) = member.filter(|member| !member.error.is_empty()) {
-        return Err(Status::unavailable(format!(
-            "{}: {}",
-            silent.member, silent.error
-        )));
+        return Err(Status::unavailable(format!("{}: {}", silent.member, silent.error)));
     }
     let all = member.map_or(&[][..], |member| member.sessions.as_slice());
     let is_meant = |one: &&v1::DatabaseSession| {
@@ -135,10 +118,7 @@ fn describe(
         (visit.t("Member"), text(&request.member)),
         (visit.t("Client"), sessions::client(session)),
         (visit.t("State"), sessions::state(visit, session)),
-        (
-            visit.t("Transaction open for"),
-            text(open_for.unwrap_or_default()),
-        ),
+        (visit.t("Transaction open for"), text(open_for.unwrap_or_default())),
         (visit.t("Statement"), activity::statement(&session.statement)),
         (visit.t("Sessions that wait for it"), text(waiters.to_string())),
     ])
@@ -169,28 +149,13 @@ mod tests {
             (Signal::End, "pid=7&session_start=99", Some("no longer listed")),
             (Signal::End, "pid=7", Some("names no session")),
             (Signal::End, "pid=x&session_start=100", Some("names no session")),
-            (
-                Signal::Cancel,
-                "pid=7&session_start=100&statement_start=200",
-                None,
-            ),
-            (
-                Signal::Cancel,
-                "pid=7&session_start=100&statement_start=150",
-                Some("already ended"),
-            ),
-            (
-                Signal::Cancel,
-                "pid=7&session_start=100",
-                Some("names no session"),
-            ),
+            (Signal::Cancel, "pid=7&session_start=100&statement_start=200", None),
+            (Signal::Cancel, "pid=7&session_start=100&statement_start=150", Some("already ended")),
+            (Signal::Cancel, "pid=7&session_start=100", Some("names no session")),
         ] {
             let visit = Visit::with_role(Role::Operator, &format!("member=vn-1&{form}"));
             let request = signal.request(&visit, "t_1");
-            match (
-                request.and_then(|request| describe(&visit, &request, &members)),
-                refusal,
-            ) {
+            match (request.and_then(|request| describe(&visit, &request, &members)), refusal) {
                 (Ok(_), None) => {}
                 (Err(status), Some(why)) => assert!(status.message().contains(why), "{form}: {status}"),
                 (found, _) => panic!("{form}: {found:?}"),

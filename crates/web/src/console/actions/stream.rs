@@ -54,63 +54,27 @@ impl Change for Manage {
         let stream = visit.target().to_owned();
         let (verb, after) = match self {
             Manage::Pause => {
-                let request = v1::PauseStreamRequest {
-                    request_id,
-                    stream,
-                    validate_only,
-                };
-                (
-                    "pause",
-                    client
-                        .pause_stream(visit.change_with_reason(request))
-                        .await?
-                        .into_inner()
-                        .stream,
-                )
+                let request = v1::PauseStreamRequest { request_id, stream, validate_only };
+                ("pause", client.pause_stream(visit.change_with_reason(request)).await?.into_inner().stream)
             }
             Manage::Resume => {
-                let request = v1::ResumeStreamRequest {
-                    request_id,
-                    stream,
-                    validate_only,
-                };
-                (
-                    "resume",
-                    client
-                        .resume_stream(visit.change_with_reason(request))
-                        .await?
-                        .into_inner()
-                        .stream,
-                )
+                let request = v1::ResumeStreamRequest { request_id, stream, validate_only };
+                ("resume", client.resume_stream(visit.change_with_reason(request)).await?.into_inner().stream)
             }
             Manage::Resnapshot => {
-                let request = v1::ResnapshotStreamRequest {
-                    request_id,
-                    stream,
-                    validate_only,
-                };
+                let request = v1::ResnapshotStreamRequest { request_id, stream, validate_only };
                 (
                     "resnapshot",
-                    client
-                        .resnapshot_stream(visit.change_with_reason(request))
-                        .await?
-                        .into_inner()
-                        .stream,
+                    client.resnapshot_stream(visit.change_with_reason(request)).await?.into_inner().stream,
                 )
             }
             Manage::Delete => {
-                let request = v1::DeleteStreamRequest {
-                    request_id,
-                    stream,
-                    validate_only,
-                };
+                let request = v1::DeleteStreamRequest { request_id, stream, validate_only };
                 client.delete_stream(visit.change_with_reason(request)).await?;
                 ("rm", None)
             }
         };
-        let state = after
-            .as_ref()
-            .map_or_else(nothing, |after| streams::state_badge(visit, after));
+        let state = after.as_ref().map_or_else(nothing, |after| streams::state_badge(visit, after));
         Ok(Outcome {
             command: arguments(&["cdc", verb, visit.target()], &[]),
             facts: vec![(visit.t("New state"), state)],

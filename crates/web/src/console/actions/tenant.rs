@@ -47,22 +47,11 @@ pub(super) struct Create;
 impl Change for Create {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let regions = groups::region_choices(visit).await?;
-        let request = v1::ListSchemasRequest {
-            page_size: 1000,
-            read: local(),
-            ..Default::default()
-        };
-        let schemas = SchemaServiceClient::new(visit.channel())
-            .list_schemas(read(request))
-            .await;
+        let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
+        let schemas = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await;
         // If they cannot be listed, the channel is typed.
-        let schemas = schemas
-            .map(|response| response.into_inner().schemas)
-            .unwrap_or_default();
-        let channels = schemas
-            .into_iter()
-            .map(|schema| (schema.name.clone(), schema.name))
-            .collect();
+        let schemas = schemas.map(|response| response.into_inner().schemas).unwrap_or_default();
+        let channels = schemas.into_iter().map(|schema| (schema.name.clone(), schema.name)).collect();
         let classes = vec![
             ("shared".to_owned(), visit.t("Shares a server with other tenants")),
             ("dedicated".to_owned(), visit.t("Has a server to itself")),
@@ -74,14 +63,8 @@ impl Change for Create {
             verb: visit.t("Create tenant"),
             back: path(&["tenants"]),
             fields: vec![
-                Field::text("slug", visit.t("Slug"), visit.field("slug"))
-                    .required()
-                    .with_hint(slug_hint),
-                Field::text(
-                    "display_name",
-                    visit.t("Display name"),
-                    visit.field("display_name"),
-                ),
+                Field::text("slug", visit.t("Slug"), visit.field("slug")).required().with_hint(slug_hint),
+                Field::text("display_name", visit.t("Display name"), visit.field("display_name")),
                 Field::select("region", visit.t("Region"), visit.field("region"), regions),
                 Field::select(
                     "channel",
@@ -117,27 +100,16 @@ impl Change for Create {
             request_id: attempt.request_id,
             slug: slug.to_owned(),
             display_name: visit.field("display_name").to_owned(),
-            region_policy: Some(v1::RegionPolicy {
-                home: region.to_owned(),
-                allowed: Vec::new(),
-            }),
+            region_policy: Some(v1::RegionPolicy { home: region.to_owned(), allowed: Vec::new() }),
             class: class.into(),
             claims,
-            schema: Some(v1::SchemaPolicy {
-                channel: channel.to_owned(),
-                ..Default::default()
-            }),
+            schema: Some(v1::SchemaPolicy { channel: channel.to_owned(), ..Default::default() }),
             validate_only: attempt.validate_only,
             ..Default::default()
         };
-        let response = TenantServiceClient::new(visit.channel())
-            .create_tenant(change(request))
-            .await?
-            .into_inner();
-        let placement = response
-            .tenant
-            .and_then(|tenant| tenant.placement)
-            .unwrap_or_default();
+        let response =
+            TenantServiceClient::new(visit.channel()).create_tenant(change(request)).await?.into_inner();
+        let placement = response.tenant.and_then(|tenant| tenant.placement).unwrap_or_default();
         Ok(Outcome::of_operation(visit, command, response.operation)
             .with_fact(visit.t("Group"), text(placement.group)))
     }
@@ -166,14 +138,10 @@ impl Change for Suspend {
             validate_only: attempt.validate_only,
             ..Default::default()
         };
-        let response = TenantServiceClient::new(visit.channel())
-            .suspend_tenant(change(request))
-            .await?
-            .into_inner();
-        let command = arguments(
-            &["tenant", "suspend", visit.target()],
-            &[("--reason", visit.field("reason"))],
-        );
+        let response =
+            TenantServiceClient::new(visit.channel()).suspend_tenant(change(request)).await?.into_inner();
+        let command =
+            arguments(&["tenant", "suspend", visit.target()], &[("--reason", visit.field("reason"))]);
         Ok(new_state(visit, command, response.tenant))
     }
 }
@@ -185,12 +153,7 @@ impl Change for Resume {
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status> {
         let tenant = tenant::get(visit).await?;
         let title = visit.fill("Resume {}", &[&tenant.slug]);
-        Ok(about(
-            &tenant,
-            title,
-            visit.t("Its clients can connect again."),
-            visit.t("Resume"),
-        ))
+        Ok(about(&tenant, title, visit.t("Its clients can connect again."), visit.t("Resume")))
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
@@ -200,15 +163,9 @@ impl Change for Resume {
             validate_only: attempt.validate_only,
             ..Default::default()
         };
-        let response = TenantServiceClient::new(visit.channel())
-            .resume_tenant(change(request))
-            .await?
-            .into_inner();
-        Ok(new_state(
-            visit,
-            arguments(&["tenant", "resume", visit.target()], &[]),
-            response.tenant,
-        ))
+        let response =
+            TenantServiceClient::new(visit.channel()).resume_tenant(change(request)).await?.into_inner();
+        Ok(new_state(visit, arguments(&["tenant", "resume", visit.target()], &[]), response.tenant))
     }
 }
 
@@ -229,10 +186,8 @@ impl Change for BackUp {
             tenant: attempt.subject,
             validate_only: attempt.validate_only,
         };
-        let response = BackupServiceClient::new(visit.channel())
-            .create_backup(change(request))
-            .await?
-            .into_inner();
+        let response =
+            BackupServiceClient::new(visit.channel()).create_backup(change(request)).await?.into_inner();
         let command = arguments(&["backup", "create", visit.target()], &[]);
         Ok(Outcome::of_operation(visit, command, response.operation))
     }
@@ -253,10 +208,8 @@ impl Change for Delete {
     }
 
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status> {
-        let command = arguments(
-            &["tenant", "delete", visit.target()],
-            &[("--confirm", attempt.confirm.as_str())],
-        );
+        let command =
+            arguments(&["tenant", "delete", visit.target()], &[("--confirm", attempt.confirm.as_str())]);
         let request = v1::DeleteTenantRequest {
             request_id: attempt.request_id,
             tenant: attempt.subject,

@@ -38,9 +38,7 @@ impl Change for Edit {
         let current = tenant::get(visit).await?;
         let (mut tenant, update_mask) = edited(visit, &current)?;
         if update_mask.is_empty() {
-            return Err(Status::invalid_argument(
-                visit.t("You have not changed anything."),
-            ));
+            return Err(Status::invalid_argument(visit.t("You have not changed anything.")));
         }
         tenant.id = attempt.subject;
         let request = v1::UpdateTenantRequest {
@@ -50,17 +48,13 @@ impl Change for Edit {
             validate_only: attempt.validate_only,
             ..Default::default()
         };
-        let response = TenantServiceClient::new(visit.channel())
-            .update_tenant(change(request))
-            .await?
-            .into_inner();
+        let response =
+            TenantServiceClient::new(visit.channel()).update_tenant(change(request)).await?.into_inner();
         // The registry has normalised the domains.
         let new = response.tenant.unwrap_or_default();
         let command = command(&current, &new);
         if attempt.validate_only && command.len() == 3 {
-            return Err(Status::invalid_argument(
-                visit.t("You have not changed anything."),
-            ));
+            return Err(Status::invalid_argument(visit.t("You have not changed anything.")));
         }
         Ok(Outcome {
             command,
@@ -89,11 +83,7 @@ impl Entry {
         let entry = |name: &str, current: String| {
             let shown = visit.field_or(&format!("shown_{name}"), &current).to_owned();
             let typed = visit.field_or(name, &shown).to_owned();
-            Entry {
-                current,
-                shown,
-                typed,
-            }
+            Entry { current, shown, typed }
         };
         [
             entry("display_name", tenant.display_name.clone()),
@@ -109,11 +99,7 @@ impl Entry {
     /// Keeps what the person changed, and otherwise takes what someone else did.
     fn refreshed(self) -> Entry {
         Entry {
-            typed: if self.is_changed() {
-                self.typed
-            } else {
-                self.current.clone()
-            },
+            typed: if self.is_changed() { self.typed } else { self.current.clone() },
             shown: self.current.clone(),
             current: self.current,
         }
@@ -147,26 +133,18 @@ fn dialog(visit: &Visit, tenant: &v1::Tenant, etag: &str, entries: [Entry; 3]) -
 
 pub(super) fn domains_field(visit: &Visit, typed: &str) -> Field {
     let field = Field::text("domains", visit.t("Domains"), typed);
-    field
-        .multiline()
-        .with_hint(visit.t("One on each line, such as hospital.example."))
+    field.multiline().with_hint(visit.t("One on each line, such as hospital.example."))
 }
 
 pub(super) fn domain_claims(typed: &str) -> Vec<v1::Claim> {
-    let claim = |domain: &str| v1::Claim {
-        kind: Kind::Domain.into(),
-        key: domain.to_owned(),
-    };
+    let claim = |domain: &str| v1::Claim { kind: Kind::Domain.into(), key: domain.to_owned() };
     typed.replace(',', " ").split_whitespace().map(claim).collect()
 }
 
 /// The fields that the person changed, and their update mask.
 fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String>), Status> {
     let [name, domains, labels] = Entry::all(visit, current);
-    let mut tenant = v1::Tenant {
-        etag: visit.field("etag").to_owned(),
-        ..Default::default()
-    };
+    let mut tenant = v1::Tenant { etag: visit.field("etag").to_owned(), ..Default::default() };
     let mut mask = Vec::new();
     if name.is_changed() {
         mask.push("display_name".to_owned());
@@ -177,9 +155,7 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
         tenant.claims = domain_claims(&domains.typed);
         // The form does not show header and subject claims.
         let is_hidden = |claim: &&v1::Claim| matches!(claim.kind(), Kind::Header | Kind::Subject);
-        tenant
-            .claims
-            .extend(current.claims.iter().filter(is_hidden).cloned());
+        tenant.claims.extend(current.claims.iter().filter(is_hidden).cloned());
     }
     if labels.is_changed() {
         mask.push("labels".to_owned());
@@ -198,9 +174,7 @@ fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(
             continue;
         }
         let Some((name, value)) = line.split_once('=') else {
-            return Err(Status::invalid_argument(
-                visit.fill("Write the label {} as name=value.", &[line]),
-            ));
+            return Err(Status::invalid_argument(visit.fill("Write the label {} as name=value.", &[line])));
         };
         labels.push((name.trim().to_owned(), value.to_owned()));
     }
@@ -221,10 +195,7 @@ fn command(old: &v1::Tenant, new: &v1::Tenant) -> Vec<String> {
         ("--label", &new_labels, &old_labels),
     ] {
         options.extend(
-            values
-                .iter()
-                .filter(|value| !except.contains(value))
-                .map(|value| (option, value.as_str())),
+            values.iter().filter(|value| !except.contains(value)).map(|value| (option, value.as_str())),
         );
     }
     let sorted: BTreeMap<&String, &String> = old.labels.iter().collect();
@@ -245,15 +216,10 @@ mod tests {
             slug: "cho-ray".to_owned(),
             display_name: "Chợ Rẫy".to_owned(),
             claims: domain_claims("a.example, b.example"),
-            labels: [("plan", "gold"), ("old", "1")]
-                .map(|(a, b)| (a.to_owned(), b.to_owned()))
-                .into(),
+            labels: [("plan", "gold"), ("old", "1")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
             ..Default::default()
         };
-        let header = v1::Claim {
-            kind: Kind::Header.into(),
-            key: "x-tenant: cho-ray".to_owned(),
-        };
+        let header = v1::Claim { kind: Kind::Header.into(), key: "x-tenant: cho-ray".to_owned() };
         old.claims.push(header.clone());
         let form = "display_name=Chợ Rẫy&domains=b.example\r\nc.example&labels=plan=gold\r\n\r\n tier =a=b";
         let (mut new, mask) = edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
@@ -270,15 +236,9 @@ mod tests {
 
     #[test]
     fn what_the_person_left_alone_stays_as_it_is() {
-        let old = v1::Tenant {
-            labels: [("a=b".to_owned(), "c".to_owned())].into(),
-            ..Default::default()
-        };
+        let old = v1::Tenant { labels: [("a=b".to_owned(), "c".to_owned())].into(), ..Default::default() };
         let edit = |form: &str| edited(&Visit::with_role(Role::Admin, form), &old).unwrap();
-        assert_eq!(
-            edit("display_name=New&domains=&labels=a=b=c\r\n").1,
-            ["display_name"]
-        );
+        assert_eq!(edit("display_name=New&domains=&labels=a=b=c\r\n").1, ["display_name"]);
         assert_eq!(edit("labels=a=b=c\r\nx=y").0.labels["a=b"], "c");
 
         let stale = Visit::with_role(Role::Admin, "display_name=New&shown_labels=x=y&labels=x=y");

@@ -36,10 +36,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         refresh_ms: 5_000,
         ..Page::live(
             visit.t("Access"),
-            vec![
-                markup::block("tabs", join(tabs)),
-                markup::block("card", visit.checked(list)),
-            ],
+            vec![markup::block("tabs", join(tabs)), markup::block("card", visit.checked(list))],
         )
     })
 }
@@ -50,10 +47,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
         page_token: visit.field("page").to_owned(),
         read: local(),
     };
-    let page = AccessServiceClient::new(visit.channel())
-        .list_principals(read(request))
-        .await?
-        .into_inner();
+    let page = AccessServiceClient::new(visit.channel()).list_principals(read(request)).await?.into_inner();
     let row = |principal: &v1::Principal| {
         [
             markup::strong(visit.kind_and_name(&principal.id)),
@@ -65,10 +59,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
                 // A node is removed from the cluster instead.
                 false if principal.role() == v1::Role::Node => nothing(),
                 false if profile::is_person(&principal.id) && visit.may(Action::ChangeAccess) => join([
-                    link(
-                        path(&["access", "principals", &principal.id, "edit"]),
-                        visit.t("Edit"),
-                    ),
+                    link(path(&["access", "principals", &principal.id, "edit"]), visit.t("Edit")),
                     revoke_link(visit, "principals", &principal.id, visit.t("Revoke")),
                 ]),
                 false => revoke_link(visit, "principals", &principal.id, visit.t("Revoke")),
@@ -82,10 +73,7 @@ async fn principals(visit: &Visit) -> Result<Markup, Status> {
         visit.t("Certificate expires"),
         visit.t("Action"),
     ];
-    Ok(join([
-        table(headings, page.principals.iter().map(row), ""),
-        visit.pager(&page.next_page_token),
-    ]))
+    Ok(join([table(headings, page.principals.iter().map(row), ""), visit.pager(&page.next_page_token)]))
 }
 
 async fn tokens(visit: &Visit) -> Result<Markup, Status> {
@@ -94,10 +82,7 @@ async fn tokens(visit: &Visit) -> Result<Markup, Status> {
         page_token: visit.field("page").to_owned(),
         read: local(),
     };
-    let page = IdentityServiceClient::new(visit.channel())
-        .list_api_tokens(read(request))
-        .await?
-        .into_inner();
+    let page = IdentityServiceClient::new(visit.channel()).list_api_tokens(read(request)).await?.into_inner();
     let row = |token: &v1::ApiToken| {
         [
             markup::strong(&token.name),
@@ -120,10 +105,7 @@ async fn tokens(visit: &Visit) -> Result<Markup, Status> {
         visit.t("Action"),
     ];
     let none = visit.t("There is no API token. Create one with reeve token create.");
-    Ok(join([
-        table(headings, page.api_tokens.iter().map(row), none),
-        visit.pager(&page.next_page_token),
-    ]))
+    Ok(join([table(headings, page.api_tokens.iter().map(row), none), visit.pager(&page.next_page_token)]))
 }
 
 async fn enrollment_tokens(visit: &Visit) -> Result<Markup, Status> {
@@ -132,19 +114,14 @@ async fn enrollment_tokens(visit: &Visit) -> Result<Markup, Status> {
         page_token: visit.field("page").to_owned(),
         read: local(),
     };
-    let page = IdentityServiceClient::new(visit.channel())
-        .list_enrollment_tokens(read(request))
-        .await?
-        .into_inner();
+    let page =
+        IdentityServiceClient::new(visit.channel()).list_enrollment_tokens(read(request)).await?.into_inner();
     let row = |token: &v1::EnrollmentToken| {
         [
             markup::code(&token.id),
             markup::strong(visit.kind_and_name(&token.principal_id)),
             scope(visit, &token.tenant_ids),
-            token
-                .oidc
-                .as_ref()
-                .map_or_else(nothing, |rule| text(rule.subjects.join(", "))),
+            token.oidc.as_ref().map_or_else(nothing, |rule| text(rule.subjects.join(", "))),
             match token.outdated {
                 true => badge(Tone::Neutral, visit.t("its root was replaced")),
                 false => visit.relative(token.last_use_time),
@@ -173,10 +150,7 @@ async fn sessions(visit: &Visit) -> Result<Markup, Status> {
         page_token: visit.field("page").to_owned(),
         read: local(),
     };
-    let page = IdentityServiceClient::new(visit.channel())
-        .list_sessions(read(request))
-        .await?
-        .into_inner();
+    let page = IdentityServiceClient::new(visit.channel()).list_sessions(read(request)).await?.into_inner();
     let row = |session: &v1::Session| {
         [
             markup::strong(visit.name(&session.principal_id)),
@@ -197,10 +171,7 @@ async fn sessions(visit: &Visit) -> Result<Markup, Status> {
         visit.t("Expires"),
         visit.t("Action"),
     ];
-    Ok(join([
-        table(headings, page.sessions.iter().map(row), ""),
-        visit.pager(&page.next_page_token),
-    ]))
+    Ok(join([table(headings, page.sessions.iter().map(row), ""), visit.pager(&page.next_page_token)]))
 }
 
 fn scope(visit: &Visit, tenant_ids: &[String]) -> Markup {

@@ -35,14 +35,10 @@ pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant) -> Sections {
         let body = members.as_deref().map(body).map_err(Status::clone);
         markup::section(title, nothing(), visit.checked(body))
     };
-    let sessions = section(visit.t("Sessions"), &|members| {
-        sessions::list(visit, tenant, members)
-    });
+    let sessions = section(visit.t("Sessions"), &|members| sessions::list(visit, tenant, members));
     Sections {
         sessions: markup::link_target("sessions", sessions),
-        statements: section(visit.t("Slowest statements"), &|members| {
-            statements(visit, members)
-        }),
+        statements: section(visit.t("Slowest statements"), &|members| statements(visit, members)),
         slow_log: super::slow_statements::section(visit, members.as_deref().unwrap_or_default()),
         tables: section(visit.t("Largest tables"), &|members| tables(visit, members)),
     }
@@ -51,13 +47,9 @@ pub(super) async fn sections(visit: &Visit, tenant: &v1::Tenant) -> Sections {
 /// The primary comes first.
 pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivity>, Status> {
     visit.require_leader()?;
-    let mut request = Request::new(v1::GetActivityRequest {
-        tenant: tenant_id.to_owned(),
-    });
+    let mut request = Request::new(v1::GetActivityRequest { tenant: tenant_id.to_owned() });
     request.set_timeout(TIMEOUT);
-    let response = UsageServiceClient::new(visit.channel())
-        .get_activity(request)
-        .await?;
+    let response = UsageServiceClient::new(visit.channel()).get_activity(request).await?;
     Ok(response.into_inner().members)
 }
 
@@ -84,11 +76,7 @@ fn statements(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
     for member in members {
         all.extend(member.statements.iter().map(|one| (&member.member, one)));
         let mut reasons = [&member.error, &member.statements_error].into_iter();
-        missing.extend(
-            reasons
-                .find(|why| !why.is_empty())
-                .map(|why| not_checked(visit, member, why)),
-        );
+        missing.extend(reasons.find(|why| !why.is_empty()).map(|why| not_checked(visit, member, why)));
     }
     if missing.len() == members.len() {
         return join(missing);
@@ -99,11 +87,7 @@ fn statements(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
         _ => text(format!("{:.1}\u{a0}s", ms / 1_000.0)),
     };
     let rows = all.into_iter().take(ROWS_MAX).map(|(member, one)| {
-        let place = if members.len() > 1 {
-            muted(member)
-        } else {
-            nothing()
-        };
+        let place = if members.len() > 1 { muted(member) } else { nothing() };
         [
             lines([statement(&one.statement), place]),
             time(one.total_ms),
@@ -112,13 +96,8 @@ fn statements(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
             time(one.max_ms),
         ]
     });
-    let headings = [
-        visit.t("Statement"),
-        visit.t("Total time"),
-        visit.t("Calls"),
-        visit.t("Mean"),
-        visit.t("Longest"),
-    ];
+    let headings =
+        [visit.t("Statement"), visit.t("Total time"), visit.t("Calls"), visit.t("Mean"), visit.t("Longest")];
     let scope = visit.t("By total time since PostgreSQL's statistics were reset. Values are removed.");
     let list = table(headings, rows, visit.t("No statement has been recorded."));
     join([markup::empty(scope), list, join(missing)])
@@ -147,11 +126,7 @@ fn tables(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
             rows.unwrap_or_else(|| muted(visit.t("unknown"))),
         ]
     });
-    let headings = [
-        visit.t("Table"),
-        visit.t("Size with indexes"),
-        visit.t("Estimated rows"),
-    ];
+    let headings = [visit.t("Table"), visit.t("Size with indexes"), visit.t("Estimated rows")];
     let more = match largest.table_count as usize > ROWS_MAX {
         true => markup::empty(visit.fill("It has {} tables in all.", &[&visit.count(largest.table_count)])),
         false => nothing(),
@@ -168,10 +143,7 @@ mod tests {
     #[test]
     fn what_was_not_checked_is_never_shown_as_empty() {
         let visit = Visit::with_role(Role::Operator, "");
-        let silent = v1::MemberActivity {
-            error: "the reason".to_owned(),
-            ..Default::default()
-        };
+        let silent = v1::MemberActivity { error: "the reason".to_owned(), ..Default::default() };
         let partial = v1::MemberActivity {
             statements_error: "the reason".to_owned(),
             largest_tables: Some(v1::LargestTables {
@@ -183,10 +155,7 @@ mod tests {
         for members in [[silent], [partial]] {
             for shown in [statements(&visit, &members), tables(&visit, &members)] {
                 let shown = shown.to_string();
-                assert!(
-                    shown.contains("not checked") && shown.contains("the reason"),
-                    "{shown}"
-                );
+                assert!(shown.contains("not checked") && shown.contains("the reason"), "{shown}");
                 assert!(!shown.contains("class=\"empty\""), "{shown}");
             }
         }
@@ -195,9 +164,6 @@ mod tests {
     #[test]
     fn a_long_statement_is_cut_between_characters() {
         let shown = statement(&"ệ".repeat(500)).to_string();
-        assert!(
-            shown.matches('ệ').count() == 400 && shown.contains('…'),
-            "{shown}"
-        );
+        assert!(shown.matches('ệ').count() == 400 && shown.contains('…'), "{shown}");
     }
 }

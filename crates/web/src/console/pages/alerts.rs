@@ -60,15 +60,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         let start = if skipped < alerts.len() { skipped } else { 0 };
         let end = alerts.len().min(start + PAGE_SIZE);
         let next = (end < alerts.len()).then(|| end.to_string());
-        join([
-            rows(visit, &alerts[start..end]),
-            visit.pager(&next.unwrap_or_default()),
-        ])
+        join([rows(visit, &alerts[start..end]), visit.pager(&next.unwrap_or_default())])
     });
-    let choices = vec![
-        (String::new(), visit.t("Open alerts")),
-        ("all".to_owned(), visit.t("Also resolved ones")),
-    ];
+    let choices =
+        vec![(String::new(), visit.t("Open alerts")), ("all".to_owned(), visit.t("Also resolved ones"))];
     let filters = [
         Field::select("show", visit.t("State"), visit.field("show"), choices),
         Field::text("tenant", visit.t("Tenant"), visit.field("tenant")),
@@ -87,19 +82,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 
 /// The section of open alerts that may affect a tenant. Nothing if there are none.
 pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
-    let request = v1::ListAlertsRequest {
-        tenant: tenant.id.clone(),
-        ..Default::default()
-    };
+    let request = v1::ListAlertsRequest { tenant: tenant.id.clone(), ..Default::default() };
     section(visit, request, ("tenant", &tenant.slug)).await
 }
 
 /// The section of open alerts about a group or its members. Nothing if there are none.
 pub(super) async fn of_group(visit: &Visit, group: &v1::Group) -> Markup {
-    let request = v1::ListAlertsRequest {
-        group: group.name.clone(),
-        ..Default::default()
-    };
+    let request = v1::ListAlertsRequest { group: group.name.clone(), ..Default::default() };
     section(visit, request, ("group", &group.name)).await
 }
 
@@ -146,10 +135,7 @@ pub(super) fn rows(visit: &Visit, alerts: &[v1::Alert]) -> Markup {
 fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
     let tone = match alert.severity() {
         _ if alert.resolve_time.is_some() => {
-            return lines([
-                badge(Tone::Good, visit.t("resolved")),
-                visit.relative(alert.resolve_time),
-            ]);
+            return lines([badge(Tone::Good, visit.t("resolved")), visit.relative(alert.resolve_time)]);
         }
         Severity::Critical => Tone::Bad,
         Severity::Warning | Severity::Unspecified => Tone::Warning,
@@ -170,10 +156,7 @@ fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
         links.push(link(page, &tenant.slug));
     }
     if !alert.group.is_empty() && visit.may(Action::ReadGroup) {
-        links.push(link(
-            path(&["groups", &alert.group]),
-            visit.fill("Group {}", &[&alert.group]),
-        ));
+        links.push(link(path(&["groups", &alert.group]), visit.fill("Group {}", &[&alert.group])));
     }
     links.push(match alert.kind.as_str() {
         "RolloutStuck" => link("/rollouts", visit.t("Rollouts")),
@@ -213,10 +196,7 @@ mod tests {
             kind: "LongTransaction".into(),
             message: "<b>".into(),
             tenants: [("t_1", "cho-ray"), ("t_2", "bach-mai")]
-                .map(|(id, slug)| v1::AlertTenant {
-                    id: id.into(),
-                    slug: slug.into(),
-                })
+                .map(|(id, slug)| v1::AlertTenant { id: id.into(), slug: slug.into() })
                 .to_vec(),
             group: "vn-1".into(),
             ..Default::default()
@@ -236,15 +216,9 @@ mod tests {
         }
         assert!(!html.contains("<b>"), "{html}");
         assert!(!shown(Role::Auditor, &open).contains("/alerts/"));
-        let resolved = v1::Alert {
-            resolve_time: Some(prost_types::Timestamp::default()),
-            ..open
-        };
+        let resolved = v1::Alert { resolve_time: Some(prost_types::Timestamp::default()), ..open };
         let html = shown(Role::Operator, &resolved);
-        assert!(
-            html.contains(">resolved<") && !html.contains("/alerts/"),
-            "{html}"
-        );
+        assert!(html.contains(">resolved<") && !html.contains("/alerts/"), "{html}");
     }
 
     #[tokio::test]

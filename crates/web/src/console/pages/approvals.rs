@@ -12,37 +12,18 @@ use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let request = v1::ListApprovalsRequest {
-        include_ended: true,
-        read: local(),
-    };
-    let response = PolicyServiceClient::new(visit.channel())
-        .list_approvals(read(request))
-        .await?;
+    let request = v1::ListApprovalsRequest { include_ended: true, read: local() };
+    let response = PolicyServiceClient::new(visit.channel()).list_approvals(read(request)).await?;
     let approvals = response.into_inner().approvals;
-    let headings = [
-        visit.t("Asks to"),
-        visit.t("By"),
-        visit.t("State"),
-        visit.t("Expires"),
-        visit.t("Action"),
-    ];
+    let headings =
+        [visit.t("Asks to"), visit.t("By"), visit.t("State"), visit.t("Expires"), visit.t("Action")];
     let rows = approvals.iter().map(|approval| row(visit, approval));
     let list = table(headings, rows, visit.t("No request has needed approval."));
     let mut body = vec![markup::block("card", list)];
     if !visit.may(Action::CreateReadOnlyLogin) {
         let how = markup::paragraph(visit.t("Run this to ask, and again once an admin has approved it."));
-        let words = [
-            "reeve",
-            "psql",
-            "TENANT",
-            "--read-only",
-            "--for",
-            "1h",
-            "--reason",
-            "TEXT",
-        ]
-        .map(str::to_owned);
+        let words =
+            ["reeve", "psql", "TENANT", "--read-only", "--for", "1h", "--reason", "TEXT"].map(str::to_owned);
         body.push(markup::section(
             visit.t("Ask to read a tenant's database"),
             nothing(),
@@ -62,15 +43,9 @@ fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
     let mut links = Vec::new();
     if is_open && visit.may(Action::CancelOperation) {
         if state == State::Pending && approval.requester != visit.principal.id {
-            links.push(link(
-                path(&["approvals", &approval.id, "approve"]),
-                visit.t("Approve"),
-            ));
+            links.push(link(path(&["approvals", &approval.id, "approve"]), visit.t("Approve")));
         }
-        links.push(link(
-            path(&["approvals", &approval.id, "reject"]),
-            visit.t("Reject"),
-        ));
+        links.push(link(path(&["approvals", &approval.id, "reject"]), visit.t("Reject")));
     }
     [
         lines([
@@ -84,11 +59,7 @@ fn row(visit: &Visit, approval: &v1::Approval) -> [Markup; 5] {
             badge(tone, visit.word(state.as_str_name())),
             muted(format!("{} {}", visit.name(&approval.decider), approval.reason)),
         ]),
-        if is_open {
-            visit.relative(approval.expire_time)
-        } else {
-            nothing()
-        },
+        if is_open { visit.relative(approval.expire_time) } else { nothing() },
         lines(links),
     ]
 }

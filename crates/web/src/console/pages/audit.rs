@@ -20,9 +20,7 @@ const PAGE_SIZE: u32 = 50;
 const TENANT_WINDOW: u32 = 200;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let found = search(visit)
-        .await
-        .unwrap_or_else(|status| layout::refusal(&status));
+    let found = search(visit).await.unwrap_or_else(|status| layout::refusal(&status));
     let field = |name: &'static str, label: String| Field::text(name, label, visit.field(name));
     let fields = [
         field("tenant", visit.t("Tenant's slug or id")),
@@ -36,10 +34,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let mut body = vec![filters, markup::block("card", found)];
     // The search has already shown the refusal to a caller who may not read the status.
     body.extend(stores(visit).await.ok());
-    Ok(Page {
-        refresh_ms: 15_000,
-        ..Page::live(visit.t("Audit log"), body)
-    })
+    Ok(Page { refresh_ms: 15_000, ..Page::live(visit.t("Audit log"), body) })
 }
 
 async fn stores(visit: &Visit) -> Result<Markup, Status> {
@@ -54,19 +49,10 @@ async fn stores(visit: &Visit) -> Result<Markup, Status> {
         };
         let fleet = store.for_fleet.then(|| text(visit.t("Fleet")));
         let own = (!store.for_region.is_empty()).then(|| text(visit.fill("Region {}", &[&store.for_region])));
-        [
-            text(&store.name),
-            region,
-            lines(fleet.into_iter().chain(own)),
-            code(&store.url),
-        ]
+        [text(&store.name), region, lines(fleet.into_iter().chain(own)), code(&store.url)]
     };
-    let headings = [
-        visit.t("Name"),
-        visit.t("Region"),
-        visit.t("Receives the records of"),
-        visit.t("Details"),
-    ];
+    let headings =
+        [visit.t("Name"), visit.t("Region"), visit.t("Receives the records of"), visit.t("Details")];
     let found = status.verification.unwrap_or_default();
     let mut parts = Vec::new();
     if found.problems > 0 && !found.accepted {
@@ -76,26 +62,15 @@ async fn stores(visit: &Visit) -> Result<Markup, Status> {
         ));
     }
     if !found.error.is_empty() {
-        parts.push(markup::notice(
-            Tone::Warning,
-            text(visit.fill("Not verified: {}", &[&found.error])),
-        ));
+        parts.push(markup::notice(Tone::Warning, text(visit.fill("Not verified: {}", &[&found.error]))));
     }
-    parts.push(table(
-        headings,
-        status.stores.iter().map(row),
-        visit.t("There is no audit store."),
-    ));
+    parts.push(table(headings, status.stores.iter().map(row), visit.t("There is no audit store.")));
     let verified = match found.complete_time {
         Some(_) => format::date(found.complete_time),
         None => badge(Tone::Warning, visit.t("not checked")),
     };
     parts.push(markup::facts(vec![(visit.t("Last verified"), verified)]));
-    Ok(markup::section(
-        visit.t("Audit stores"),
-        markup::nothing(),
-        join(parts),
-    ))
+    Ok(markup::section(visit.t("Audit stores"), markup::nothing(), join(parts)))
 }
 
 /// A table of a tenant's newest records in the registry's log. Programs' routine ones would crowd out the changes, so
@@ -108,10 +83,7 @@ pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<
         read: local(),
         ..Default::default()
     };
-    let mut stream = AuditServiceClient::new(visit.channel())
-        .tail_records(read(request))
-        .await?
-        .into_inner();
+    let mut stream = AuditServiceClient::new(visit.channel()).tail_records(read(request)).await?.into_inner();
     let mut events = Vec::new();
     while let Some(response) = stream.message().await? {
         let decoded = audit::decode(&response.record.unwrap_or_default().canonical);
@@ -140,17 +112,11 @@ async fn search(visit: &Visit) -> Result<Markup, Status> {
         page_token: field("page"),
         read: local(),
     };
-    let found = AuditServiceClient::new(visit.channel())
-        .list_audit_events(read(request))
-        .await?
-        .into_inner();
+    let found = AuditServiceClient::new(visit.channel()).list_audit_events(read(request)).await?.into_inner();
     let events: Vec<Event> = found.events.into_iter().map(event_from_wire).collect();
     let mut parts = Vec::new();
     for missing in &found.not_searched {
-        parts.push(markup::notice(
-            Tone::Warning,
-            text(visit.fill("Not searched: {}", &[missing])),
-        ));
+        parts.push(markup::notice(Tone::Warning, text(visit.fill("Not searched: {}", &[missing]))));
     }
     parts.push(rows(visit, &events));
     let mut links = Vec::new();
@@ -162,9 +128,7 @@ async fn search(visit: &Visit) -> Result<Markup, Status> {
         let older = visit.href_with(&[("page", &found.next_page_token)]);
         links.push(markup::button(Emphasis::Plain, older, visit.t("Older records")));
         if events.len() < PAGE_SIZE as usize {
-            parts.push(markup::empty(
-                visit.t("Older records have not been searched yet."),
-            ));
+            parts.push(markup::empty(visit.t("Older records have not been searched yet.")));
         }
     }
     parts.push(markup::block("pager", join(links)));
@@ -189,11 +153,6 @@ fn rows(visit: &Visit, events: &[Event]) -> Markup {
             lines([tenant, muted(event.details())]),
         ]
     };
-    let headings = [
-        visit.t("Time"),
-        visit.t("By"),
-        visit.t("Action"),
-        visit.t("Details"),
-    ];
+    let headings = [visit.t("Time"), visit.t("By"), visit.t("Action"), visit.t("Details")];
     table(headings, events.iter().map(row), visit.t("No record was found."))
 }

@@ -18,14 +18,8 @@ use crate::console::visit::{Visit, local, read};
 const ROWS_MAX: usize = 8;
 
 pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse, Status> {
-    let request = v1::ListBackupsRequest {
-        tenant: tenant.to_owned(),
-        read: local(),
-    };
-    Ok(BackupServiceClient::new(visit.channel())
-        .list_backups(read(request))
-        .await?
-        .into_inner())
+    let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: local() };
+    Ok(BackupServiceClient::new(visit.channel()).list_backups(read(request)).await?.into_inner())
 }
 
 /// The database that an undo would bring back: the last that was replaced.
@@ -37,17 +31,15 @@ pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedData
 pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
     let is_here =
         |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
-    last_replaced(list).filter(is_here).map_or_else(nothing, |kept| {
-        offer_undo(visit, &tenant.id, kept, visit.t("Undo the last restore"))
-    })
+    last_replaced(list)
+        .filter(is_here)
+        .map_or_else(nothing, |kept| offer_undo(visit, &tenant.id, kept, visit.t("Undo the last restore")))
 }
 
 /// Offers to undo a restore, as long as it is its tenant's last and the database that it replaced is kept.
 pub(super) async fn undo_button_of(visit: &Visit, operation: &v1::Operation) -> Markup {
-    let (Ok(tenant), Ok(id)) = (
-        TenantId::parse(&operation.tenant_id),
-        OperationId::parse(&operation.id),
-    ) else {
+    let (Ok(tenant), Ok(id)) = (TenantId::parse(&operation.tenant_id), OperationId::parse(&operation.id))
+    else {
         return nothing();
     };
     if (operation.kind(), operation.state()) != (v1::operation::Kind::Restore, v1::operation::State::Done) {
@@ -55,9 +47,7 @@ pub(super) async fn undo_button_of(visit: &Visit, operation: &v1::Operation) -> 
     }
     let list = list(visit, tenant.as_str()).await.unwrap_or_default();
     let own = last_replaced(&list).filter(|kept| kept.name == kept_database(&tenant, &id));
-    own.map_or_else(nothing, |kept| {
-        offer_undo(visit, tenant.as_str(), kept, visit.t("Undo this restore"))
-    })
+    own.map_or_else(nothing, |kept| offer_undo(visit, tenant.as_str(), kept, visit.t("Undo this restore")))
 }
 
 fn offer_undo(visit: &Visit, tenant_id: &str, kept: &v1::ReplacedDatabase, label: String) -> Markup {
@@ -65,11 +55,7 @@ fn offer_undo(visit: &Visit, tenant_id: &str, kept: &v1::ReplacedDatabase, label
         return nothing();
     }
     let action = path(&["tenants", tenant_id, "undo-restore"]);
-    markup::button(
-        Emphasis::Plain,
-        with_query(&action, &[("subject", &kept.name)]),
-        label,
-    )
+    markup::button(Emphasis::Plain, with_query(&action, &[("subject", &kept.name)]), label)
 }
 
 pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Markup {
@@ -77,96 +63,48 @@ pub(super) fn restorable(visit: &Visit, list: &v1::ListBackupsResponse) -> Marku
     let window = summary.window.clone().unwrap_or_default();
     let mut parts = Vec::new();
     if summary.store.is_empty() {
-        parts.push(markup::notice(
-            Tone::Warning,
-            text(visit.t("None of its regions has a backup store.")),
-        ));
+        parts.push(markup::notice(Tone::Warning, text(visit.t("None of its regions has a backup store."))));
     }
     if summary.overdue {
-        parts.push(markup::notice(
-            Tone::Warning,
-            text(visit.t("Its backup is overdue.")),
-        ));
+        parts.push(markup::notice(Tone::Warning, text(visit.t("Its backup is overdue."))));
     }
-    for error in [&summary.backup_error, &summary.restore_error]
-        .into_iter()
-        .filter(|error| !error.is_empty())
+    for error in [&summary.backup_error, &summary.restore_error].into_iter().filter(|error| !error.is_empty())
     {
         parts.push(markup::notice(Tone::Bad, message(error)));
     }
     let seconds = |time: Option<prost_types::Timestamp>| time.unwrap_or_default().seconds;
-    let ranges: Vec<_> = window
-        .ranges
-        .iter()
-        .map(|range| (seconds(range.start_time), seconds(range.end_time)))
-        .collect();
-    let verified = list
-        .backups
-        .iter()
-        .filter(|backup| backup.state() == State::Verified);
+    let ranges: Vec<_> =
+        window.ranges.iter().map(|range| (seconds(range.start_time), seconds(range.end_time))).collect();
+    let verified = list.backups.iter().filter(|backup| backup.state() == State::Verified);
     let points: Vec<_> = verified.map(|backup| seconds(backup.data_time)).collect();
-    if let Some((start, timeline)) = timeline(
-        visit.t("Timeline of what can be restored"),
-        &ranges,
-        &points,
-        format::now(),
-    ) {
-        let start = format::date(Some(prost_types::Timestamp {
-            seconds: start,
-            nanos: 0,
-        }));
+    if let Some((start, timeline)) =
+        timeline(visit.t("Timeline of what can be restored"), &ranges, &points, format::now())
+    {
+        let start = format::date(Some(prost_types::Timestamp { seconds: start, nanos: 0 }));
         let legend = join([
             block("key-point", text(visit.t("Backup"))),
             block("key-range", text(visit.t("Point in time"))),
         ]);
         parts.push(markup::timeline(&timeline));
-        parts.push(block(
-            "axis",
-            join([start, block("legend", legend), muted(visit.t("now"))]),
-        ));
+        parts.push(block("axis", join([start, block("legend", legend), muted(visit.t("now"))])));
     }
     let range = |range: &v1::TimeRange| {
-        join([
-            format::date(range.start_time),
-            text("–"),
-            format::date(range.end_time),
-        ])
+        join([format::date(range.start_time), text("–"), format::date(range.end_time)])
     };
     parts.push(markup::facts(vec![
         (
             visit.t("Point in time"),
-            lines(
-                window
-                    .ranges
-                    .iter()
-                    .map(range)
-                    .chain([message(&window.closed_reason)]),
-            ),
+            lines(window.ranges.iter().map(range).chain([message(&window.closed_reason)])),
         ),
-        (
-            visit.t("Not checked, but a restore will try"),
-            lines(window.unconfirmed_ranges.iter().map(range)),
-        ),
+        (visit.t("Not checked, but a restore will try"), lines(window.unconfirmed_ranges.iter().map(range))),
         (visit.t("Next backup"), visit.relative(summary.next_time)),
     ]));
-    let headings = [
-        visit.t("Backup"),
-        visit.t("Kind"),
-        visit.t("State"),
-        visit.t("Size"),
-        visit.t("Action"),
-    ];
-    let rows = list
-        .backups
-        .iter()
-        .take(ROWS_MAX)
-        .map(|backup| row(visit, &summary.slug, backup));
+    let headings = [visit.t("Backup"), visit.t("Kind"), visit.t("State"), visit.t("Size"), visit.t("Action")];
+    let rows = list.backups.iter().take(ROWS_MAX).map(|backup| row(visit, &summary.slug, backup));
     parts.push(markup::table(headings, rows, visit.t("It has no backup yet.")));
     if list.backups.len() > ROWS_MAX {
         let command = format!("reeve backup ls {}", summary.slug);
-        parts.push(markup::empty(
-            visit.fill("There are more. {} lists all.", &[&command]),
-        ));
+        parts.push(markup::empty(visit.fill("There are more. {} lists all.", &[&command])));
     }
     join(parts)
 }
@@ -187,21 +125,13 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
         text(visit.word(backup.kind().as_str_name())),
         state,
         text(format::bytes(backup.size_bytes)),
-        if is_offered {
-            markup::link(restore, visit.t("Restore this backup"))
-        } else {
-            nothing()
-        },
+        if is_offered { markup::link(restore, visit.t("Restore this backup")) } else { nothing() },
     ]
 }
 
 /// Lays times out from the earliest, which it also returns, to `now`. `None` if there are none.
 fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> Option<(i64, Timeline)> {
-    let start = ranges
-        .iter()
-        .map(|range| range.0)
-        .chain(points.iter().copied())
-        .min()?;
+    let start = ranges.iter().map(|range| range.0).chain(points.iter().copied()).min()?;
     let position = |time: i64| ((time - start) * 100 / (now - start).max(1)).min(100);
     let range = |(from, to): &(i64, i64)| (position(*from), (position(*to) - position(*from)).max(1));
     let timeline = Timeline {
@@ -222,10 +152,7 @@ mod tests {
     fn the_timeline_shows_gaps_and_survives_a_clock_that_is_behind() {
         let (start, shown) =
             timeline(String::new(), &[(100, 125), (150, 150)], &[100, 200, 900], 200).unwrap();
-        assert_eq!(
-            (start, shown.ranges, shown.points),
-            (100, vec![(0, 25), (50, 1)], vec![0, 100, 100])
-        );
+        assert_eq!((start, shown.ranges, shown.points), (100, vec![(0, 25), (50, 1)], vec![0, 100, 100]));
         assert_eq!(timeline(String::new(), &[], &[], 200), None);
     }
 
@@ -238,37 +165,23 @@ mod tests {
             ..Default::default()
         };
         let then = Some(prost_types::Timestamp::default());
-        let mut backups = vec![
-            backup(State::Verified, then, None),
-            backup(State::Verified, None, then),
-        ];
+        let mut backups = vec![backup(State::Verified, then, None), backup(State::Verified, None, then)];
         backups.resize(ROWS_MAX + 1, backup(State::Damaged, None, None));
         let summary = v1::BackupSummary {
             overdue: true,
             backup_error: "the store is full".to_owned(),
             ..Default::default()
         };
-        let list = v1::ListBackupsResponse {
-            summary: Some(summary),
-            backups,
-            freshness: None,
-        };
+        let list = v1::ListBackupsResponse { summary: Some(summary), backups, freshness: None };
         let shown = restorable(&Visit::with_role(Role::Operator, ""), &list).to_string();
         assert_eq!(shown.matches("Restore this backup").count(), 2);
-        for expected in [
-            "restore tested",
-            "did not load",
-            "damaged",
-            "overdue",
-            "the store is full",
-            "There are more",
-        ] {
+        for expected in
+            ["restore tested", "did not load", "damaged", "overdue", "the store is full", "There are more"]
+        {
             assert!(shown.contains(expected), "{expected}");
         }
         assert!(
-            !restorable(&Visit::with_role(Role::Auditor, ""), &list)
-                .to_string()
-                .contains("Restore this")
+            !restorable(&Visit::with_role(Role::Auditor, ""), &list).to_string().contains("Restore this")
         );
     }
 }

@@ -14,11 +14,7 @@ use crate::console::visit::{Visit, local, read};
 const PAGE_SIZE: u32 = 20;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
-    let fields = [Field::text(
-        "tenant",
-        visit.t("Tenant's slug or id"),
-        visit.field("tenant"),
-    )];
+    let fields = [Field::text("tenant", visit.t("Tenant's slug or id"), visit.field("tenant"))];
     let mut page = Page {
         title: visit.t("Compliance"),
         body: vec![form::filters("/compliance", &fields, &visit.t("Show"))],
@@ -37,10 +33,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             let report = response.into_inner();
             page.subtitle = format::date(report.check_time);
             let fleet = checks(visit, &report.fleet_checks);
-            page.body
-                .push(markup::section(visit.t("Fleet"), nothing(), fleet));
-            page.body
-                .extend(report.tenants.iter().map(|one| tenant(visit, one)));
+            page.body.push(markup::section(visit.t("Fleet"), nothing(), fleet));
+            page.body.extend(report.tenants.iter().map(|one| tenant(visit, one)));
             page.body.push(visit.pager(&report.next_page_token));
         }
         Err(status) => page.body.push(layout::refusal(&status)),
@@ -74,31 +68,15 @@ fn tenant(visit: &Visit, tenant: &v1::TenantCompliance) -> Markup {
             format::date(access.last_time),
         ]
     });
-    let authorized = tenant
-        .authorized
-        .iter()
-        .map(|one| [text(visit.kind_and_name(&one.actor)), text(visit.t(&one.role))]);
+    let authorized =
+        tenant.authorized.iter().map(|one| [text(visit.kind_and_name(&one.actor)), text(visit.t(&one.role))]);
     let body = join([
         checks(visit, &tenant.checks),
         markup::subheading(text(visit.t("Where its data is"))),
-        table(
-            [
-                visit.t("Kind"),
-                visit.t("Name"),
-                visit.t("Region"),
-                visit.t("Details"),
-            ],
-            locations,
-            "",
-        ),
+        table([visit.t("Kind"), visit.t("Name"), visit.t("Region"), visit.t("Details")], locations, ""),
         markup::subheading(text(visit.t("Who had access in the last 90 days"))),
         table(
-            [
-                visit.t("By"),
-                visit.t("Action"),
-                visit.t("Times"),
-                visit.t("Last time"),
-            ],
+            [visit.t("By"), visit.t("Action"), visit.t("Times"), visit.t("Last time")],
             accesses,
             visit.t("No record was found."),
         ),

@@ -36,9 +36,7 @@ Connection connection = DriverManager.getConnection(url, "app", System.getenv("R
 
 pub(super) fn section(visit: &Visit, tenant: &v1::Tenant) -> Markup {
     let client = |title: String, note: String, sources: &[&str]| {
-        let sources = sources
-            .iter()
-            .map(|source| snippet(&source.replace("{slug}", &tenant.slug)));
+        let sources = sources.iter().map(|source| snippet(&source.replace("{slug}", &tenant.slug)));
         expandable(title, join([paragraph(note), join(sources)]))
     };
     let variables = || {
@@ -73,11 +71,7 @@ pub(super) fn section(visit: &Visit, tenant: &v1::Tenant) -> Markup {
             &[URL],
         ),
     ];
-    markup::section(
-        visit.t("Connect"),
-        nothing(),
-        markup::block("clients", join(clients)),
-    )
+    markup::section(visit.t("Connect"), nothing(), markup::block("clients", join(clients)))
 }
 
 #[cfg(test)]

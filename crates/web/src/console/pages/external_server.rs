@@ -16,22 +16,14 @@ pub fn obstacle(group: &v1::Group, feature: Feature) -> Option<&str> {
 /// The server, and a tile for each agent.
 pub(super) fn picture(visit: &Visit, group: &v1::Group, server: &v1::ExternalServer) -> Markup {
     let address = |endpoint: Option<&v1::Endpoint>| {
-        endpoint.map_or_else(nothing, |endpoint| {
-            code(format!("{}:{}", endpoint.host, endpoint.port))
-        })
+        endpoint.map_or_else(nothing, |endpoint| code(format!("{}:{}", endpoint.host, endpoint.port)))
     };
     let acting = group.members.iter().find(|member| member.name == group.primary);
     let facts = markup::facts(vec![
-        (
-            visit.t("Server"),
-            address(acting.and_then(|member| member.endpoints.first())),
-        ),
+        (visit.t("Server"), address(acting.and_then(|member| member.endpoints.first()))),
         (visit.t("Reader endpoint"), address(server.readers.first())),
         (visit.t("Provider"), text(&server.provider)),
-        (
-            "PostgreSQL".to_owned(),
-            text(acting.map_or("", |member| member.postgres_version.as_str())),
-        ),
+        ("PostgreSQL".to_owned(), text(acting.map_or("", |member| member.postgres_version.as_str()))),
         (visit.t("Account"), text(&server.account)),
     ]);
     let tile = |member: &v1::Member| {

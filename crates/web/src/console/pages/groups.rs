@@ -37,21 +37,13 @@ pub async fn get(visit: &Visit) -> Result<v1::Group, Status> {
 
 /// The group that a tenant is on. It is empty for a person who may not read groups.
 pub async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> v1::Group {
-    let name = tenant
-        .placement
-        .as_ref()
-        .map_or("", |placement| placement.group.as_str());
+    let name = tenant.placement.as_ref().map_or("", |placement| placement.group.as_str());
     named(visit, name).await.unwrap_or_default()
 }
 
 async fn named(visit: &Visit, name: &str) -> Result<v1::Group, Status> {
-    let request = v1::GetGroupRequest {
-        group: name.to_owned(),
-        read: local(),
-    };
-    let response = GroupServiceClient::new(visit.channel())
-        .get_group(read(request))
-        .await?;
+    let request = v1::GetGroupRequest { group: name.to_owned(), read: local() };
+    let response = GroupServiceClient::new(visit.channel()).get_group(read(request)).await?;
     Ok(response.into_inner().group.unwrap_or_default())
 }
 
@@ -67,10 +59,7 @@ async fn list(
         region: region.to_owned(),
         read: local(),
     };
-    Ok(GroupServiceClient::new(visit.channel())
-        .list_groups(read(request))
-        .await?
-        .into_inner())
+    Ok(GroupServiceClient::new(visit.channel()).list_groups(read(request)).await?.into_inner())
 }
 
 pub async fn list_all(visit: &Visit) -> Result<Vec<v1::Group>, Status> {
@@ -88,15 +77,8 @@ pub async fn list_all(visit: &Visit) -> Result<Vec<v1::Group>, Status> {
 /// The regions, for a select field.
 pub async fn region_choices(visit: &Visit) -> Result<Vec<(String, String)>, Status> {
     let request = v1::ListRegionsRequest { read: local() };
-    let response = GroupServiceClient::new(visit.channel())
-        .list_regions(read(request))
-        .await?
-        .into_inner();
-    Ok(response
-        .regions
-        .into_iter()
-        .map(|region| (region.name.clone(), region.name))
-        .collect())
+    let response = GroupServiceClient::new(visit.channel()).list_regions(read(request)).await?.into_inner();
+    Ok(response.regions.into_iter().map(|region| (region.name.clone(), region.name)).collect())
 }
 
 pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
@@ -123,44 +105,25 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
         body.push(block("card", markup::empty(visit.t("No group was found."))));
     }
     for (region, groups) in regions {
-        body.push(markup::section(
-            visit.fill("Region {}", &[&region]),
-            nothing(),
-            join(groups),
-        ));
+        body.push(markup::section(visit.fill("Region {}", &[&region]), nothing(), join(groups)));
     }
     body.push(visit.pager(&page.next_page_token));
-    Ok(Page {
-        buttons: super::rebalance::button(visit),
-        ..Page::live(visit.t("Groups"), body)
-    })
+    Ok(Page { buttons: super::rebalance::button(visit), ..Page::live(visit.t("Groups"), body) })
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let group = get(visit).await?;
-    let (observed, charts) = tokio::join!(
-        observe(visit, group.clone()),
-        super::charts::of_group(visit, &group)
-    );
+    let (observed, charts) =
+        tokio::join!(observe(visit, group.clone()), super::charts::of_group(visit, &group));
     let group = &observed.group;
     let replication = |show: fn(&Visit, &v1::ReplicationStatus) -> Markup| {
-        visit.checked(
-            observed
-                .replication
-                .as_ref()
-                .map(|status| show(visit, status))
-                .map_err(Status::clone),
-        )
+        visit.checked(observed.replication.as_ref().map(|status| show(visit, status)).map_err(Status::clone))
     };
     let mut body = if group.external.is_some() {
         vec![
             markup::section(visit.t("External server"), nothing(), picture(visit, &observed)),
             charts,
-            markup::section(
-                visit.t("What works here"),
-                nothing(),
-                external_server::features(visit, group),
-            ),
+            markup::section(visit.t("What works here"), nothing(), external_server::features(visit, group)),
         ]
     } else {
         let integrity = super::integrity::of_group(visit, &group.name).await;
@@ -174,18 +137,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     };
     body.insert(0, super::alerts::of_group(visit, group).await);
     let tenants = with_query("/tenants", &[("group", &group.name)]);
-    let mut buttons = vec![markup::button(
-        Emphasis::Plain,
-        tenants,
-        visit.t("Show its tenants"),
-    )];
+    let mut buttons = vec![markup::button(Emphasis::Plain, tenants, visit.t("Show its tenants"))];
     if visit.may(Action::ChangeGroup) && group.members.len() > 1 {
         let switchover = path(&["groups", &group.name, "switchover"]);
-        buttons.push(markup::button(
-            Emphasis::Primary,
-            switchover,
-            visit.t("Switch over"),
-        ));
+        buttons.push(markup::button(Emphasis::Primary, switchover, visit.t("Switch over")));
     }
     Ok(Page {
         parent: link("/groups", visit.t("Groups")),
@@ -198,23 +153,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 
 async fn observe(visit: &Visit, group: v1::Group) -> Observed {
     if let Err(status) = visit.require_leader() {
-        return Observed {
-            group,
-            replication: Err(status),
-            usage: None,
-        };
+        return Observed { group, replication: Err(status), usage: None };
     }
-    let (mut groups, mut usage) = (
-        GroupServiceClient::new(visit.channel()),
-        UsageServiceClient::new(visit.channel()),
-    );
+    let (mut groups, mut usage) =
+        (GroupServiceClient::new(visit.channel()), UsageServiceClient::new(visit.channel()));
     let (replication, usage) = tokio::join!(
-        groups.get_replication(read(v1::GetReplicationRequest {
-            group: group.name.clone()
-        })),
-        usage.get_group_usage(read(v1::GetGroupUsageRequest {
-            group: group.name.clone()
-        })),
+        groups.get_replication(read(v1::GetReplicationRequest { group: group.name.clone() })),
+        usage.get_group_usage(read(v1::GetGroupUsageRequest { group: group.name.clone() })),
     );
     Observed {
         group,
@@ -247,14 +192,10 @@ pub(super) fn problem(visit: &Visit, member: &v1::Member) -> Option<String> {
 
 fn summary(visit: &Visit, observed: &Observed) -> Markup {
     let group = &observed.group;
-    let mut parts = vec![muted(visit.fill(
-        "Tenants: {} of {}",
-        &[&visit.count(group.databases), &visit.count(group.capacity)],
-    ))];
-    let phase = observed
-        .replication
-        .as_ref()
-        .map(|status| (status.phase(), status.can_fail_over));
+    let mut parts = vec![muted(
+        visit.fill("Tenants: {} of {}", &[&visit.count(group.databases), &visit.count(group.capacity)]),
+    )];
+    let phase = observed.replication.as_ref().map(|status| (status.phase(), status.can_fail_over));
     parts.push(match phase {
         _ if group.fenced => badge(Tone::Bad, visit.t("fenced")),
         _ if group.external.is_some() => badge(Tone::Neutral, visit.t("external")),
@@ -284,29 +225,21 @@ fn picture(visit: &Visit, observed: &Observed) -> Markup {
         let replication =
             status.and_then(|status| status.members.iter().find(|other| other.name == member.name));
         let region = replication.map_or(&observed.group.region, |replication| &replication.region);
-        zones
-            .entry((region.as_str(), member.zone.as_str()))
-            .or_default()
-            .push(tile(visit, observed, member, replication));
+        zones.entry((region.as_str(), member.zone.as_str())).or_default().push(tile(
+            visit,
+            observed,
+            member,
+            replication,
+        ));
     }
     let boxes = zones.into_iter().map(|((region, zone), members)| {
-        let zone = if zone.is_empty() {
-            visit.t("no zone")
-        } else {
-            zone.to_owned()
-        };
+        let zone = if zone.is_empty() { visit.t("no zone") } else { zone.to_owned() };
         block(
             "zone",
-            join([
-                block("zone-name", text(format!("{region} · {zone}"))),
-                block("members", join(members)),
-            ]),
+            join([block("zone-name", text(format!("{region} · {zone}"))), block("members", join(members))]),
         )
     });
-    let shortage = observed
-        .usage
-        .as_ref()
-        .map_or("", |usage| usage.shortage.as_str());
+    let shortage = observed.usage.as_ref().map_or("", |usage| usage.shortage.as_str());
     let problems = [status.map_or("", |status| status.blocker.as_str()), shortage];
     let notices = problems.into_iter().filter(|problem| !problem.is_empty());
     join(
@@ -333,11 +266,8 @@ fn tile(
     };
     let problem = badge(Tone::Bad, problem(visit, member).unwrap_or_default());
     let mut facts = vec![("PostgreSQL".to_owned(), text(&member.postgres_version))];
-    let usage = observed
-        .usage
-        .iter()
-        .flat_map(|usage| &usage.members)
-        .find(|usage| usage.member == member.name);
+    let usage =
+        observed.usage.iter().flat_map(|usage| &usage.members).find(|usage| usage.member == member.name);
     let disks = usage.map(|usage| usage.disks.as_slice()).unwrap_or_default();
     facts.extend(disks.iter().map(|one| disk_fact(visit, one)));
     if disks.is_empty() {
@@ -348,20 +278,11 @@ fn tile(
         let mut all = observed.replication.iter().flat_map(|status| &status.members);
         let has_primary = all.any(|other| other.role() == MemberRole::Primary);
         let lag = replication.and_then(|replication| replication.lag_bytes.filter(|_| has_primary));
-        facts.push((
-            visit.t("Lag"),
-            text(lag.map_or_else(|| visit.t("not checked"), format::bytes)),
-        ));
+        facts.push((visit.t("Lag"), text(lag.map_or_else(|| visit.t("not checked"), format::bytes))));
     }
     let error = message(replication.map_or("", |replication| replication.error.as_str()));
-    let title = block(
-        "member-title",
-        join([markup::strong(&member.name), role, problem]),
-    );
-    block(
-        if is_primary { "member primary" } else { "member" },
-        join([title, markup::facts(facts), error]),
-    )
+    let title = block("member-title", join([markup::strong(&member.name), role, problem]));
+    block(if is_primary { "member primary" } else { "member" }, join([title, markup::facts(facts), error]))
 }
 
 fn disk_fact(visit: &Visit, disk: &v1::Disk) -> (String, Markup) {
@@ -387,16 +308,9 @@ fn disk_fact(visit: &Visit, disk: &v1::Disk) -> (String, Markup) {
 }
 
 fn failover(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
-    let standbys = status
-        .quorum
-        .as_ref()
-        .map(|quorum| quorum.standbys.join(", "))
-        .unwrap_or_default();
+    let standbys = status.quorum.as_ref().map(|quorum| quorum.standbys.join(", ")).unwrap_or_default();
     markup::facts(vec![
-        (
-            visit.t("Durability"),
-            text(visit.word(status.durability().as_str_name())),
-        ),
+        (visit.t("Durability"), text(visit.word(status.durability().as_str_name()))),
         (visit.t("Standbys in the quorum"), text(standbys)),
         (visit.t("Epoch"), text(status.epoch.to_string())),
         (
@@ -416,18 +330,8 @@ fn history(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
             text(&promotion.reason),
         ]
     };
-    let headings = [
-        visit.t("Time"),
-        visit.t("Primary"),
-        visit.t("Cause"),
-        visit.t("By"),
-        visit.t("Reason"),
-    ];
-    markup::table(
-        headings,
-        status.history.iter().map(row),
-        visit.t("The primary has never changed."),
-    )
+    let headings = [visit.t("Time"), visit.t("Primary"), visit.t("Cause"), visit.t("By"), visit.t("Reason")];
+    markup::table(headings, status.history.iter().map(row), visit.t("The primary has never changed."))
 }
 
 #[cfg(test)]
@@ -465,22 +369,10 @@ mod tests {
             message: format!("A disk of {group} is low."),
             ..Default::default()
         };
-        let fenced = v1::Group {
-            fenced: true,
-            ..group()
-        };
+        let fenced = v1::Group { fenced: true, ..group() };
         assert_eq!(
-            risks(
-                &Visit::with_role(Role::Auditor, ""),
-                &fenced,
-                &[alert(""), alert("other"), alert("g")]
-            ),
-            [
-                "The group is fenced.",
-                "b: down",
-                "c: agent not reporting",
-                "A disk of g is low."
-            ]
+            risks(&Visit::with_role(Role::Auditor, ""), &fenced, &[alert(""), alert("other"), alert("g")]),
+            ["The group is fenced.", "b: down", "c: agent not reporting", "A disk of g is low."]
         );
     }
 
@@ -504,14 +396,8 @@ mod tests {
             blocker: "no standby has all commits".to_owned(),
             ..Default::default()
         };
-        let mut observed = Observed {
-            group: v1::Group {
-                cordoned: true,
-                ..group()
-            },
-            replication: Ok(status),
-            usage: None,
-        };
+        let mut observed =
+            Observed { group: v1::Group { cordoned: true, ..group() }, replication: Ok(status), usage: None };
         let shown = join([picture(&visit, &observed), summary(&visit, &observed)]).to_string();
         for expected in [
             "vn · hanoi",

@@ -14,30 +14,15 @@ const ROWS_MAX: usize = 20;
 /// How many databases are in each state, and those that are not intact.
 pub(super) async fn of_group(visit: &Visit, group: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
-    let request = v1::GetIntegrityRequest {
-        group: group.to_owned(),
-        ..Default::default()
-    };
-    let response = IntegrityServiceClient::new(visit.channel())
-        .get_integrity(read(request))
-        .await?;
+    let request = v1::GetIntegrityRequest { group: group.to_owned(), ..Default::default() };
+    let response = IntegrityServiceClient::new(visit.channel()).get_integrity(read(request)).await?;
     let databases = response.into_inner().databases;
     let with = |state| databases.iter().filter(move |one| one.state() == state);
     let states = [State::Intact, State::Damaged, State::NotChecked];
-    let counts = states.map(|state| {
-        (
-            label(visit, state).1,
-            text(visit.count(with(state).count() as u64)),
-        )
-    });
+    let counts = states.map(|state| (label(visit, state).1, text(visit.count(with(state).count() as u64))));
     let rows = with(State::Damaged).chain(with(State::NotChecked)).take(ROWS_MAX);
     let rows: Vec<_> = rows.map(|one| row(visit, one)).collect();
-    let headings = [
-        visit.t("Tenant"),
-        visit.t("Member"),
-        visit.t("Result"),
-        visit.t("Details"),
-    ];
+    let headings = [visit.t("Tenant"), visit.t("Member"), visit.t("Result"), visit.t("Details")];
     let table = match rows.is_empty() {
         true => nothing(),
         false => markup::table(headings, rows, ""),

@@ -18,20 +18,14 @@ const LATEST_MAX: usize = 3;
 
 /// The run that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Maintenance, Status> {
-    let request = v1::GetMaintenanceRequest {
-        maintenance: visit.target().to_owned(),
-        read: local(),
-    };
+    let request = v1::GetMaintenanceRequest { maintenance: visit.target().to_owned(), read: local() };
     let mut client = MaintenanceServiceClient::new(visit.channel());
     let response = client.get_maintenance(read(request)).await?;
     Ok(response.into_inner().maintenance.unwrap_or_default())
 }
 
 async fn list(visit: &Visit, tenant: &str) -> Result<Vec<v1::Maintenance>, Status> {
-    let request = v1::ListMaintenanceRequest {
-        tenant: tenant.to_owned(),
-        read: local(),
-    };
+    let request = v1::ListMaintenanceRequest { tenant: tenant.to_owned(), read: local() };
     let mut client = MaintenanceServiceClient::new(visit.channel());
     Ok(client.list_maintenance(read(request)).await?.into_inner().runs)
 }
@@ -46,18 +40,10 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
             visit.relative(run.create_time),
         ]
     };
-    let headings = [
-        visit.t("Maintenance"),
-        visit.t("State"),
-        visit.t("Progress"),
-        visit.t("Started"),
-    ];
+    let headings = [visit.t("Maintenance"), visit.t("State"), visit.t("Progress"), visit.t("Started")];
     let none = visit.t("There has been no maintenance. Start it on a tenant's page, or with reeve maintain.");
     let rows = table(headings, runs.iter().map(row), none);
-    Ok(Page::live(
-        visit.t("Maintenance"),
-        vec![markup::block("card", rows)],
-    ))
+    Ok(Page::live(visit.t("Maintenance"), vec![markup::block("card", rows)]))
 }
 
 /// The section of a tenant's page.
@@ -72,18 +58,10 @@ pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
                 visit.relative(run.create_time),
             ])
         });
-        let headings = [
-            visit.t("Maintenance"),
-            visit.t("State"),
-            visit.t("Details"),
-            visit.t("Started"),
-        ];
+        let headings = [visit.t("Maintenance"), visit.t("State"), visit.t("Details"), visit.t("Started")];
         table(headings, rows, visit.t("No recent maintenance."))
     });
-    let is_in_use = matches!(
-        tenant.state(),
-        v1::tenant::State::Active | v1::tenant::State::Suspended
-    );
+    let is_in_use = matches!(tenant.state(), v1::tenant::State::Active | v1::tenant::State::Suspended);
     let start = match is_in_use && visit.may(Action::ChangeTenant) {
         true => markup::button(
             Emphasis::Plain,
@@ -111,12 +89,7 @@ fn describe(visit: &Visit, run: &v1::Maintenance) -> Page {
             },
         ]
     };
-    let headings = [
-        visit.t("Tenant"),
-        visit.t("State"),
-        visit.t("Details"),
-        visit.t("Operation"),
-    ];
+    let headings = [visit.t("Tenant"), visit.t("State"), visit.t("Details"), visit.t("Operation")];
     let more = match (total(run) - run.deleted_count).saturating_sub(run.tenants.len() as u32) {
         0 => nothing(),
         more => markup::muted(visit.fill("and {} more", &[&visit.count(more)])),
@@ -167,15 +140,9 @@ pub fn kind_name(visit: &Visit, kind: Kind) -> String {
 }
 
 fn job(visit: &Visit, run: &v1::Maintenance) -> String {
-    let options = [
-        (run.freeze, "FREEZE"),
-        (run.full, "FULL"),
-        (run.analyze, "ANALYZE"),
-    ];
-    let options: Vec<&str> = options
-        .into_iter()
-        .filter_map(|(is_set, name)| is_set.then_some(name))
-        .collect();
+    let options = [(run.freeze, "FREEZE"), (run.full, "FULL"), (run.analyze, "ANALYZE")];
+    let options: Vec<&str> =
+        options.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
     match options.is_empty() {
         true => kind_name(visit, run.kind()),
         false => format!("{} ({})", kind_name(visit, run.kind()), options.join(", ")),
@@ -204,10 +171,7 @@ fn total(run: &v1::Maintenance) -> u32 {
 }
 
 pub fn progress(visit: &Visit, run: &v1::Maintenance) -> Markup {
-    let done = visit.fill(
-        "{} of {} done",
-        &[&visit.count(run.done_count), &visit.count(total(run))],
-    );
+    let done = visit.fill("{} of {} done", &[&visit.count(run.done_count), &visit.count(total(run))]);
     let failed = match run.failed_count {
         0 => nothing(),
         count => badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(count)])),
@@ -240,9 +204,8 @@ mod tests {
                 ..Default::default()
             };
             let shown = describe(&Visit::with_role(role, ""), &run).buttons.to_string();
-            let offered = ["cancel", "retry"]
-                .into_iter()
-                .filter(|verb| shown.contains(&format!("/{verb}\"")));
+            let offered =
+                ["cancel", "retry"].into_iter().filter(|verb| shown.contains(&format!("/{verb}\"")));
             assert_eq!(offered.collect::<String>(), expected, "{role:?} {state:?}");
         }
     }

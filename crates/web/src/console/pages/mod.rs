@@ -50,99 +50,43 @@ pub(super) struct PageRoute {
 pub(super) fn all() -> Vec<PageRoute> {
     vec![
         page("/", Action::KnowSelf, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),
-        page("/alerts", Action::ReadAlert, |visit| {
-            Box::pin(alerts::page(visit))
-        })
-        .in_menu("Alerts"),
-        page("/runbooks", Action::KnowSelf, |visit| {
-            Box::pin(async move { runbooks::page(visit) })
-        }),
-        page("/runbooks/{runbook}", Action::KnowSelf, |visit| {
-            Box::pin(async move { runbooks::page(visit) })
-        }),
-        page("/tenants", Action::ReadTenant, |visit| {
-            Box::pin(tenants::page(visit))
-        })
-        .in_menu("Tenants"),
-        page("/tenants/{tenant}", Action::ReadTenant, |visit| {
-            Box::pin(tenant::page(visit))
-        }),
-        page("/groups", Action::ReadGroup, |visit| {
-            Box::pin(groups::list_page(visit))
-        })
-        .in_menu("Groups"),
-        page("/groups/{group}", Action::ReadGroup, |visit| {
-            Box::pin(groups::page(visit))
-        }),
-        page("/rebalance", Action::ReadTenant, |visit| {
-            Box::pin(rebalance::page(visit))
-        }),
-        page("/rollouts", Action::ReadTenant, |visit| {
-            Box::pin(rollouts::list_page(visit))
-        })
-        .in_menu("Rollouts"),
-        page("/rollouts/{rollout}", Action::ReadTenant, |visit| {
-            Box::pin(rollouts::page(visit))
-        }),
-        page("/maintenance", Action::ReadTenant, |visit| {
-            Box::pin(maintenance::list_page(visit))
-        })
-        .in_menu("Maintenance"),
-        page("/maintenance/{maintenance}", Action::ReadTenant, |visit| {
-            Box::pin(maintenance::page(visit))
-        }),
-        page("/streams", Action::ReadTenant, |visit| {
-            Box::pin(streams::list_page(visit))
-        })
-        .in_menu("Change streams"),
-        page("/streams/{stream}", Action::ReadTenant, |visit| {
-            Box::pin(streams::page(visit))
-        }),
-        page("/operations", Action::ReadOperation, |visit| {
-            Box::pin(operations::list_page(visit))
-        })
-        .in_menu("Operations"),
-        page("/operations/{operation}", Action::ReadOperation, |visit| {
-            Box::pin(operations::page(visit))
-        }),
-        page("/approvals", Action::ReadOperation, |visit| {
-            Box::pin(approvals::page(visit))
-        })
-        .in_menu("Approvals"),
+        page("/alerts", Action::ReadAlert, |visit| Box::pin(alerts::page(visit))).in_menu("Alerts"),
+        page("/runbooks", Action::KnowSelf, |visit| Box::pin(async move { runbooks::page(visit) })),
+        page("/runbooks/{runbook}", Action::KnowSelf, |visit| Box::pin(async move { runbooks::page(visit) })),
+        page("/tenants", Action::ReadTenant, |visit| Box::pin(tenants::page(visit))).in_menu("Tenants"),
+        page("/tenants/{tenant}", Action::ReadTenant, |visit| Box::pin(tenant::page(visit))),
+        page("/groups", Action::ReadGroup, |visit| Box::pin(groups::list_page(visit))).in_menu("Groups"),
+        page("/groups/{group}", Action::ReadGroup, |visit| Box::pin(groups::page(visit))),
+        page("/rebalance", Action::ReadTenant, |visit| Box::pin(rebalance::page(visit))),
+        page("/rollouts", Action::ReadTenant, |visit| Box::pin(rollouts::list_page(visit)))
+            .in_menu("Rollouts"),
+        page("/rollouts/{rollout}", Action::ReadTenant, |visit| Box::pin(rollouts::page(visit))),
+        page("/maintenance", Action::ReadTenant, |visit| Box::pin(maintenance::list_page(visit)))
+            .in_menu("Maintenance"),
+        page("/maintenance/{maintenance}", Action::ReadTenant, |visit| Box::pin(maintenance::page(visit))),
+        page("/streams", Action::ReadTenant, |visit| Box::pin(streams::list_page(visit)))
+            .in_menu("Change streams"),
+        page("/streams/{stream}", Action::ReadTenant, |visit| Box::pin(streams::page(visit))),
+        page("/operations", Action::ReadOperation, |visit| Box::pin(operations::list_page(visit)))
+            .in_menu("Operations"),
+        page("/operations/{operation}", Action::ReadOperation, |visit| Box::pin(operations::page(visit))),
+        page("/approvals", Action::ReadOperation, |visit| Box::pin(approvals::page(visit)))
+            .in_menu("Approvals"),
         page("/audit", Action::ReadAudit, |visit| Box::pin(audit::page(visit))).in_menu("Audit log"),
-        page("/compliance", Action::ReadAudit, |visit| {
-            Box::pin(compliance::page(visit))
-        })
-        .in_menu("Compliance"),
-        page("/access", Action::ReadAccess, |visit| {
-            Box::pin(access::page(visit))
-        })
-        .in_menu("Access"),
-        page("/webhooks", Action::ReadAlert, |visit| {
-            Box::pin(webhooks::page(visit))
-        })
-        .in_menu("Webhooks"),
-        page("/registry", Action::ReadCluster, |visit| {
-            Box::pin(registry::page(visit))
-        })
-        .in_menu("Registry"),
+        page("/compliance", Action::ReadAudit, |visit| Box::pin(compliance::page(visit)))
+            .in_menu("Compliance"),
+        page("/access", Action::ReadAccess, |visit| Box::pin(access::page(visit))).in_menu("Access"),
+        page("/webhooks", Action::ReadAlert, |visit| Box::pin(webhooks::page(visit))).in_menu("Webhooks"),
+        page("/registry", Action::ReadCluster, |visit| Box::pin(registry::page(visit))).in_menu("Registry"),
     ]
 }
 
 fn page(path: &'static str, needs: Action, build: Build) -> PageRoute {
-    PageRoute {
-        path,
-        needs,
-        menu_label: None,
-        build,
-    }
+    PageRoute { path, needs, menu_label: None, build }
 }
 
 impl PageRoute {
     fn in_menu(self, label: &'static str) -> PageRoute {
-        PageRoute {
-            menu_label: Some(label),
-            ..self
-        }
+        PageRoute { menu_label: Some(label), ..self }
     }
 }

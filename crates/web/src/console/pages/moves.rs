@@ -21,27 +21,18 @@ pub(super) fn section(visit: &Visit, operation: &v1::Operation) -> Markup {
     let mut facts = vec![(visit.t("Group"), text(route.trim_start()))];
     facts.extend(plan(visit, status));
     facts.extend(status.progress.iter().flat_map(|now| progress(visit, now)));
-    facts.extend(
-        status
-            .paused_ms
-            .map(|ms| (visit.t("Observed pause"), length(visit, ms))),
-    );
+    facts.extend(status.paused_ms.map(|ms| (visit.t("Observed pause"), length(visit, ms))));
     facts.retain(|(_, value)| !value.is_empty());
-    markup::section(
-        visit.t("Move"),
-        switch_button(visit, operation, status),
-        markup::facts(facts),
-    )
+    markup::section(visit.t("Move"), switch_button(visit, operation, status), markup::facts(facts))
 }
 
 fn plan(visit: &Visit, status: &v1::MoveStatus) -> [(String, Markup); 4] {
     let plan = status.plan.clone().unwrap_or_default();
     let is_import = status.from_group.is_empty();
     let (mode, expected_ms) = match status.plan {
-        _ if !status.online || !plan.obstacles.is_empty() => (
-            badge(Tone::Warning, visit.t("offline")),
-            status.expected_offline_pause_ms,
-        ),
+        _ if !status.online || !plan.obstacles.is_empty() => {
+            (badge(Tone::Warning, visit.t("offline")), status.expected_offline_pause_ms)
+        }
         Some(_) => (badge(Tone::Good, visit.t("online")), Some(plan.expected_pause_ms)),
         None if is_import => (badge(Tone::Good, visit.t("online")), None),
         None => (muted(visit.t("not checked")), None),
@@ -49,14 +40,8 @@ fn plan(visit: &Visit, status: &v1::MoveStatus) -> [(String, Markup); 4] {
     let expected_ms = expected_ms.filter(|_| status.paused_ms.is_none());
     [
         (visit.t("Mode"), mode),
-        (
-            visit.t("Why it is offline"),
-            lines(plan.obstacles.iter().map(message)),
-        ),
-        (
-            visit.t("Expected pause"),
-            expected_ms.map_or_else(nothing, |ms| length(visit, ms)),
-        ),
+        (visit.t("Why it is offline"), lines(plan.obstacles.iter().map(message))),
+        (visit.t("Expected pause"), expected_ms.map_or_else(nothing, |ms| length(visit, ms))),
         (visit.t("Notes"), lines(plan.notes.iter().map(message))),
     ]
 }
@@ -101,10 +86,7 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
         (visit.t("Phase"), badge(Tone::Busy, phase)),
         (visit.t("Progress"), done),
         (visit.t("Lag"), lag),
-        (
-            visit.t("Time left"),
-            left.map_or_else(nothing, |ms| length(visit, ms)),
-        ),
+        (visit.t("Time left"), left.map_or_else(nothing, |ms| length(visit, ms))),
         (visit.t("Waits for"), message(&progress.waiting_for)),
         (visit.t("Attempts to switch"), attempts),
     ]
@@ -113,10 +95,7 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
 /// It stays after a switch was requested, so that a second request can end long transactions.
 fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
-    let has_switched = status
-        .progress
-        .as_ref()
-        .is_some_and(|now| now.phase() == MovePhase::CleaningUp);
+    let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);
     let can_switch =
         is_running && status.online && !has_switched && operation.kind() != v1::operation::Kind::PlanMove;
     if !can_switch || !visit.may(Action::ChangeTenant) {

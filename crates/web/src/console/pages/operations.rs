@@ -38,23 +38,12 @@ pub(super) async fn list(
         state: state.into(),
         read: local(),
     };
-    Ok(OperationServiceClient::new(visit.channel())
-        .list_operations(read(request))
-        .await?
-        .into_inner())
+    Ok(OperationServiceClient::new(visit.channel()).list_operations(read(request)).await?.into_inner())
 }
 
 pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     let state = visit.choice("state", &STATES)?.unwrap_or(State::Unspecified);
-    let found = match list(
-        visit,
-        visit.field("tenant"),
-        state,
-        PAGE_SIZE,
-        visit.field("page"),
-    )
-    .await
-    {
+    let found = match list(visit, visit.field("tenant"), state, PAGE_SIZE, visit.field("page")).await {
         Ok(page) => join([
             rows(visit, &page.operations, visit.t("No operation was found.")),
             visit.pager(&page.next_page_token),
@@ -68,10 +57,7 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
         Field::select("state", visit.t("State"), visit.field("state"), states),
     ];
     let filters = form::filters("/operations", &fields, &visit.t("Search"));
-    Ok(Page::live(
-        visit.t("Operations"),
-        vec![filters, markup::block("card", found)],
-    ))
+    Ok(Page::live(visit.t("Operations"), vec![filters, markup::block("card", found)]))
 }
 
 pub(super) fn rows(visit: &Visit, operations: &[v1::Operation], if_empty: String) -> Markup {
@@ -105,13 +91,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 }
 
 pub(super) async fn get(visit: &Visit, id: &str) -> Result<v1::Operation, Status> {
-    let request = v1::GetOperationRequest {
-        operation: id.to_owned(),
-        read: local(),
-    };
-    let response = OperationServiceClient::new(visit.channel())
-        .get_operation(read(request))
-        .await?;
+    let request = v1::GetOperationRequest { operation: id.to_owned(), read: local() };
+    let response = OperationServiceClient::new(visit.channel()).get_operation(read(request)).await?;
     Ok(response.into_inner().operation.unwrap_or_default())
 }
 
@@ -127,21 +108,9 @@ fn describe(visit: &Visit, operation: &v1::Operation) -> Page {
         body.push(markup::notice(Tone::Neutral, message(&operation.waits_for)));
     }
     body.push(moves::section(visit, operation));
-    let headings = [
-        visit.t("Step"),
-        visit.t("State"),
-        visit.t("Details"),
-        visit.t("Took"),
-    ];
-    let steps = operation
-        .steps
-        .iter()
-        .map(|step| step_row(visit, operation, step));
-    body.push(markup::section(
-        visit.t("Steps"),
-        nothing(),
-        table(headings, steps, ""),
-    ));
+    let headings = [visit.t("Step"), visit.t("State"), visit.t("Details"), visit.t("Took")];
+    let steps = operation.steps.iter().map(|step| step_row(visit, operation, step));
+    body.push(markup::section(visit.t("Steps"), nothing(), table(headings, steps, "")));
     let details = markup::facts(vec![
         (visit.t("Id"), code(&operation.id)),
         (visit.t("By"), text(visit.name(&operation.actor))),
@@ -209,10 +178,9 @@ fn current_step(visit: &Visit, operation: &v1::Operation) -> Markup {
             ])
         }
         (State::Queued, _) => message(&operation.waits_for),
-        (State::Done, _) => muted(visit.fill(
-            "took {}",
-            &[&took(visit, operation.create_time, operation.end_time)],
-        )),
+        (State::Done, _) => {
+            muted(visit.fill("took {}", &[&took(visit, operation.create_time, operation.end_time)]))
+        }
         _ => join([muted(visit.t("Reason")), code(&operation.reason)]),
     }
 }
@@ -227,19 +195,12 @@ fn step_row(visit: &Visit, operation: &v1::Operation, step: &v1::Step) -> [Marku
         }
         v1::step::State::Waiting | v1::step::State::Unspecified => muted(visit.t("waiting")),
     };
-    let mut details = vec![
-        message(&step.error),
-        markup::block("muted", lines(step.proof.iter().map(message))),
-    ];
+    let mut details =
+        vec![message(&step.error), markup::block("muted", lines(step.proof.iter().map(message)))];
     if step.state() == v1::step::State::Open {
         details.push(message(&operation.waits_for));
         if let Some(progress) = operation.progress.as_ref().filter(|progress| progress.total > 0) {
-            details.push(markup::bar(
-                Tone::Busy,
-                progress.done,
-                progress.total,
-                &visit.t("Progress"),
-            ));
+            details.push(markup::bar(Tone::Busy, progress.done, progress.total, &visit.t("Progress")));
         }
     }
     [
@@ -276,11 +237,7 @@ mod tests {
         let mut operation = v1::Operation {
             steps: vec![step],
             waits_for: "a free place".to_owned(),
-            progress: Some(v1::Progress {
-                done: 3,
-                total: 7,
-                ..Default::default()
-            }),
+            progress: Some(v1::Progress { done: 3, total: 7, ..Default::default() }),
             ..Default::default()
         };
         for (state, reason, in_list, on_page) in [
@@ -290,16 +247,8 @@ mod tests {
         ] {
             operation.set_state(state);
             operation.reason = reason.to_owned();
-            assert!(
-                current_step(&visit, &operation).to_string().contains(in_list),
-                "{state:?}"
-            );
-            assert!(
-                join(describe(&visit, &operation).body)
-                    .to_string()
-                    .contains(on_page),
-                "{state:?}"
-            );
+            assert!(current_step(&visit, &operation).to_string().contains(in_list), "{state:?}");
+            assert!(join(describe(&visit, &operation).body).to_string().contains(on_page), "{state:?}");
         }
     }
 }

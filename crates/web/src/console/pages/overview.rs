@@ -39,14 +39,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     };
     let mut sections = Vec::new();
     if sees_alerts {
-        let found = alerts
-            .as_deref()
-            .map(|alerts| alert_rows(visit, alerts))
-            .map_err(Status::clone);
-        let is_critical = alerts
-            .iter()
-            .flatten()
-            .any(|alert| alert.severity() == Severity::Critical);
+        let found = alerts.as_deref().map(|alerts| alert_rows(visit, alerts)).map_err(Status::clone);
+        let is_critical = alerts.iter().flatten().any(|alert| alert.severity() == Severity::Critical);
         let tone = if is_critical { Tone::Bad } else { Tone::Warning };
         sections.push((visit.t("Open alerts"), tone, found));
     }
@@ -59,18 +53,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         sections.push((visit.t("Groups at risk"), Tone::Bad, found));
     }
     if visit.may(Action::ReadTenant) {
-        sections.push((
-            visit.t("Overdue backups"),
-            Tone::Warning,
-            overdue_backups(visit).await,
-        ));
+        sections.push((visit.t("Overdue backups"), Tone::Warning, overdue_backups(visit).await));
     }
     if visit.may(Action::ReadOperation) {
-        sections.push((
-            visit.t("Running operations"),
-            Tone::Busy,
-            open_operations(visit).await,
-        ));
+        sections.push((visit.t("Running operations"), Tone::Busy, open_operations(visit).await));
     }
     Ok(Page {
         subtitle: match visit.cluster.as_ref().filter(|_| visit.sees_fleet()) {
@@ -85,52 +71,34 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 /// A figure for each section, and then the sections. Those that found nothing come last.
 fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)>) -> Vec<Markup> {
     if sections.is_empty() {
-        return vec![markup::empty(
-            visit.t("Your role allows none of the console's pages."),
-        )];
+        return vec![markup::empty(visit.t("Your role allows none of the console's pages."))];
     }
     let (mut figures, mut first, mut last) = (Vec::new(), Vec::new(), Vec::new());
     for (title, tone, found) in sections {
         let figure = match &found {
             Ok(found) if found.count == 0 && found.has_more => badge(Tone::Neutral, "?"),
             Ok(Findings { count: 0, .. }) => badge(Tone::Good, "0"),
-            Ok(found) => badge(
-                tone,
-                format!("{}{}", found.count, if found.has_more { "+" } else { "" }),
-            ),
+            Ok(found) => badge(tone, format!("{}{}", found.count, if found.has_more { "+" } else { "" })),
             Err(_) => badge(Tone::Neutral, "?"),
         };
         figures.push((title.clone(), figure));
         match found {
-            Ok(Findings {
-                count: 0,
-                has_more: false,
-                body,
-            }) => last.push(markup::half_section(title, nothing(), body)),
-            found => first.push(markup::section(
-                title,
-                nothing(),
-                visit.checked(found.map(|found| found.body)),
-            )),
+            Ok(Findings { count: 0, has_more: false, body }) => {
+                last.push(markup::half_section(title, nothing(), body))
+            }
+            found => {
+                first.push(markup::section(title, nothing(), visit.checked(found.map(|found| found.body))))
+            }
         }
     }
-    [
-        vec![markup::block("summary", markup::figures(figures))],
-        first,
-        last,
-    ]
-    .concat()
+    [vec![markup::block("summary", markup::figures(figures))], first, last].concat()
 }
 
 fn alert_rows(visit: &Visit, open: &[v1::Alert]) -> Findings {
     let rows = alerts::rows(visit, &open[..open.len().min(ROWS_MAX)]);
     let all = (open.len() > ROWS_MAX)
         .then(|| link("/alerts", visit.fill("Show all {}", &[&open.len().to_string()])));
-    Findings {
-        count: open.len(),
-        has_more: false,
-        body: join([rows, all.unwrap_or_default()]),
-    }
+    Findings { count: open.len(), has_more: false, body: join([rows, all.unwrap_or_default()]) }
 }
 
 async fn lock_waits(visit: &Visit) -> Result<v1::ListTenantLoadResponse, Status> {
@@ -140,9 +108,7 @@ async fn lock_waits(visit: &Visit) -> Result<v1::ListTenantLoadResponse, Status>
         limit: WAITING_MAX as u32 + 1,
         ..Default::default()
     };
-    let response = UsageServiceClient::new(visit.channel())
-        .list_tenant_load(read(request))
-        .await?;
+    let response = UsageServiceClient::new(visit.channel()).list_tenant_load(read(request)).await?;
     Ok(response.into_inner())
 }
 
@@ -201,17 +167,8 @@ async fn groups_at_risk(visit: &Visit, alerts: &[v1::Alert]) -> Result<Findings,
         }
     }
     let count = rows.len();
-    let headings = [
-        visit.t("Group"),
-        visit.t("Region"),
-        visit.t("Tenants"),
-        visit.t("Risk"),
-    ];
-    let rows = table(
-        headings,
-        rows.into_iter().take(ROWS_MAX),
-        visit.t("No group is at risk."),
-    );
+    let headings = [visit.t("Group"), visit.t("Region"), visit.t("Tenants"), visit.t("Risk")];
+    let rows = table(headings, rows.into_iter().take(ROWS_MAX), visit.t("No group is at risk."));
     Ok(Findings {
         count,
         has_more: false,
@@ -226,27 +183,17 @@ async fn overdue_backups(visit: &Visit) -> Result<Findings, Status> {
         overdue_only: true,
         ..Default::default()
     };
-    let page = BackupServiceClient::new(visit.channel())
-        .list_summaries(read(request))
-        .await?
-        .into_inner();
+    let page = BackupServiceClient::new(visit.channel()).list_summaries(read(request)).await?.into_inner();
     let row = |summary: &v1::BackupSummary| {
         let latest = summary.latest.as_ref();
         [
             link(path(&["tenants", &summary.slug]), &summary.slug),
-            latest.map_or_else(
-                || text(visit.t("never")),
-                |backup| visit.relative(backup.data_time),
-            ),
+            latest.map_or_else(|| text(visit.t("never")), |backup| visit.relative(backup.data_time)),
             message(&summary.backup_error),
         ]
     };
     let headings = [visit.t("Tenant"), visit.t("Last backup"), visit.t("Error")];
-    let rows = table(
-        headings,
-        page.summaries.iter().map(row),
-        visit.t("No backup is overdue."),
-    );
+    let rows = table(headings, page.summaries.iter().map(row), visit.t("No backup is overdue."));
     let has_more = !page.next_page_token.is_empty();
     Ok(Findings {
         count: page.summaries.len(),
@@ -284,10 +231,7 @@ mod tests {
         let shown = |waits: &[u32], silent: &[&str]| {
             let tenant = |waits: &u32| v1::TenantLoad {
                 slug: format!("t{waits}"),
-                load: Some(v1::DatabaseLoad {
-                    lock_waits: *waits,
-                    ..Default::default()
-                }),
+                load: Some(v1::DatabaseLoad { lock_waits: *waits, ..Default::default() }),
                 ..Default::default()
             };
             let ranking = v1::ListTenantLoadResponse {
@@ -299,16 +243,10 @@ mod tests {
             join(arrange(&visit, vec![section])).to_string()
         };
         let html = shown(&[3, 0], &[]);
-        assert!(
-            html.contains("/tenants/t3#sessions") && !html.contains("/tenants/t0"),
-            "{html}"
-        );
+        assert!(html.contains("/tenants/t3#sessions") && !html.contains("/tenants/t0"), "{html}");
         assert!(shown(&[0], &[]).contains("No session waits"));
         let html = shown(&[0], &["vn-2"]);
-        assert!(
-            html.contains(">?<") && html.contains("vn-2") && !html.contains("No session"),
-            "{html}"
-        );
+        assert!(html.contains(">?<") && html.contains("vn-2") && !html.contains("No session"), "{html}");
     }
 
     #[test]
@@ -323,26 +261,14 @@ mod tests {
         alerts.insert(0, alert);
         let sections = vec![
             ("quiet".to_owned(), Tone::Bad, Ok(alert_rows(&visit, &[]))),
-            (
-                "failed".to_owned(),
-                Tone::Bad,
-                Err(Status::unavailable("no answer")),
-            ),
+            ("failed".to_owned(), Tone::Bad, Err(Status::unavailable("no answer"))),
             ("busy".to_owned(), Tone::Bad, Ok(alert_rows(&visit, &alerts))),
         ];
         let shown: Vec<String> = arrange(&visit, sections).iter().map(Markup::to_string).collect();
-        assert!(
-            shown[0].contains(">21<") && shown[0].contains(">?<"),
-            "{}",
-            shown[0]
-        );
+        assert!(shown[0].contains(">21<") && shown[0].contains(">?<"), "{}", shown[0]);
         assert!(shown[1].contains("not checked") && shown[1].contains("no answer"));
         assert!(shown[2].contains("Acknowledged by") && shown[2].contains("Show all 21"));
         assert!(shown[3].contains("No alert is open."));
-        assert!(
-            arrange(&visit, Vec::new())[0]
-                .to_string()
-                .contains("none of the console")
-        );
+        assert!(arrange(&visit, Vec::new())[0].to_string().contains("none of the console"));
     }
 }

@@ -32,27 +32,17 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         min_size_gap_bytes: u64::from(number(visit, "min_size_gap_mib")?) << 20,
         ..Default::default()
     };
-    let plan = UsageServiceClient::new(visit.channel())
-        .get_rebalance_plan(read(request))
-        .await?
-        .into_inner();
+    let plan = UsageServiceClient::new(visit.channel()).get_rebalance_plan(read(request)).await?.into_inner();
     let mut choices = groups::region_choices(visit).await?;
     choices.insert(0, (String::new(), visit.t("All")));
     let filters = [
         Field::select("region", visit.t("Region"), region, choices),
         Field::text("tolerance", visit.t("Tolerance in %"), visit.field("tolerance")),
-        Field::text(
-            "min_size_gap_mib",
-            visit.t("Least difference in MiB"),
-            visit.field("min_size_gap_mib"),
-        ),
+        Field::text("min_size_gap_mib", visit.t("Least difference in MiB"), visit.field("min_size_gap_mib")),
     ];
     let mut body = vec![form::filters("/rebalance", &filters, &visit.t("Show"))];
     if !plan.staying.is_empty() {
-        let staying = plan
-            .staying
-            .iter()
-            .map(|it| format!("{} stays: {}", it.slug, it.why));
+        let staying = plan.staying.iter().map(|it| format!("{} stays: {}", it.slug, it.why));
         let staying: Vec<String> = staying.collect();
         body.push(markup::notice(Tone::Warning, lines(staying.iter().map(message))));
     }
@@ -61,22 +51,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         let sentences = lines([title, lines(plan.uneven.iter().map(message))]);
         body.push(markup::notice(Tone::Warning, sentences));
     }
-    body.push(markup::section(
-        visit.t("Proposed moves"),
-        nothing(),
-        moves(visit, &plan),
-    ));
-    body.push(markup::section(
-        visit.t("Groups before and after"),
-        nothing(),
-        balances(visit, &plan),
-    ));
+    body.push(markup::section(visit.t("Proposed moves"), nothing(), moves(visit, &plan)));
+    body.push(markup::section(visit.t("Groups before and after"), nothing(), balances(visit, &plan)));
     let tolerance = visit.fill(
         "Differences of up to {} % or {} count as even.",
-        &[
-            &plan.tolerance_percent.to_string(),
-            &format::bytes(plan.min_size_gap_bytes),
-        ],
+        &[&plan.tolerance_percent.to_string(), &format::bytes(plan.min_size_gap_bytes)],
     );
     Ok(Page {
         title: visit.t("Rebalance"),
@@ -116,12 +95,7 @@ fn moves(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
             unbroken(percent(step.query_seconds_per_second)),
         ]
     });
-    let headings = [
-        visit.t("Tenant"),
-        visit.t("Group"),
-        visit.t("Size"),
-        visit.t("Load"),
-    ];
+    let headings = [visit.t("Tenant"), visit.t("Group"), visit.t("Size"), visit.t("Load")];
     let table = markup::table(headings, rows, visit.t("No move is proposed."));
     if plan.moves.is_empty() {
         return table;
@@ -157,29 +131,17 @@ fn balances(visit: &Visit, plan: &v1::GetRebalancePlanResponse) -> Markup {
             false => muted(visit.t("watched too briefly to cause a move")),
         });
         [
-            lines([
-                link(path(&["groups", &group.group]), &group.group),
-                message(&group.left_out),
-            ]),
+            lines([link(path(&["groups", &group.group]), &group.group), message(&group.left_out)]),
             change(|totals| totals.tenants.to_string()),
             change(|totals| format::bytes(totals.size_bytes)),
             match group.disk_bytes {
                 Some(bytes) => text(format::bytes(bytes)),
                 None => muted(visit.t("not checked")),
             },
-            lines([
-                change(|totals| percent(totals.query_seconds_per_second)),
-                window.unwrap_or_default(),
-            ]),
+            lines([change(|totals| percent(totals.query_seconds_per_second)), window.unwrap_or_default()]),
         ]
     });
-    let headings = [
-        visit.t("Group"),
-        visit.t("Tenants"),
-        visit.t("Size"),
-        visit.t("Disk"),
-        visit.t("Load"),
-    ];
+    let headings = [visit.t("Group"), visit.t("Tenants"), visit.t("Size"), visit.t("Disk"), visit.t("Load")];
     markup::table(headings, rows, visit.t("No group was found."))
 }
 

@@ -22,26 +22,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let figures = markup::figures(vec![
         (visit.t("Leader"), text(leader)),
         (visit.t("Term"), text(visit.count(cluster.term))),
-        (
-            visit.t("Revision"),
-            text(visit.count(cluster.freshness.map_or(0, |freshness| freshness.revision))),
-        ),
-        (
-            visit.t("Cluster version"),
-            text(cluster.cluster_version.to_string()),
-        ),
+        (visit.t("Revision"), text(visit.count(cluster.freshness.map_or(0, |freshness| freshness.revision)))),
+        (visit.t("Cluster version"), text(cluster.cluster_version.to_string())),
     ]);
-    let headings = [
-        visit.t("Node"),
-        visit.t("Role"),
-        visit.t("Address"),
-        visit.t("Last answered the leader"),
-    ];
-    let nodes = markup::table(
-        headings,
-        cluster.nodes.iter().map(|node| node_row(visit, node, own)),
-        "",
-    );
+    let headings =
+        [visit.t("Node"), visit.t("Role"), visit.t("Address"), visit.t("Last answered the leader")];
+    let nodes = markup::table(headings, cluster.nodes.iter().map(|node| node_row(visit, node, own)), "");
     let body = vec![
         markup::block("summary", figures),
         markup::section(visit.t("Nodes"), nothing(), nodes),
@@ -66,11 +52,7 @@ fn node_row(visit: &Visit, node: &v1::Node, own: u64) -> [Markup; 4] {
         Some(age) => text(visit.fill("{} ago", &[&visit.duration(age)])),
         None => muted(visit.t("shown only by the leader")),
     };
-    let this_node = if node.id == own {
-        muted(visit.t("serves this page"))
-    } else {
-        nothing()
-    };
+    let this_node = if node.id == own { muted(visit.t("serves this page")) } else { nothing() };
     let name = markup::strong(visit.fill("Node {}", &[&node.id.to_string()]));
     [join([name, this_node]), role, code(&node.api_address), answered]
 }
@@ -80,10 +62,7 @@ fn own_status(visit: &Visit, vitals: &v1::Vitals) -> Markup {
         (vitals.disk_full, visit.t("Its disk is full.")),
         (vitals.disk_slow, visit.t("Its disk is slow.")),
         (!vitals.archive_whole, visit.t("Its archive is not complete.")),
-        (
-            !vitals.audit_chains_whole,
-            visit.t("It found a broken audit chain."),
-        ),
+        (!vitals.audit_chains_whole, visit.t("It found a broken audit chain.")),
     ];
     let notices = problems
         .into_iter()
@@ -95,10 +74,7 @@ fn own_status(visit: &Visit, vitals: &v1::Vitals) -> Markup {
     };
     let facts = markup::facts(vec![
         (visit.t("Version"), text(&vitals.program_version)),
-        (
-            visit.t("Data disk"),
-            text(visit.fill("{} free", &[&format::bytes(vitals.disk_free_bytes)])),
-        ),
+        (visit.t("Data disk"), text(visit.fill("{} free", &[&format::bytes(vitals.disk_free_bytes)]))),
         (visit.t("Last scheduled backup"), backup),
     ]);
     join(notices.chain([facts]))

@@ -16,25 +16,14 @@ use crate::console::visit::{Visit, local, read};
 
 /// The rollout that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Rollout, Status> {
-    let request = v1::GetRolloutRequest {
-        rollout: visit.target().to_owned(),
-        read: local(),
-    };
-    let response = MigrationServiceClient::new(visit.channel())
-        .get_rollout(read(request))
-        .await?;
+    let request = v1::GetRolloutRequest { rollout: visit.target().to_owned(), read: local() };
+    let response = MigrationServiceClient::new(visit.channel()).get_rollout(read(request)).await?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
 pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
-    let request = v1::ListRolloutsRequest {
-        channel: String::new(),
-        read: local(),
-    };
-    let list = MigrationServiceClient::new(visit.channel())
-        .list_rollouts(read(request))
-        .await?
-        .into_inner();
+    let request = v1::ListRolloutsRequest { channel: String::new(), read: local() };
+    let list = MigrationServiceClient::new(visit.channel()).list_rollouts(read(request)).await?.into_inner();
     let row = |rollout: &v1::Rollout| {
         [
             link(path(&["rollouts", &rollout.id]), &rollout.channel),
@@ -53,41 +42,22 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     ];
     let none = visit.t("There has been no rollout. Start one with reeve rollout start.");
     let rows = table(headings, list.rollouts.iter().map(row), none);
-    let body = [markup::block("card", rows)]
-        .into_iter()
-        .chain(held_back(visit).await);
+    let body = [markup::block("card", rows)].into_iter().chain(held_back(visit).await);
     Ok(Page::live(visit.t("Rollouts"), body.collect()))
 }
 
 /// The channels whose new tenants do not get the newest version. A visitor who may not list channels sees none.
 async fn held_back(visit: &Visit) -> Option<Markup> {
-    let request = v1::ListSchemasRequest {
-        page_size: 1000,
-        read: local(),
-        ..Default::default()
-    };
-    let list = SchemaServiceClient::new(visit.channel())
-        .list_schemas(read(request))
-        .await
-        .ok()?
-        .into_inner();
+    let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
+    let list = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await.ok()?.into_inner();
     let row = |schema: &v1::SchemaSummary| {
-        let version = schema
-            .new_tenant_version
-            .filter(|version| *version < schema.newest_version)?;
-        Some([
-            text(&schema.name),
-            text(format!("{version} / {}", schema.newest_version)),
-        ])
+        let version = schema.new_tenant_version.filter(|version| *version < schema.newest_version)?;
+        Some([text(&schema.name), text(format!("{version} / {}", schema.newest_version))])
     };
     let rows: Vec<_> = list.schemas.iter().filter_map(row).collect();
     let headings = [visit.t("Schema channel"), visit.t("Version")];
     (!rows.is_empty()).then(|| {
-        markup::section(
-            visit.t("New tenants get an earlier version"),
-            nothing(),
-            table(headings, rows, ""),
-        )
+        markup::section(visit.t("New tenants get an earlier version"), nothing(), table(headings, rows, ""))
     })
 }
 
@@ -98,11 +68,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
 fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
     let mut body = Vec::new();
     if !rollout.detail.is_empty() {
-        let tone = if rollout.state() == State::Paused {
-            Tone::Warning
-        } else {
-            Tone::Neutral
-        };
+        let tone = if rollout.state() == State::Paused { Tone::Warning } else { Tone::Neutral };
         body.push(markup::notice(tone, message(&rollout.detail)));
     }
     if !rollout.drops_data.is_empty() {
@@ -114,37 +80,19 @@ fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
     }
     let (failed, running): (Vec<_>, Vec<_>) = rollout.tenants.iter().partition(|tenant| tenant.failed);
     if !failed.is_empty() {
-        body.push(markup::section(
-            visit.t("Failed tenants"),
-            nothing(),
-            tenants(visit, &failed),
-        ));
+        body.push(markup::section(visit.t("Failed tenants"), nothing(), tenants(visit, &failed)));
     }
-    body.push(markup::section(
-        visit.t("Waves"),
-        nothing(),
-        waves(visit, rollout),
-    ));
+    body.push(markup::section(visit.t("Waves"), nothing(), waves(visit, rollout)));
     if !running.is_empty() {
-        body.push(markup::section(
-            visit.t("Migrating now"),
-            nothing(),
-            tenants(visit, &running),
-        ));
+        body.push(markup::section(visit.t("Migrating now"), nothing(), tenants(visit, &running)));
     }
     let details = markup::facts(vec![
         (visit.t("Id"), code(&rollout.id)),
         (visit.t("By"), text(visit.name(&rollout.actor))),
         (visit.t("Started"), format::date(rollout.create_time)),
         (visit.t("Ended"), format::date(rollout.end_time)),
-        (
-            visit.t("Failures allowed"),
-            text(visit.count(rollout.max_failures)),
-        ),
-        (
-            visit.t("Pinned tenants skipped"),
-            text(visit.count(rollout.pinned_count)),
-        ),
+        (visit.t("Failures allowed"), text(visit.count(rollout.max_failures))),
+        (visit.t("Pinned tenants skipped"), text(visit.count(rollout.pinned_count))),
     ]);
     body.push(markup::section(visit.t("Details"), nothing(), details));
     Page {
@@ -158,17 +106,10 @@ fn describe(visit: &Visit, rollout: &v1::Rollout) -> Page {
 
 pub fn versions(rollout: &v1::Rollout) -> Markup {
     let name = |name: &str, number: u32| {
-        if name.is_empty() {
-            number.to_string()
-        } else {
-            name.to_owned()
-        }
+        if name.is_empty() { number.to_string() } else { name.to_owned() }
     };
     let from = name(&rollout.from_version_name, rollout.from_version);
-    text(format!(
-        "{from} → {}",
-        name(&rollout.to_version_name, rollout.to_version)
-    ))
+    text(format!("{from} → {}", name(&rollout.to_version_name, rollout.to_version)))
 }
 
 pub fn state_badge(visit: &Visit, rollout: &v1::Rollout) -> Markup {
@@ -197,10 +138,7 @@ fn progress(visit: &Visit, waves: &[v1::RolloutWave]) -> Markup {
         0 => nothing(),
         failed => badge(Tone::Bad, visit.fill("{} failed", &[&visit.count(failed)])),
     };
-    lines([
-        join([text(&label), failures]),
-        markup::bar(Tone::Good, done.into(), all.into(), &label),
-    ])
+    lines([join([text(&label), failures]), markup::bar(Tone::Good, done.into(), all.into(), &label)])
 }
 
 fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
@@ -229,28 +167,15 @@ fn waves(visit: &Visit, rollout: &v1::Rollout) -> Markup {
         [
             join([
                 markup::strong(&wave.name),
-                if is_current {
-                    badge(Tone::Busy, visit.t("current"))
-                } else {
-                    nothing()
-                },
+                if is_current { badge(Tone::Busy, visit.t("current")) } else { nothing() },
             ]),
             progress(visit, std::slice::from_ref(wave)),
             text(visit.count(wave.running_count)),
             text(visit.count(wave.waiting_count)),
         ]
     };
-    let headings = [
-        visit.t("Wave"),
-        visit.t("Progress"),
-        visit.t("Running"),
-        visit.t("Waiting"),
-    ];
-    table(
-        headings,
-        rollout.waves.iter().enumerate().map(row),
-        visit.t("No tenant needs this version."),
-    )
+    let headings = [visit.t("Wave"), visit.t("Progress"), visit.t("Running"), visit.t("Waiting")];
+    table(headings, rollout.waves.iter().enumerate().map(row), visit.t("No tenant needs this version."))
 }
 
 /// A failed tenant's `detail` begins with the migration's file and line.
@@ -261,25 +186,12 @@ fn tenants(visit: &Visit, tenants: &[&v1::RolloutTenant]) -> Markup {
             text(&tenant.version_name),
             lines([
                 message(&tenant.detail),
-                if tenant.detail.contains(&tenant.code) {
-                    nothing()
-                } else {
-                    code(&tenant.code)
-                },
+                if tenant.detail.contains(&tenant.code) { nothing() } else { code(&tenant.code) },
             ]),
             link(path(&["operations", &tenant.operation_id]), &tenant.operation_id),
         ]
     });
-    table(
-        [
-            visit.t("Tenant"),
-            visit.t("Version"),
-            visit.t("Details"),
-            visit.t("Operation"),
-        ],
-        rows,
-        "",
-    )
+    table([visit.t("Tenant"), visit.t("Version"), visit.t("Details"), visit.t("Operation")], rows, "")
 }
 
 #[cfg(test)]
@@ -306,9 +218,7 @@ mod tests {
                 tenants: vec![v1::RolloutTenant::default()],
                 ..Default::default()
             };
-            let shown = describe(&Visit::with_role(role, ""), &rollout)
-                .buttons
-                .to_string();
+            let shown = describe(&Visit::with_role(role, ""), &rollout).buttons.to_string();
             let offered: Vec<_> = ["pause", "resume", "rollback"]
                 .into_iter()
                 .filter(|verb| shown.contains(&format!("/{verb}\"")))

@@ -46,10 +46,7 @@ fn resolve(wanted: &str) -> Option<(&'static str, &'static str, Markup)> {
 }
 
 fn find(wanted: &str) -> Option<(&'static str, &'static str)> {
-    RUNBOOKS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
-        .copied()
+    RUNBOOKS.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).copied()
 }
 
 /// The link's target, if the page is only a title and `See [label](target).`
@@ -78,9 +75,7 @@ fn reference(from: &str, target: &str, label: &str) -> Markup {
         None if !file.contains('/') => link(format!("/runbooks/{}", target.replacen(".md", "", 1)), plain),
         None => join([shown, muted(format!("({target})"))]),
         Some(path) => {
-            let path = path
-                .strip_prefix("../")
-                .map_or_else(|| format!("docs/{path}"), str::to_owned);
+            let path = path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned);
             join([shown, muted(format!("({path})"))])
         }
     }
@@ -111,10 +106,8 @@ mod tests {
 
     #[test]
     fn no_runbook_has_raw_markdown_or_a_dead_link() {
-        let pages: BTreeMap<&str, String> = RUNBOOKS
-            .iter()
-            .map(|&(name, document)| (name, render(name, document).to_string()))
-            .collect();
+        let pages: BTreeMap<&str, String> =
+            RUNBOOKS.iter().map(|&(name, document)| (name, render(name, document).to_string())).collect();
         for (name, html) in &pages {
             for raw in ["```", "](", "**", "|---", "<p>#"] {
                 assert!(!html.contains(raw), "{name} shows {raw}: {html}");
@@ -123,9 +116,7 @@ mod tests {
                 let (target, _) = rest.split_once('"').unwrap();
                 let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
                 let id = format!(" id=\"{anchor}\"");
-                let exists = pages
-                    .get(file)
-                    .is_some_and(|linked| anchor.is_empty() || linked.contains(&id));
+                let exists = pages.get(file).is_some_and(|linked| anchor.is_empty() || linked.contains(&id));
                 assert!(exists, "{name} links to {target}");
             }
         }

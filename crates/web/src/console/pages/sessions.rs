@@ -29,15 +29,7 @@ pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActi
             1 => nothing(),
             _ => markup::subheading(text(&member.member)),
         };
-        join([
-            title,
-            Sessions {
-                visit,
-                tenant,
-                member,
-            }
-            .show(),
-        ])
+        join([title, Sessions { visit, tenant, member }.show()])
     }))
 }
 
@@ -56,18 +48,11 @@ impl Ranked<'_> {
 
 /// Root blockers come first, then the sessions that wait. In both, the one that blocks the most leads.
 fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
-    let ranked = sessions.iter().map(|session| Ranked {
-        session,
-        waiters: count_waiters(sessions, session.pid),
-    });
+    let ranked =
+        sessions.iter().map(|session| Ranked { session, waiters: count_waiters(sessions, session.pid) });
     let mut ranked: Vec<Ranked<'_>> = ranked.collect();
-    ranked.sort_by_key(|one| {
-        (
-            !one.is_root_blocker(),
-            one.session.blocked_by.is_empty(),
-            Reverse(one.waiters),
-        )
-    });
+    ranked
+        .sort_by_key(|one| (!one.is_root_blocker(), one.session.blocked_by.is_empty(), Reverse(one.waiters)));
     ranked
 }
 
@@ -98,11 +83,7 @@ pub fn state(visit: &Visit, session: &DatabaseSession) -> Markup {
 
 /// Its application, address and role.
 pub fn client(session: &DatabaseSession) -> Markup {
-    lines([
-        text(&session.application),
-        muted(&session.client_address),
-        muted(&session.role),
-    ])
+    lines([text(&session.application), muted(&session.client_address), muted(&session.role)])
 }
 
 pub fn length(visit: &Visit, ms: u64) -> String {
@@ -145,10 +126,7 @@ impl Sessions<'_> {
         if self.member.session_count as usize > shown {
             let counts = [shown.to_string(), self.member.session_count.to_string()];
             let all = match ranked.len() > shown {
-                true => link(
-                    visit.href_with(&[("sessions", "all")]) + "#sessions",
-                    visit.t("Show more"),
-                ),
+                true => link(visit.href_with(&[("sessions", "all")]) + "#sessions", visit.t("Show more")),
                 false => nothing(),
             };
             let part = muted(visit.fill("{} of {} sessions are shown.", &[&counts[0], &counts[1]]));
@@ -166,10 +144,7 @@ impl Sessions<'_> {
         let pid = session.pid.to_string();
         let what = match root.waiters {
             1 => visit.fill("Session {} blocks 1 other session.", &[&pid]),
-            count => visit.fill(
-                "Session {} blocks {} other sessions.",
-                &[&pid, &count.to_string()],
-            ),
+            count => visit.fill("Session {} blocks {} other sessions.", &[&pid, &count.to_string()]),
         };
         let remedy = match self.href(session, "end-session", "") {
             Some(href) => markup::button(Emphasis::Danger, href, visit.fill("End session {}", &[&pid])),
@@ -184,16 +159,11 @@ impl Sessions<'_> {
 
     fn row(&self, one: &Ranked<'_>) -> [Markup; 6] {
         let (visit, session) = (self.visit, one.session);
-        let transaction = session
-            .transaction_ms
-            .map(|ms| muted(visit.fill("transaction: {}", &[&length(visit, ms)])));
+        let transaction =
+            session.transaction_ms.map(|ms| muted(visit.fill("transaction: {}", &[&length(visit, ms)])));
         let mut locks = Vec::new();
         if one.waiters > 0 {
-            let tone = if one.is_root_blocker() {
-                Tone::Bad
-            } else {
-                Tone::Warning
-            };
+            let tone = if one.is_root_blocker() { Tone::Bad } else { Tone::Warning };
             locks.push(badge(tone, visit.fill("blocks {}", &[&one.waiters.to_string()])));
         }
         if !session.blocked_by.is_empty() {
@@ -261,11 +231,8 @@ mod tests {
     }
 
     fn shown(role: Role, query: &str, sessions: Vec<DatabaseSession>) -> String {
-        let member = v1::MemberActivity {
-            session_count: sessions.len() as u32,
-            sessions,
-            ..Default::default()
-        };
+        let member =
+            v1::MemberActivity { session_count: sessions.len() as u32, sessions, ..Default::default() };
         list(&Visit::with_role(role, query), &v1::Tenant::default(), &[member]).to_string()
     }
 
@@ -282,14 +249,8 @@ mod tests {
             session(7, &[8]),
             session(8, &[7]),
         ];
-        let ranked: Vec<_> = rank(&sessions)
-            .iter()
-            .map(|one| (one.session.pid, one.waiters))
-            .collect();
-        assert_eq!(
-            ranked,
-            [(4, 2), (5, 1), (3, 1), (7, 1), (8, 1), (2, 0), (6, 0), (1, 0)]
-        );
+        let ranked: Vec<_> = rank(&sessions).iter().map(|one| (one.session.pid, one.waiters)).collect();
+        assert_eq!(ranked, [(4, 2), (5, 1), (3, 1), (7, 1), (8, 1), (2, 0), (6, 0), (1, 0)]);
     }
 
     #[test]
@@ -300,11 +261,7 @@ mod tests {
             vec![waiter, blocker]
         };
         let page = shown(Role::Operator, "", blocked(session(1, &[])));
-        for expected in [
-            "End session 1",
-            "session_start=77",
-            "1, a prepared transaction, 9 (not listed)",
-        ] {
+        for expected in ["End session 1", "session_start=77", "1, a prepared transaction, 9 (not listed)"] {
             assert!(page.contains(expected), "{expected}: {page}");
         }
         let mut migration = session(1, &[]);
@@ -312,11 +269,7 @@ mod tests {
         let mut of_old_agent = migration.clone();
         of_old_agent.start_time = None;
         for (role, blocker, expected) in [
-            (
-                Role::Auditor,
-                session(1, &[]),
-                "Session 1 blocks 1 other session.",
-            ),
+            (Role::Auditor, session(1, &[]), "Session 1 blocks 1 other session."),
             (Role::Operator, migration, "cannot be ended here"),
             (Role::Operator, of_old_agent, "Upgrade the agent"),
         ] {

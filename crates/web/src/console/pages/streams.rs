@@ -18,12 +18,8 @@ const TABLES_SHOWN_MAX: usize = 50;
 /// The stream that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     visit.require_leader()?;
-    let request = v1::GetStreamRequest {
-        stream: visit.target().to_owned(),
-    };
-    let response = CdcServiceClient::new(visit.channel())
-        .get_stream(read(request))
-        .await?;
+    let request = v1::GetStreamRequest { stream: visit.target().to_owned() };
+    let response = CdcServiceClient::new(visit.channel()).get_stream(read(request)).await?;
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
@@ -36,31 +32,19 @@ pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Ma
         page_size: 100,
         page_token: visit.field("page").to_owned(),
     };
-    let response = CdcServiceClient::new(visit.channel())
-        .list_streams(read(request))
-        .await?;
+    let response = CdcServiceClient::new(visit.channel()).list_streams(read(request)).await?;
     let page = response.into_inner();
-    Ok(join([
-        rows(visit, &page.streams),
-        visit.pager(&page.next_page_token),
-    ]))
+    Ok(join([rows(visit, &page.streams), visit.pager(&page.next_page_token)]))
 }
 
 pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     let found = visit.checked(list(visit, "", "").await);
-    Ok(Page::live(
-        visit.t("Change streams"),
-        vec![markup::block("card", found)],
-    ))
+    Ok(Page::live(visit.t("Change streams"), vec![markup::block("card", found)]))
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let stream = get(visit).await?;
-    let mut body = vec![markup::section(
-        visit.t("Details"),
-        nothing(),
-        details(visit, &stream),
-    )];
+    let mut body = vec![markup::section(visit.t("Details"), nothing(), details(visit, &stream))];
     if stream.tenant_id.is_empty() {
         let members = visit.checked(list(visit, "", &stream.id).await);
         body.push(markup::section(visit.t("Tenants"), nothing(), members));
@@ -92,11 +76,7 @@ fn rows(visit: &Visit, streams: &[v1::Stream]) -> Markup {
             lag(visit, stream),
         ]
     };
-    table(
-        headings,
-        streams.iter().map(row),
-        visit.t("There is no change stream."),
-    )
+    table(headings, streams.iter().map(row), visit.t("There is no change stream."))
 }
 
 fn details(visit: &Visit, stream: &v1::Stream) -> Markup {
@@ -117,25 +97,16 @@ fn details(visit: &Visit, stream: &v1::Stream) -> Markup {
         "bearer_token" => text(visit.t("bearer token")),
         other => code(other),
     });
-    let overlap_end = stream
-        .overlap_end_time
-        .map_or_else(nothing, |end| format::date(Some(end)));
+    let overlap_end = stream.overlap_end_time.map_or_else(nothing, |end| format::date(Some(end)));
     let masking = match stream.masked {
         true => visit.t("masked"),
         false => visit.t("not masked"),
     };
     let english = |value: &str| {
-        if value.is_empty() {
-            nothing()
-        } else {
-            message(value)
-        }
+        if value.is_empty() { nothing() } else { message(value) }
     };
     markup::facts(vec![
-        (
-            visit.t("State"),
-            join([state_badge(visit, stream), english(&stream.detail)]),
-        ),
+        (visit.t("State"), join([state_badge(visit, stream), english(&stream.detail)])),
         (visit.t("Tenant"), source(visit, stream)),
         (visit.t("Sink"), code(&stream.sink)),
         (visit.t("Region"), text(&stream.region)),
@@ -215,20 +186,9 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(state_badge(&visit, &stream), badge(Tone::Bad, "unknown"));
-        let shown = join([
-            rows(&visit, std::slice::from_ref(&stream)),
-            details(&visit, &stream),
-        ])
-        .to_string();
-        assert!(
-            shown.contains("All tenants of ehr") && shown.contains("not masked"),
-            "{shown}"
-        );
-        assert!(
-            buttons(&visit, &stream)
-                .to_string()
-                .contains("/streams/cdc_0123456789ab/rm")
-        );
+        let shown = join([rows(&visit, std::slice::from_ref(&stream)), details(&visit, &stream)]).to_string();
+        assert!(shown.contains("All tenants of ehr") && shown.contains("not masked"), "{shown}");
+        assert!(buttons(&visit, &stream).to_string().contains("/streams/cdc_0123456789ab/rm"));
         assert!(buttons(&Visit::with_role(Role::Auditor, ""), &stream).is_empty());
     }
 }

@@ -21,13 +21,8 @@ use crate::console::visit::{Visit, local, read};
 
 /// The tenant that the path names.
 pub async fn get(visit: &Visit) -> Result<v1::Tenant, Status> {
-    let request = v1::GetTenantRequest {
-        tenant: visit.target().to_owned(),
-        read: local(),
-    };
-    let response = TenantServiceClient::new(visit.channel())
-        .get_tenant(read(request))
-        .await?;
+    let request = v1::GetTenantRequest { tenant: visit.target().to_owned(), read: local() };
+    let response = TenantServiceClient::new(visit.channel()).get_tenant(read(request)).await?;
     Ok(response.into_inner().tenant.unwrap_or_default())
 }
 
@@ -59,48 +54,30 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         connect::section(visit, &tenant),
         markup::section(
             visit.t("What can be restored"),
-            backups
-                .as_ref()
-                .map_or_else(|_| nothing(), |list| backups::undo_button(visit, &tenant, list)),
+            backups.as_ref().map_or_else(|_| nothing(), |list| backups::undo_button(visit, &tenant, list)),
             visit.checked(backups.map(|list| backups::restorable(visit, &list))),
         ),
     ]);
     body.push(super::maintenance::of_tenant(visit, &tenant).await);
     let streams = super::streams::list(visit, &tenant.id, "").await;
-    body.push(markup::section(
-        visit.t("Change streams"),
-        nothing(),
-        visit.checked(streams),
-    ));
+    body.push(markup::section(visit.t("Change streams"), nothing(), visit.checked(streams)));
     let all = |page: &str| link(with_query(page, &[("tenant", &tenant.slug)]), visit.t("Show all"));
     if visit.may(Action::ReadOperation) {
         let recent = operations::list(visit, &tenant.id, v1::operation::State::Unspecified, 5, "").await;
         let rows =
             recent.map(|page| operations::rows(visit, &page.operations, visit.t("No operation was found.")));
-        body.push(markup::section(
-            visit.t("Operations"),
-            all("/operations"),
-            visit.checked(rows),
-        ));
+        body.push(markup::section(visit.t("Operations"), all("/operations"), visit.checked(rows)));
     }
     if visit.may(Action::ReadAudit) {
         let rows = audit::newest(visit, &tenant.id, 8).await;
-        body.push(markup::section(
-            visit.t("Audit log"),
-            all("/audit"),
-            visit.checked(rows),
-        ));
+        body.push(markup::section(visit.t("Audit log"), all("/audit"), visit.checked(rows)));
     }
     Ok(Page {
         parent: link("/tenants", visit.t("Tenants")),
         subtitle: join([code(&tenant.slug), state_badge(visit, &tenant)]),
         buttons: buttons(visit, &tenant, &group),
         // Each update asks the group's agents.
-        refresh_ms: if tenant.current_operation.is_empty() {
-            5_000
-        } else {
-            2_000
-        },
+        refresh_ms: if tenant.current_operation.is_empty() { 5_000 } else { 2_000 },
         ..Page::live(tenant.display_name.clone(), body)
     })
 }
@@ -126,41 +103,28 @@ pub fn state_badge(visit: &Visit, tenant: &v1::Tenant) -> Markup {
 
 pub fn schema_version(tenant: &v1::Tenant) -> String {
     match tenant.applied_version_name.as_str() {
-        "" => tenant
-            .schema
-            .as_ref()
-            .map_or(0, |schema| schema.applied_version)
-            .to_string(),
+        "" => tenant.schema.as_ref().map_or(0, |schema| schema.applied_version).to_string(),
         name => name.to_owned(),
     }
 }
 
 pub fn domains(tenant: &v1::Tenant) -> Vec<String> {
-    let claims = tenant
-        .claims
-        .iter()
-        .filter(|claim| claim.kind() == v1::claim::Kind::Domain);
+    let claims = tenant.claims.iter().filter(|claim| claim.kind() == v1::claim::Kind::Domain);
     claims.map(|claim| claim.key.clone()).collect()
 }
 
 /// Each as `name=value`, sorted.
 pub fn labels(tenant: &v1::Tenant) -> Vec<String> {
-    let mut labels: Vec<String> = tenant
-        .labels
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
+    let mut labels: Vec<String> =
+        tenant.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     labels.sort();
     labels
 }
 
 fn buttons(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
     let is_stopped = tenant.state() == State::Suspended || !tenant.fenced_because.is_empty();
-    let (pause, pause_label) = if is_stopped {
-        ("resume", visit.t("Resume"))
-    } else {
-        ("suspend", visit.t("Suspend"))
-    };
+    let (pause, pause_label) =
+        if is_stopped { ("resume", visit.t("Resume")) } else { ("suspend", visit.t("Suspend")) };
     let offered = [
         ("edit", visit.t("Edit"), Action::ChangeTenant),
         ("back-up", visit.t("Back up"), Action::ChangeTenant),
@@ -171,37 +135,21 @@ fn buttons(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
     ];
     let can_dump = external_server::obstacle(group, Feature::Backups).is_none();
     let works = |verb: &str| can_dump || !matches!(verb, "back-up" | "move");
-    let allowed = offered
-        .into_iter()
-        .filter(|(verb, _, needs)| visit.may(*needs) && works(verb));
+    let allowed = offered.into_iter().filter(|(verb, _, needs)| visit.may(*needs) && works(verb));
     join(allowed.map(|(verb, label, _)| {
-        let emphasis = if verb == "delete" {
-            Emphasis::Danger
-        } else {
-            Emphasis::Plain
-        };
+        let emphasis = if verb == "delete" { Emphasis::Danger } else { Emphasis::Plain };
         let action = path(&["tenants", &tenant.slug, verb]);
-        markup::button(
-            emphasis,
-            with_query(&action, &[("subject", tenant.id.as_str())]),
-            label,
-        )
+        markup::button(emphasis, with_query(&action, &[("subject", tenant.id.as_str())]), label)
     }))
 }
 
 fn notices(visit: &Visit, tenant: &v1::Tenant) -> Vec<Markup> {
-    let problems = tenant
-        .fenced_because
-        .iter()
-        .chain(tenant.not_ready.iter().map(|not_ready| &not_ready.detail));
-    let mut notices: Vec<Markup> = problems
-        .map(|problem| markup::notice(Tone::Bad, message(problem)))
-        .collect();
+    let problems =
+        tenant.fenced_because.iter().chain(tenant.not_ready.iter().map(|not_ready| &not_ready.detail));
+    let mut notices: Vec<Markup> =
+        problems.map(|problem| markup::notice(Tone::Bad, message(problem))).collect();
     if !tenant.current_operation.is_empty() {
-        let steps = link(
-            path(&["operations", &tenant.current_operation]),
-            visit.t("Show its steps"),
-        );
+        let steps = link(path(&["operations", &tenant.current_operation]), visit.t("Show its steps"));
         notices.push(markup::notice(
             Tone::Busy,
             join([text(visit.t("An operation is running on this tenant.")), steps]),
@@ -222,42 +170,22 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
     };
     let placement = tenant.placement.clone().unwrap_or_default();
     let or_none = |values: Markup| {
-        if values.is_empty() {
-            markup::muted(visit.t("none"))
-        } else {
-            values
-        }
+        if values.is_empty() { markup::muted(visit.t("none")) } else { values }
     };
     markup::facts(vec![
         (visit.t("Id"), code(&tenant.id)),
-        (
-            visit.t("Domains"),
-            or_none(lines(domains(tenant).iter().map(text))),
-        ),
+        (visit.t("Domains"), or_none(lines(domains(tenant).iter().map(text)))),
         (visit.t("Region"), text(&placement.region)),
-        (
-            visit.t("Group"),
-            join([link(path(&["groups", &placement.group]), &placement.group), kind]),
-        ),
+        (visit.t("Group"), join([link(path(&["groups", &placement.group]), &placement.group), kind])),
         (visit.t("Class"), text(visit.word(tenant.class().as_str_name()))),
         (
             visit.t("Schema channel"),
-            text(
-                tenant
-                    .schema
-                    .as_ref()
-                    .map_or("", |schema| schema.channel.as_str()),
-            ),
+            text(tenant.schema.as_ref().map_or("", |schema| schema.channel.as_str())),
         ),
         (visit.t("Schema version"), text(schema_version(tenant))),
         (
             visit.t("Quota"),
-            or_none(text(
-                tenant
-                    .quota
-                    .map(|quota| format::bytes(quota.size_bytes))
-                    .unwrap_or_default(),
-            )),
+            or_none(text(tenant.quota.map(|quota| format::bytes(quota.size_bytes)).unwrap_or_default())),
         ),
         (visit.t("Labels"), or_none(lines(labels(tenant).iter().map(code)))),
         (visit.t("Created"), format::date(tenant.create_time)),
@@ -267,14 +195,8 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
 async fn health(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
     // Without a leader, this node would take every agent for silent.
     visit.require_leader()?;
-    let request = v1::GetHealthRequest {
-        tenant: tenant.id.clone(),
-        read: local(),
-    };
-    let health = DatabaseServiceClient::new(visit.channel())
-        .get_health(read(request))
-        .await?
-        .into_inner();
+    let request = v1::GetHealthRequest { tenant: tenant.id.clone(), read: local() };
+    let health = DatabaseServiceClient::new(visit.channel()).get_health(read(request)).await?.into_inner();
     let fact = |condition: &v1::Condition| {
         let tone = match condition.grade() {
             v1::Grade::Good => Tone::Good,
@@ -283,15 +205,9 @@ async fn health(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
             v1::Grade::Unknown | v1::Grade::Unspecified => Tone::Neutral,
         };
         let grade = badge(tone, visit.word(condition.grade().as_str_name()));
-        (
-            visit.t(&condition.name),
-            markup::block("graded", join([grade, message(&condition.told)])),
-        )
+        (visit.t(&condition.name), markup::block("graded", join([grade, message(&condition.told)])))
     };
-    Ok(markup::block(
-        "health",
-        markup::facts(health.conditions.iter().map(fact).collect()),
-    ))
+    Ok(markup::block("health", markup::facts(health.conditions.iter().map(fact).collect())))
 }
 
 async fn load(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
@@ -301,33 +217,16 @@ async fn load(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
         group: tenant.placement.clone().unwrap_or_default().group,
         ..Default::default()
     };
-    let list = UsageServiceClient::new(visit.channel())
-        .list_tenant_load(read(request))
-        .await?
-        .into_inner();
+    let list = UsageServiceClient::new(visit.channel()).list_tenant_load(read(request)).await?.into_inner();
     let Some(own) = list.tenants.into_iter().find(|load| load.tenant_id == tenant.id) else {
-        return Ok(markup::empty(
-            visit.t("No recent figures were found for this tenant."),
-        ));
+        return Ok(markup::empty(visit.t("No recent figures were found for this tenant.")));
     };
     let load = own.load.unwrap_or_default();
     let figures = markup::figures(vec![
-        (
-            visit.t("Size"),
-            text(load.size_bytes.map_or_else(|| "?".to_owned(), format::bytes)),
-        ),
-        (
-            visit.t("Connections"),
-            text(format!("{} / {}", load.connections, own.connection_limit)),
-        ),
-        (
-            visit.t("Transactions a second"),
-            text(visit.count(load.transactions_per_second.round() as u64)),
-        ),
-        (
-            visit.t("Rows written a second"),
-            text(visit.count(load.rows_written_per_second.round() as u64)),
-        ),
+        (visit.t("Size"), text(load.size_bytes.map_or_else(|| "?".to_owned(), format::bytes))),
+        (visit.t("Connections"), text(format!("{} / {}", load.connections, own.connection_limit))),
+        (visit.t("Transactions a second"), text(visit.count(load.transactions_per_second.round() as u64))),
+        (visit.t("Rows written a second"), text(visit.count(load.rows_written_per_second.round() as u64))),
         (visit.t("Waiting for a lock"), text(visit.count(load.lock_waits))),
     ]);
     let missing = match list.members_not_checked.join(", ").as_str() {

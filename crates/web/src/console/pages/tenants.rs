@@ -48,10 +48,8 @@ const ORDERS_BY_LOAD: [(&str, Order); 4] = [
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let regions = groups::region_choices(visit).await.unwrap_or_default();
     let list = list(visit).await.unwrap_or_else(|status| page::refusal(&status));
-    let mut page = Page::live(
-        visit.t("Tenants"),
-        vec![filters(visit, regions), markup::block("card tenants", list)],
-    );
+    let mut page =
+        Page::live(visit.t("Tenants"), vec![filters(visit, regions), markup::block("card tenants", list)]);
     page.refresh_ms = 5_000;
     if visit.may(Action::CreateTenant) && visit.sees_fleet() {
         page.buttons = markup::button(Emphasis::Primary, "/new-tenant", visit.t("New tenant"));
@@ -121,11 +119,7 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
         visit.t("Schema version"),
         visit.t("Created"),
     ];
-    let rows = table(
-        headings,
-        page.tenants.iter().enumerate().map(row),
-        visit.t("No tenant was found."),
-    );
+    let rows = table(headings, page.tenants.iter().enumerate().map(row), visit.t("No tenant was found."));
     Ok(join([rows, visit.pager(&page.next_page_token)]))
 }
 
@@ -150,10 +144,7 @@ async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
         with_overviews: false,
     };
     let mut client = TenantServiceClient::new(visit.channel());
-    let detailed = v1::ListTenantsRequest {
-        with_overviews: true,
-        ..request.clone()
-    };
+    let detailed = v1::ListTenantsRequest { with_overviews: true, ..request.clone() };
     let answer = match visit.require_leader() {
         Ok(()) => client.list_tenants(read(detailed)).await,
         Err(status) => Err(status),
@@ -173,10 +164,9 @@ fn health_cell(visit: &Visit, overview: Option<&v1::TenantOverview>) -> Markup {
         Health::Good => (Tone::Good, nothing()),
         Health::Warning => (Tone::Warning, muted(&overview.message)),
         Health::Bad => (Tone::Bad, muted(&overview.message)),
-        Health::Unknown | Health::Unspecified => (
-            Tone::Neutral,
-            muted(format!("{}: {}", visit.t(&overview.condition), overview.message)),
-        ),
+        Health::Unknown | Health::Unspecified => {
+            (Tone::Neutral, muted(format!("{}: {}", visit.t(&overview.condition), overview.message)))
+        }
     };
     lines([badge(tone, visit.word(overview.health().as_str_name())), reason])
 }
@@ -189,16 +179,10 @@ fn load_cell(visit: &Visit, load: Option<&v1::tenant_overview::Load>) -> Markup 
     let at_least = if load.incomplete { "≥\u{a0}" } else { "" };
     let waiting = match load.lock_waits {
         0 => nothing(),
-        count => badge(
-            Tone::Warning,
-            visit.fill("{} waiting for a lock", &[&visit.count(count)]),
-        ),
+        count => badge(Tone::Warning, visit.fill("{} waiting for a lock", &[&visit.count(count)])),
     };
     lines([
-        text(format!(
-            "{at_least}{:.0}\u{a0}%",
-            load.query_seconds_per_second * 100.0
-        )),
+        text(format!("{at_least}{:.0}\u{a0}%", load.query_seconds_per_second * 100.0)),
         muted(visit.fill("{} connected", &[&visit.count(load.connections)])),
         waiting,
     ])
@@ -215,10 +199,7 @@ mod tests {
         for name in ["health", "state", "sort"] {
             let visit = Visit::with_role(Role::Operator, &format!("{name}=sick"));
             let refusal = fetch(&visit).await.unwrap_err();
-            assert!(
-                refusal.message().contains(&format!("{name} must be one of")),
-                "{refusal}"
-            );
+            assert!(refusal.message().contains(&format!("{name} must be one of")), "{refusal}");
         }
     }
 
@@ -229,10 +210,7 @@ mod tests {
         assert_eq!(load_cell(&visit, None), muted("not checked"));
         let unspecified = health_cell(&visit, Some(&v1::TenantOverview::default()));
         assert!(unspecified.to_string().contains("unknown"));
-        let partial = v1::tenant_overview::Load {
-            incomplete: true,
-            ..Default::default()
-        };
+        let partial = v1::tenant_overview::Load { incomplete: true, ..Default::default() };
         assert!(load_cell(&visit, Some(&partial)).to_string().contains('≥'));
     }
 }

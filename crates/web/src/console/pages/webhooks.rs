@@ -10,26 +10,15 @@ use crate::console::visit::{Visit, local, read};
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     let body = vec![
-        markup::section(
-            visit.t("Webhooks"),
-            nothing(),
-            visit.checked(webhooks(visit).await),
-        ),
-        markup::section(
-            visit.t("Allowed hosts"),
-            nothing(),
-            visit.checked(hosts(visit).await),
-        ),
+        markup::section(visit.t("Webhooks"), nothing(), visit.checked(webhooks(visit).await)),
+        markup::section(visit.t("Allowed hosts"), nothing(), visit.checked(hosts(visit).await)),
     ];
     Ok(Page::live(visit.t("Webhooks"), body))
 }
 
 async fn webhooks(visit: &Visit) -> Result<Markup, Status> {
     visit.require_leader()?;
-    let request = v1::ListWebhooksRequest {
-        page_size: 1000,
-        page_token: String::new(),
-    };
+    let request = v1::ListWebhooksRequest { page_size: 1000, page_token: String::new() };
     let mut client = WebhookServiceClient::new(visit.channel());
     let page = client.list_webhooks(read(request)).await?.into_inner();
     let headings = [
@@ -47,17 +36,11 @@ async fn webhooks(visit: &Visit) -> Result<Markup, Status> {
 fn row(visit: &Visit, hook: &v1::Webhook) -> [Markup; 6] {
     let mut state = Vec::new();
     if hook.failing_since.is_some() {
-        state.push(markup::join([
-            badge(Tone::Bad, visit.t("failing")),
-            visit.relative(hook.failing_since),
-        ]));
+        state.push(markup::join([badge(Tone::Bad, visit.t("failing")), visit.relative(hook.failing_since)]));
         state.push(markup::message(&hook.error));
     }
     if hook.missed > 0 {
-        state.push(badge(
-            Tone::Warning,
-            visit.fill("about {} missed", &[&visit.count(hook.missed)]),
-        ));
+        state.push(badge(Tone::Warning, visit.fill("about {} missed", &[&visit.count(hook.missed)])));
     }
     if state.is_empty() {
         state.push(badge(Tone::Neutral, visit.t("no failures")));
@@ -79,11 +62,7 @@ fn row(visit: &Visit, hook: &v1::Webhook) -> [Markup; 6] {
         false => markup::lines(hook.event_types.iter().map(code)),
     };
     [
-        markup::lines(
-            [markup::strong(&hook.name), code(&hook.origin)]
-                .into_iter()
-                .chain(credentials),
-        ),
+        markup::lines([markup::strong(&hook.name), code(&hook.origin)].into_iter().chain(credentials)),
         events,
         text(visit.name(&hook.creator)),
         text(visit.count(hook.delivered)),
@@ -97,9 +76,5 @@ async fn hosts(visit: &Visit) -> Result<Markup, Status> {
     let request = v1::GetAllowedHostsRequest { read: local() };
     let hosts = client.get_allowed_hosts(read(request)).await?.into_inner().hosts;
     let rows = hosts.iter().map(|host| [code(host)]);
-    Ok(markup::table(
-        [visit.t("Host")],
-        rows,
-        visit.t("No host is allowed."),
-    ))
+    Ok(markup::table([visit.t("Host")], rows, visit.t("No host is allowed.")))
 }

@@ -40,16 +40,9 @@ const SAMPLES: &[(&[&str], &str)] = &[
 ];
 
 fn sample(field: &FieldDescriptor) -> Option<&'static str> {
-    let applies = |end: &&str| {
-        field
-            .full_name()
-            .strip_suffix(*end)
-            .is_some_and(|scope| scope.ends_with('.'))
-    };
+    let applies = |end: &&str| field.full_name().strip_suffix(*end).is_some_and(|scope| scope.ends_with('.'));
     let found = SAMPLES.iter().find(|(ends, _)| ends.iter().any(applies));
-    found
-        .filter(|_| field.kind() == Kind::String)
-        .map(|(_, text)| *text)
+    found.filter(|_| field.kind() == Kind::String).map(|(_, text)| *text)
 }
 
 /// A value for a variable of a path.
@@ -95,9 +88,8 @@ fn sampled(field: &FieldDescriptor, depth: usize) -> Option<Json> {
     let value = match field.kind() {
         Kind::Message(message) if depth < DEPTH_MAX && !field.is_map() => {
             let fields = message.fields().filter(is_first_alternative);
-            let mut object: Map<_, _> = fields
-                .filter_map(|inner| Some((name(&inner), sampled(&inner, depth + 1)?)))
-                .collect();
+            let mut object: Map<_, _> =
+                fields.filter_map(|inner| Some((name(&inner), sampled(&inner, depth + 1)?))).collect();
             if object.is_empty() {
                 return None;
             }
@@ -140,9 +132,7 @@ fn single(field: &FieldDescriptor, depth: usize) -> Json {
             _ => complete(&message, depth + 1),
         },
         Kind::Enum(kind) => {
-            let usual = kind
-                .get_value_by_name("ROLE_SERVICE")
-                .or_else(|| kind.values().nth(1));
+            let usual = kind.get_value_by_name("ROLE_SERVICE").or_else(|| kind.values().nth(1));
             names::of(usual.unwrap_or_else(|| kind.default_value()).full_name()).into()
         }
         Kind::String | Kind::Bytes => sample(field).unwrap_or_default().into(),

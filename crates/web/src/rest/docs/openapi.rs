@@ -63,10 +63,7 @@ pub fn openapi() -> Json {
     for route in ROUTES.iter() {
         let service = route.call.parent_service();
         let tag = text::tag(service);
-        tags.insert(
-            tag.clone(),
-            json!({"name": tag, "description": text::of_service(service)}),
-        );
+        tags.insert(tag.clone(), json!({"name": tag, "description": text::of_service(service)}));
         paths[&route.path][route.method.as_str().to_lowercase()] = operation(route, &mut schemas);
     }
     let error = error_schema(&mut schemas);
@@ -96,9 +93,7 @@ pub fn openapi() -> Json {
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Json {
     let outside_body = route.parameters.iter().filter(|known| known.place != Place::Body);
-    let parameters: Vec<Json> = outside_body
-        .map(|known| parameter(route, known, schemas))
-        .collect();
+    let parameters: Vec<Json> = outside_body.map(|known| parameter(route, known, schemas)).collect();
     let mut operation = json!({
         "operationId": operation_id(route),
         "tags": [text::tag(route.call.parent_service())],
@@ -152,11 +147,7 @@ fn operation_id(route: &Route) -> String {
     let first = ROUTES.iter().find(|known| known.rpc == route.rpc);
     if first.is_some_and(|first| !std::ptr::eq(first, route)) {
         id += "By";
-        id.extend(
-            route
-                .parameters_in(Place::Path)
-                .map(|known| text::title(&known.name)),
-        );
+        id.extend(route.parameters_in(Place::Path).map(|known| text::title(&known.name)));
     }
     id
 }
@@ -183,11 +174,7 @@ fn parameter(route: &Route, parameter: &Parameter, schemas: &mut Schemas) -> Jso
             description += " Repeat it, each time with KEY=VALUE.";
             schema = json!({"type": "array", "items": schema});
         }
-        _ if field
-            .kind()
-            .as_message()
-            .is_some_and(|message| message.fields().len() == 0) =>
-        {
+        _ if field.kind().as_message().is_some_and(|message| message.fields().len() == 0) => {
             schema = json!({"type": "boolean"})
         }
         _ => schema = schemas.field(field),
@@ -237,12 +224,8 @@ fn error_responses() -> Json {
     };
     let mut responses = json!({"OtherError": response("Any other error.", 507, Reason::DiskFull, "the registry's disks are full")});
     for failure in FAILURES {
-        responses[failure.name] = response(
-            failure.description,
-            failure.status,
-            failure.reason,
-            failure.message,
-        );
+        responses[failure.name] =
+            response(failure.description, failure.status, failure.reason, failure.message);
     }
     responses
 }

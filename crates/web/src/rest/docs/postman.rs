@@ -105,19 +105,10 @@ fn tenant_life() -> Vec<Json> {
         key: "{{$guid}}",
         check,
     };
-    let with = |body: Json, step: Step| Step {
-        body: Some(body),
-        ..step
-    };
+    let with = |body: Json, step: Step| Step { body: Some(body), ..step };
     let create = |step: Step| {
         let body = json!({"slug": "{{tenant}}", "display_name": "Postman Clinic", "region_policy": {"home": "{{region}}"}, "schema": {"channel": "{{channel}}"}});
-        with(
-            body,
-            Step {
-                key: "{{createKey}}",
-                ..step
-            },
-        )
+        with(body, Step { key: "{{createKey}}", ..step })
     };
     let wait = |name| {
         step(
@@ -140,12 +131,7 @@ fn tenant_life() -> Vec<Json> {
         },
         step("Find nothing yet", Rpc::TenantGetTenant, 404, is_missing),
         create(step("Create", Rpc::TenantCreateTenant, 202, "")),
-        create(step(
-            "Repeat with the same key",
-            Rpc::TenantCreateTenant,
-            202,
-            same_operation,
-        )),
+        create(step("Repeat with the same key", Rpc::TenantCreateTenant, 202, same_operation)),
         wait("Wait for the database"),
         step("Read", Rpc::TenantGetTenant, 200, is_active),
         with(
@@ -167,45 +153,28 @@ fn tenant_life() -> Vec<Json> {
         ),
         with(restore, step("Restore", Rpc::BackupRestoreTenant, 202, "")),
         wait("Wait for the restore"),
-        step(
-            "Suspend",
-            Rpc::TenantSuspendTenant,
-            200,
-            "pm.expect(body.tenant.state).to.equal('suspended');",
-        ),
+        step("Suspend", Rpc::TenantSuspendTenant, 200, "pm.expect(body.tenant.state).to.equal('suspended');"),
         step("Resume", Rpc::TenantResumeTenant, 200, is_active),
-        Step {
-            query: Some(("confirm", "{{tenant}}")),
-            ..step("Delete", Rpc::TenantDeleteTenant, 202, "")
-        },
+        Step { query: Some(("confirm", "{{tenant}}")), ..step("Delete", Rpc::TenantDeleteTenant, 202, "") },
         wait("Wait for the deletion"),
         step("Find it gone", Rpc::TenantGetTenant, 404, is_missing),
     ];
     let items = steps.iter().enumerate();
-    items
-        .filter_map(|(index, step)| life_item(step, steps.get(index + 1)))
-        .collect()
+    items.filter_map(|(index, step)| life_item(step, steps.get(index + 1))).collect()
 }
 
 /// The run stops at the first failure, so that it never changes a tenant that it did not create.
 fn life_item(step: &Step, next: Option<&Step>) -> Option<Json> {
     let route = ROUTES.iter().find(|route| route.rpc == step.rpc)?;
-    let mut script = vec![
-        "pm.execution.setNextRequest(null);".to_owned(),
-        "const body = pm.response.json();".to_owned(),
-    ];
+    let mut script =
+        vec!["pm.execution.setNextRequest(null);".to_owned(), "const body = pm.response.json();".to_owned()];
     if step.rpc == Rpc::OperationWaitOperation {
         let is_open = "['queued', 'running', 'undoing'].includes(body.operation?.state)";
-        script.push(format!(
-            "if ({is_open}) pm.execution.setNextRequest(pm.info.requestName);"
-        ));
+        script.push(format!("if ({is_open}) pm.execution.setNextRequest(pm.info.requestName);"));
         script.push("else".to_owned());
     }
     script.push(format!("pm.test({}, () => {{", json!(step.name)));
-    script.push(format!(
-        "  pm.expect(pm.response.code, pm.response.text()).to.equal({});",
-        step.status
-    ));
+    script.push(format!("  pm.expect(pm.response.code, pm.response.text()).to.equal({});", step.status));
     script.extend(Some(format!("  {}", step.check)).filter(|_| !step.check.is_empty()));
     if step.status == 202 {
         script.push("  pm.collectionVariables.set('operation', body.operation.id);".to_owned());

@@ -103,10 +103,7 @@ pub(super) fn reference(name: &str) -> Json {
 fn qualified(parent: Option<MessageDescriptor>, full_name: &str) -> String {
     let name = names::of(full_name);
     match parent {
-        Some(parent) => format!(
-            "{}.{name}",
-            qualified(parent.parent_message(), parent.full_name())
-        ),
+        Some(parent) => format!("{}.{name}", qualified(parent.parent_message(), parent.full_name())),
         None => name.to_owned(),
     }
 }

@@ -51,8 +51,7 @@ static COMMENTS: LazyLock<HashMap<(String, Vec<i32>), String>> = LazyLock::new(|
 /// The comment on the definition at `path`.
 pub(super) fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
     let text = COMMENTS.get(&(file.name().to_owned(), path.to_vec()));
-    text.filter(|text| !text.is_empty())
-        .map(|text| names::in_text(text))
+    text.filter(|text| !text.is_empty()).map(|text| names::in_text(text))
 }
 
 /// `ListTenants` is "List tenants".
@@ -71,19 +70,13 @@ pub(super) fn of_field(field: &FieldDescriptor) -> String {
         }
         Kind::Message(_) => None,
         Kind::Enum(kind) => comment(&kind.parent_file(), kind.path()),
-        _ => USUAL_FIELDS
-            .iter()
-            .find(|(name, _)| *name == field.name())
-            .map(|(_, text)| (*text).to_owned()),
+        _ => USUAL_FIELDS.iter().find(|(name, _)| *name == field.name()).map(|(_, text)| (*text).to_owned()),
     };
     let text = comment(&field.parent_file(), field.path()).or_else(of_type);
     let mut text = text.unwrap_or_else(|| format!("{}.", title(names::of(field.full_name()))));
     if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
-        let all: Vec<&str> = oneof
-            .fields()
-            .filter(names::is_offered)
-            .map(|field| names::of(field.full_name()))
-            .collect();
+        let all: Vec<&str> =
+            oneof.fields().filter(names::is_offered).map(|field| names::of(field.full_name())).collect();
         text += &format!(" At most one of these is set: {}.", all.join(", "));
     }
     text

@@ -70,15 +70,10 @@ pub(in crate::rest) fn set_field(
     at: &str,
 ) -> Result<(), Status> {
     if let Some(oneof) = field.containing_oneof()
-        && let Some(other) = oneof
-            .fields()
-            .find(|other| other != field && message.has_field(other))
+        && let Some(other) = oneof.fields().find(|other| other != field && message.has_field(other))
     {
         let other = names::of(other.full_name());
-        return Err(error::field(
-            at,
-            format!("cannot be used with {other}; send one of them"),
-        ));
+        return Err(error::field(at, format!("cannot be used with {other}; send one of them")));
     }
     let set = message.try_set_field(field, value);
     set.map_err(|_| error::field(at, "has the wrong type"))
@@ -88,9 +83,7 @@ pub(in crate::rest) fn set_field(
 pub(in crate::rest) fn field_value(field: &FieldDescriptor, json: &Json, at: &str) -> Result<Value, Status> {
     let kind = field.kind();
     if let Some(entry) = kind.as_message().filter(|_| field.is_map()) {
-        let object = json
-            .as_object()
-            .ok_or_else(|| error::field(at, "must be an object"))?;
+        let object = json.as_object().ok_or_else(|| error::field(at, "must be an object"))?;
         let kind = entry.map_entry_value_field().kind();
         let mut entries = HashMap::new();
         for (key, json) in object {
@@ -102,9 +95,7 @@ pub(in crate::rest) fn field_value(field: &FieldDescriptor, json: &Json, at: &st
     if !field.is_list() {
         return single(&kind, json, at);
     }
-    let items = json
-        .as_array()
-        .ok_or_else(|| error::field(at, "must be an array"))?;
+    let items = json.as_array().ok_or_else(|| error::field(at, "must be an array"))?;
     let items = items.iter().enumerate();
     let items = items.map(|(index, item)| single(&kind, item, &format!("{at}[{index}]")));
     items.collect::<Result<Vec<_>, _>>().map(Value::List)
@@ -115,10 +106,7 @@ fn single(kind: &Kind, json: &Json, at: &str) -> Result<Value, Status> {
         Kind::Message(descriptor) => return message(descriptor, json, at).map(Value::Message),
         Kind::Enum(descriptor) => return enum_value(descriptor, json, at),
         Kind::Bool => (json.as_bool().map(Value::Bool), "true or false"),
-        Kind::String => (
-            json.as_str().map(|text| Value::String(text.to_owned())),
-            "a string",
-        ),
+        Kind::String => (json.as_str().map(|text| Value::String(text.to_owned())), "a string"),
         Kind::Bytes => (json.as_str().and_then(bytes), "a string in base64"),
         Kind::Double => (json.as_f64().map(Value::F64), "a number"),
         Kind::Float => (json.as_f64().map(|number| Value::F32(number as f32)), "a number"),
@@ -144,16 +132,12 @@ fn bytes(text: &str) -> Option<Value> {
 
 fn enum_value(descriptor: &EnumDescriptor, json: &Json, at: &str) -> Result<Value, Status> {
     let text = json.as_str().unwrap_or_default();
-    let found = descriptor
-        .values()
-        .find(|value| names::of(value.full_name()).eq_ignore_ascii_case(text));
-    found
-        .map(|value| Value::EnumNumber(value.number()))
-        .ok_or_else(|| {
-            let known = descriptor.values().filter(|value| value.number() != 0);
-            let known: Vec<&str> = known.map(|value| names::of(value.full_name())).collect();
-            error::field(at, format!("must be one of {}", known.join(", ")))
-        })
+    let found = descriptor.values().find(|value| names::of(value.full_name()).eq_ignore_ascii_case(text));
+    found.map(|value| Value::EnumNumber(value.number())).ok_or_else(|| {
+        let known = descriptor.values().filter(|value| value.number() != 0);
+        let known: Vec<&str> = known.map(|value| names::of(value.full_name())).collect();
+        error::field(at, format!("must be one of {}", known.join(", ")))
+    })
 }
 
 fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<DynamicMessage, Status> {
@@ -170,9 +154,7 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
         message.set_field_by_number(2, Value::I32(nanos.rem_euclid(NANOS) as i32));
         return Ok(message);
     }
-    let object = json
-        .as_object()
-        .ok_or_else(|| error::field(at, "must be an object"))?;
+    let object = json.as_object().ok_or_else(|| error::field(at, "must be an object"))?;
     if descriptor.full_name() == STRUCT {
         if let Some((key, _)) = object.iter().find(|(_, value)| may_be_rounded(value)) {
             let why = format!("must be from -{EXACT_MAX} to {EXACT_MAX}; send a larger number as a string");
@@ -200,17 +182,13 @@ fn may_be_rounded(json: &Json) -> bool {
     match json.as_i64() {
         Some(integer) => integer.unsigned_abs() > EXACT_MAX,
         // With a point or an exponent, the parser has rounded it already.
-        None => json
-            .as_f64()
-            .is_some_and(|number| number.abs() >= EXACT_MAX as f64),
+        None => json.as_f64().is_some_and(|number| number.abs() >= EXACT_MAX as f64),
     }
 }
 
 /// Nanoseconds since 1970, from RFC 3339.
 fn timestamp(text: &str) -> Option<i128> {
-    text.parse::<jiff::Timestamp>()
-        .ok()
-        .map(|time| time.as_nanosecond())
+    text.parse::<jiff::Timestamp>().ok().map(|time| time.as_nanosecond())
 }
 
 /// Nanoseconds, from a decimal number and one unit.
@@ -237,25 +215,11 @@ mod tests {
 
     #[test]
     fn durations_have_one_unit() {
-        for (text, ms) in [
-            ("0s", 0),
-            ("250ms", 250),
-            ("1.5s", 1_500),
-            ("10m", 600_000),
-            ("0.5d", 43_200_000),
-        ] {
+        for (text, ms) in [("0s", 0), ("250ms", 250), ("1.5s", 1_500), ("10m", 600_000), ("0.5d", 43_200_000)]
+        {
             assert_eq!(duration(text), Some(ms * 1_000_000), "{text}");
         }
-        for text in [
-            "",
-            "5",
-            "s",
-            "-1s",
-            "1.2.3s",
-            "1h30m",
-            "1é",
-            "18446744073709551615d",
-        ] {
+        for text in ["", "5", "s", "-1s", "1.2.3s", "1h30m", "1é", "18446744073709551615d"] {
             assert_eq!(duration(text), None, "{text}");
         }
     }
@@ -267,9 +231,6 @@ mod tests {
         assert!(why(format!("[{}0]", "0,".repeat(VALUES_MAX))).contains("values"));
         assert!(why("{".to_owned()).contains("not JSON"));
         let quoted = format!("\u{feff}{{\"a\": \"\\\"{}\"}}", "[".repeat(100));
-        assert!(
-            parse(quoted.as_bytes()).is_ok(),
-            "brackets in a string do not count"
-        );
+        assert!(parse(quoted.as_bytes()).is_ok(), "brackets in a string do not count");
     }
 }

@@ -84,9 +84,8 @@ impl Serialize for FieldValue<'_> {
                 };
                 let field = entry.map_entry_value_field();
                 let entries = entries.iter();
-                let sorted: BTreeMap<_, _> = entries
-                    .map(|(key, value)| (key_text(key), FieldValue(&field, value)))
-                    .collect();
+                let sorted: BTreeMap<_, _> =
+                    entries.map(|(key, value)| (key_text(key), FieldValue(&field, value))).collect();
                 sorted.serialize(out)
             }
         }

@@ -82,10 +82,7 @@ fn written(folder: &Path) -> Result<Vec<PathBuf>> {
 /// The bytes of a file up to the last that is not zero.
 pub fn used(path: &Path) -> Result<usize> {
     let bytes = std::fs::read(path)?;
-    Ok(bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last| last + 1))
+    Ok(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1))
 }
 
 /// In place: the file may be in use.

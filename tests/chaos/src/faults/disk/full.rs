@@ -105,9 +105,7 @@ fn move_folder<D>(dir: &Path, make: impl FnOnce(PathBuf) -> Result<D>) -> Result
 }
 
 pub(crate) fn run(command: &mut Command) -> Result<()> {
-    let ended = command
-        .output()
-        .with_context(|| format!("starting {command:?}"))?;
+    let ended = command.output().with_context(|| format!("starting {command:?}"))?;
     let why = String::from_utf8_lossy(&ended.stderr);
     ensure!(ended.status.success(), "{command:?}: {why}");
     Ok(())

@@ -24,9 +24,7 @@ pub fn missing() -> Option<String> {
         std::fs::create_dir(&at)?;
         LoopDisk::make(at)?.abort()
     };
-    tried()
-        .err()
-        .map(|why: anyhow::Error| format!("it takes root, mkfs.ext4 and loop devices: {why:#}"))
+    tried().err().map(|why: anyhow::Error| format!("it takes root, mkfs.ext4 and loop devices: {why:#}"))
 }
 
 impl LoopDisk {
@@ -51,10 +49,7 @@ impl LoopDisk {
     /// As an operator does it once nobody uses it any more: looked through, and mounted again.
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.at))?;
-        let checked = Command::new("e2fsck")
-            .args(["-y", "-f"])
-            .arg(&self.image)
-            .output()?;
+        let checked = Command::new("e2fsck").args(["-y", "-f"]).arg(&self.image).output()?;
         // 1: there was something, and it is mended.
         ensure!(
             checked.status.code().is_some_and(|code| code <= 1),

@@ -17,9 +17,7 @@ pub struct SlowDisks {
 
 impl SlowDisks {
     pub fn compile(delay: Duration) -> Result<SlowDisks> {
-        let disks = SlowDisks {
-            folder: tempfile::tempdir()?,
-        };
+        let disks = SlowDisks { folder: tempfile::tempdir()? };
         // PostgreSQL may run as another user.
         fs::set_permissions(disks.folder.path(), Permissions::from_mode(0o755))?;
         let source = disks.folder.path().join("slow_flush.c");
@@ -30,19 +28,14 @@ impl SlowDisks {
             .arg(format!("-DSWITCH={:?}", disks.switch()))
             .arg(format!("-DDELAY_US={}", delay.as_micros()))
             .status();
-        ensure!(
-            status.context("cc is missing")?.success(),
-            "slow_flush.c does not compile"
-        );
+        ensure!(status.context("cc is missing")?.success(), "slow_flush.c does not compile");
         Ok(disks)
     }
 
     /// The fleet's disks are quick until [`SlowDisks::set_slow`].
     pub fn install(&self, builder: Builder) -> Builder {
         let library = self.library().display().to_string();
-        builder
-            .node_env("LD_PRELOAD", &library)
-            .agent_env("LD_PRELOAD", &library)
+        builder.node_env("LD_PRELOAD", &library).agent_env("LD_PRELOAD", &library)
     }
 
     pub fn set_slow(&self, is_slow: bool) -> Result<()> {

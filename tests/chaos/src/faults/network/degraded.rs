@@ -15,10 +15,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 const SLOW: Duration = Duration::from_millis(40);
 const DISTANT: Duration = Duration::from_millis(500);
 /// One chunk in so many of a hundred is held up, as long as TCP waits before it sends again.
-const STUTTER: ProxyMode = ProxyMode::Stutter {
-    percent: 5,
-    pause: Duration::from_millis(200),
-};
+const STUTTER: ProxyMode = ProxyMode::Stutter { percent: 5, pause: Duration::from_millis(200) };
 const BREAK_EVERY: Duration = Duration::from_millis(400);
 
 pub async fn slow(world: &ChaosFleet, long: Duration) {
@@ -44,10 +41,7 @@ pub async fn stutter(world: &mut ChaosFleet, long: Duration) {
         tokio::time::sleep(BREAK_EVERY).await;
         for node in world.fleet.nodes() {
             if world.chance.random_ratio(1, 5) {
-                world
-                    .fleet
-                    .hops()
-                    .set_around(&format!("n{}", node.id()), ProxyMode::Cut);
+                world.fleet.hops().set_around(&format!("n{}", node.id()), ProxyMode::Cut);
             }
         }
         // The connections see it before the next word.
@@ -67,10 +61,7 @@ pub async fn half_open(world: &mut ChaosFleet, who: NodeRole, long: Duration) ->
 /// Nothing moves on a node's links, and nothing is refused.
 pub async fn freeze(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
-    world
-        .fleet
-        .hops()
-        .set_around(&format!("n{id}"), ProxyMode::Freeze);
+    world.fleet.hops().set_around(&format!("n{id}"), ProxyMode::Freeze);
     tokio::time::sleep(long).await;
     world.fleet.hops().heal();
     Ok(())

@@ -83,20 +83,14 @@ impl PacketLoss {
         let mut lost = 0;
         while let Some(word) = words.next() {
             if word == "packets" {
-                lost += words
-                    .next()
-                    .and_then(|count| count.parse::<u64>().ok())
-                    .unwrap_or(0);
+                lost += words.next().and_then(|count| count.parse::<u64>().ok()).unwrap_or(0);
             }
         }
         lost
     }
 
     fn rules(&self) -> Option<String> {
-        let listed = Command::new("nft")
-            .args(["list", "table", "inet", &self.table])
-            .output()
-            .ok()?;
+        let listed = Command::new("nft").args(["list", "table", "inet", &self.table]).output().ok()?;
         let text = String::from_utf8_lossy(&listed.stdout).into_owned();
         listed.status.success().then_some(text)
     }

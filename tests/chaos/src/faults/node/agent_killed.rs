@@ -18,10 +18,7 @@ pub async fn inject(
 ) -> Result<Option<Operation>> {
     let mut killed = None;
     let ended = tenants::follow(fleet.api(), operation, TIMEOUT, |now| {
-        let is_there = now
-            .steps
-            .iter()
-            .any(|step| step.name == at_step && step.state() == step::State::Open);
+        let is_there = now.steps.iter().any(|step| step.name == at_step && step.state() == step::State::Open);
         if is_there && killed.is_none() {
             killed = Some(agent.kill9());
         }

@@ -19,10 +19,7 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Re
     let open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
     let pid = Pid::from_raw(pid);
     let before = rustix::process::getrlimit(Resource::Nofile);
-    let none_left = Rlimit {
-        current: Some(open),
-        maximum: before.maximum,
-    };
+    let none_left = Rlimit { current: Some(open), maximum: before.maximum };
     let fatal_errors = || -> Result<usize> {
         let log = std::fs::read_to_string(node.log())?;
         Ok(log.matches("reeve_consensus::fatal").count())
@@ -33,10 +30,7 @@ pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Re
     if prlimit(pid, Resource::Nofile, before).is_ok() && fatal_errors()? == earlier_errors {
         return Ok(false);
     }
-    let code = until("the node to exit", Duration::from_secs(30), async || {
-        Ok(node.exit_code())
-    })
-    .await?;
+    let code = until("the node to exit", Duration::from_secs(30), async || Ok(node.exit_code())).await?;
     ensure!(code == TEMPORARY_FAILURE, "node {id} exited with {code}");
     node.start()?;
     Ok(true)

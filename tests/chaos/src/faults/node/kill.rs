@@ -28,10 +28,7 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     let dead = match crowd {
         KillTarget::Leader => vec![leader],
         KillTarget::Follower => vec![world.id(NodeRole::Follower).await?],
-        KillTarget::Majority => [leader]
-            .into_iter()
-            .chain(others.into_iter().take(needed))
-            .collect(),
+        KillTarget::Majority => [leader].into_iter().chain(others.into_iter().take(needed)).collect(),
         KillTarget::All => [leader].into_iter().chain(others).collect(),
     };
     for id in &dead {
@@ -59,10 +56,7 @@ pub async fn all_to_rise_without_a_witness(world: &mut ChaosFleet, long: Duratio
     for id in nodes.iter().filter(|id| **id != away) {
         world.fleet.node(*id)?.kill9()?;
     }
-    for (one, other) in nodes
-        .iter()
-        .flat_map(|one| nodes.iter().map(move |other| (one, other)))
-    {
+    for (one, other) in nodes.iter().flat_map(|one| nodes.iter().map(move |other| (one, other))) {
         world.fleet.hops().set_link(*one, *other, ProxyMode::Delay(SLOW));
     }
     for id in [leader, away] {

@@ -37,11 +37,7 @@ impl MemoryCgroup {
         let made = MemoryCgroup { group, counts };
         std::fs::write(made.group.join(limit), LEFT_BYTES.to_string()).context("its limit cannot be set")?;
         // Where there is swap, a process would be slow instead.
-        let swap = if is_first {
-            "memory.swappiness"
-        } else {
-            "memory.swap.max"
-        };
+        let swap = if is_first { "memory.swappiness" } else { "memory.swap.max" };
         std::fs::write(made.group.join(swap), "0").ok();
         Ok(made)
     }

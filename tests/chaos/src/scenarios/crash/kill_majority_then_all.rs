@@ -6,11 +6,6 @@ use crate::faults::Fault;
 use crate::faults::node::kill::KillTarget::{All, Follower, Majority};
 
 pub async fn play() -> Result<()> {
-    let faults = [
-        Fault::Kill(Majority),
-        Fault::Kill(All),
-        Fault::Kill(Follower),
-        Fault::Kill(All),
-    ];
+    let faults = [Fault::Kill(Majority), Fault::Kill(All), Fault::Kill(Follower), Fault::Kill(All)];
     crate::scenarios::as_one_copy(16, &faults).await
 }

@@ -9,10 +9,8 @@ use reeve_local::{Fleet, Node, registry_program};
 use crate::chaos_fleet::registry;
 
 pub async fn play() -> Result<()> {
-    let (one, other) = tokio::try_join!(
-        registry().nodes(1).start(),
-        registry().nodes(1).cluster("other").start()
-    )?;
+    let (one, other) =
+        tokio::try_join!(registry().nodes(1).start(), registry().nodes(1).cluster("other").start())?;
     let (mine, foreign) = (one.node(1)?, other.node(1)?);
     ended_with(&run(mine).await?, "another process uses")?;
     ensure!(mine.is_running(), "the first one has ended");
@@ -51,10 +49,7 @@ fn ended_with(ended: &Output, why: &str) -> Result<()> {
     let output = String::from_utf8_lossy(&output);
     println!("{}", output.lines().last().unwrap_or_default());
     ensure!(!ended.status.success(), "it ended as if all were well: {output}");
-    ensure!(
-        output.contains(why),
-        "{why:?} is missing in what it said: {output}"
-    );
+    ensure!(output.contains(why), "{why:?} is missing in what it said: {output}");
     Ok(())
 }
 

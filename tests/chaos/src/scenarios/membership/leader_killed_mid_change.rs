@@ -55,15 +55,10 @@ pub async fn play() -> Result<()> {
 async fn kill_leader_in(world: &mut ChaosFleet, change: &str, seen_before: usize) -> Result<()> {
     let dead = world.id(NodeRole::Leader).await?;
     for node in world.fleet.nodes() {
-        world
-            .fleet
-            .hops()
-            .set_around(&format!("n{}", node.id()), ProxyMode::Delay(SLOW));
+        world.fleet.hops().set_around(&format!("n{}", node.id()), ProxyMode::Delay(SLOW));
     }
-    until("the change to begin", TIMEOUT, async || {
-        Ok((count(world, change)? > seen_before).then_some(()))
-    })
-    .await?;
+    until("the change to begin", TIMEOUT, async || Ok((count(world, change)? > seen_before).then_some(())))
+        .await?;
     tokio::time::sleep(INTO).await;
     world.fleet.node(dead)?.kill9()?;
     world.fleet.hops().heal();

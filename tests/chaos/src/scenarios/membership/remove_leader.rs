@@ -12,16 +12,10 @@ pub async fn play() -> Result<()> {
     let played = play_while(&mut world, &mut registers, 18, async |world, registers| {
         for _ in 0..2 {
             let before: Vec<u64> = world.others(0);
-            ensure!(
-                membership::replace(world, NodeRole::Leader).await?,
-                "no node is left to be added"
-            );
+            ensure!(membership::replace(world, NodeRole::Leader).await?, "no node is left to be added");
             registers.meet(&world.fleet);
             let after = world.others(0);
-            ensure!(
-                after.iter().max() > before.iter().max(),
-                "an id came again: {before:?}, {after:?}"
-            );
+            ensure!(after.iter().max() > before.iter().max(), "an id came again: {before:?}, {after:?}");
             ensure!(after.len() == before.len(), "{after:?}");
         }
         Ok(())

@@ -13,11 +13,7 @@ pub async fn play() -> Result<()> {
     let mut fleet = registry().start().await?;
     let (old, new) = (fleet.addresses(), fleet.future_addresses());
     // The first to go is n1, and the first to come stands in for it.
-    let lists: Vec<_> = old
-        .into_iter()
-        .zip(new)
-        .map(|(old, new)| vec![old, new])
-        .collect();
+    let lists: Vec<_> = old.into_iter().zip(new).map(|(old, new)| vec![old, new]).collect();
     let mut callers = AvailabilityWorkload::begin(&fleet, lists).await?;
     for gone in 1..=3 {
         callers.progress().await?;
@@ -33,11 +29,7 @@ pub async fn play() -> Result<()> {
     println!("{done} values written and read back");
 
     nodes_agree::hold(&fleet).await?;
-    let cluster = fleet
-        .api()
-        .cluster()
-        .get_cluster(GetClusterRequest::default())
-        .await?;
+    let cluster = fleet.api().cluster().get_cluster(GetClusterRequest::default()).await?;
     let mut ids: Vec<u64> = cluster.into_inner().nodes.iter().map(|node| node.id).collect();
     ids.sort_unstable();
     ensure!(ids == [4, 5, 6], "the cluster is {ids:?}");

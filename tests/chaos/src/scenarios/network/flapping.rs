@@ -6,9 +6,6 @@ use crate::chaos_fleet::NodeRole::{Follower, Leader};
 use crate::faults::Fault;
 
 pub async fn play() -> Result<()> {
-    crate::scenarios::as_one_copy(
-        12,
-        &[Fault::Flap(Leader), Fault::Flap(Follower), Fault::Flap(Leader)],
-    )
-    .await
+    crate::scenarios::as_one_copy(12, &[Fault::Flap(Leader), Fault::Flap(Follower), Fault::Flap(Leader)])
+        .await
 }

@@ -8,11 +8,7 @@ use crate::faults::Fault;
 pub async fn play() -> Result<()> {
     crate::scenarios::as_one_copy(
         13,
-        &[
-            Fault::HalfOpen(Leader),
-            Fault::HalfOpen(Follower),
-            Fault::Freeze(Leader),
-        ],
+        &[Fault::HalfOpen(Leader), Fault::HalfOpen(Follower), Fault::Freeze(Leader)],
     )
     .await
 }

@@ -7,12 +7,7 @@ use crate::faults::Fault;
 pub async fn play() -> Result<()> {
     crate::scenarios::as_one_copy(
         14,
-        &[
-            Fault::StutterEverybody,
-            Fault::SlowEverybody,
-            Fault::StutterEverybody,
-            Fault::LosePackets,
-        ],
+        &[Fault::StutterEverybody, Fault::SlowEverybody, Fault::StutterEverybody, Fault::LosePackets],
     )
     .await
 }

@@ -60,10 +60,7 @@ pub async fn play() -> Result<()> {
         .await?;
 
         // The log that follows the first one is gone before it is through.
-        until("a second snapshot", TIMEOUT, async || {
-            Ok((taken_in(node).await? >= 2).then_some(()))
-        })
-        .await?;
+        until("a second snapshot", TIMEOUT, async || Ok((taken_in(node).await? >= 2).then_some(()))).await?;
         let now = applied(world).await?;
         goes_on(world, now + FAR).await?;
         world.fleet.hops().heal();
@@ -82,10 +79,7 @@ async fn applied(world: &ChaosFleet) -> Result<u64> {
 }
 
 async fn goes_on(world: &ChaosFleet, upto: u64) -> Result<()> {
-    until("the others to go on", TIMEOUT, async || {
-        Ok((applied(world).await? >= upto).then_some(()))
-    })
-    .await
+    until("the others to go on", TIMEOUT, async || Ok((applied(world).await? >= upto).then_some(()))).await
 }
 
 /// Whether there is a draft of a snapshot that is newer than all that this node had: it comes from another one.

@@ -8,11 +8,7 @@ use crate::faults::Fault;
 pub async fn play() -> Result<()> {
     crate::scenarios::as_one_copy(
         17,
-        &[
-            Fault::StallDisk(Leader),
-            Fault::StallDisk(Follower),
-            Fault::SlowDisks,
-        ],
+        &[Fault::StallDisk(Leader), Fault::StallDisk(Follower), Fault::SlowDisks],
     )
     .await
 }

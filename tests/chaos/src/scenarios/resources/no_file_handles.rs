@@ -25,20 +25,11 @@ pub async fn play() -> Result<()> {
             world.fleet.hops().strand_around(&format!("n{id}"));
             let was_restarted = file_descriptors::inject(world, who, LONG).await?;
             world.fleet.wait_whole().await?;
-            let exited = pids
-                .iter()
-                .zip(self::pids(world))
-                .filter(|(old, new)| *old != new);
-            ensure!(
-                exited.count() == usize::from(was_restarted),
-                "another node exited"
-            );
+            let exited = pids.iter().zip(self::pids(world)).filter(|(old, new)| *old != new);
+            ensure!(exited.count() == usize::from(was_restarted), "another node exited");
             if was_restarted {
                 let log = std::fs::read_to_string(world.fleet.node(id)?.log())?;
-                ensure!(
-                    log.contains("the log cannot grow"),
-                    "node {id} exited for another reason"
-                );
+                ensure!(log.contains("the log cannot grow"), "node {id} exited for another reason");
             }
         }
         Ok(())

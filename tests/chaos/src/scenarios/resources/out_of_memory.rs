@@ -32,19 +32,11 @@ pub async fn play() -> Result<()> {
                 Ok((!node.is_running()).then_some(()))
             })
             .await?;
-            ensure!(
-                node.exit_code().is_none(),
-                "it ended by itself: {:?}",
-                node.exit_code()
-            );
+            ensure!(node.exit_code().is_none(), "it ended by itself: {:?}", node.exit_code());
             ensure!(group.ended()? > 0, "somebody else has ended it");
             drop(group);
             node.start()?;
-            world
-                .fleet
-                .wait_whole()
-                .await
-                .context("when it has memory again")?;
+            world.fleet.wait_whole().await.context("when it has memory again")?;
         }
         Ok(())
     })

@@ -23,39 +23,33 @@ pub async fn play() -> Result<()> {
     let mut world = ChaosFleet::start(registry(), 29).await?;
     let mut registers = registers(&world).await?;
     let mut disks = Vec::new();
-    let played = play_while(&mut world, &mut registers, 29, async |world, _| {
-        let id = world.id(NodeRole::Leader).await?;
-        let node = world.fleet.node(id)?;
-        node.stop().await?;
-        disks.push(LoopDisk::below(node)?);
-        node.start()?;
-        world.fleet.wait_whole().await?;
-        lead(&world.fleet, id).await?;
+    let played =
+        play_while(&mut world, &mut registers, 29, async |world, _| {
+            let id = world.id(NodeRole::Leader).await?;
+            let node = world.fleet.node(id)?;
+            node.stop().await?;
+            disks.push(LoopDisk::below(node)?);
+            node.start()?;
+            world.fleet.wait_whole().await?;
+            lead(&world.fleet, id).await?;
 
-        let before = std::fs::metadata(node.log())?.len() as usize;
-        disks[0].abort()?;
-        until("the end of a node that cannot write", TIMEOUT, async || {
-            Ok((!node.is_running()).then_some(()))
+            let before = std::fs::metadata(node.log())?.len() as usize;
+            disks[0].abort()?;
+            until("the end of a node that cannot write", TIMEOUT, async || {
+                Ok((!node.is_running()).then_some(()))
+            })
+            .await?;
+            ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
+            let output = std::fs::read_to_string(node.log())?.split_off(before);
+            // A flush that is under way hears of a failed write, and a later one of what the kernel made of it.
+            let reasons = ["Read-only file system", "Input/output error"];
+            ensure!(reasons.iter().any(|reason| output.contains(reason)), "it does not say why: {output}");
+            world.fleet.leader().await?;
+            disks[0].mend()?;
+            node.start()?;
+            world.fleet.wait_whole().await
         })
         .await?;
-        ensure!(
-            node.exit_code() == Some(FATAL),
-            "it ended with {:?}",
-            node.exit_code()
-        );
-        let output = std::fs::read_to_string(node.log())?.split_off(before);
-        // A flush that is under way hears of a failed write, and a later one of what the kernel made of it.
-        let reasons = ["Read-only file system", "Input/output error"];
-        ensure!(
-            reasons.iter().any(|reason| output.contains(reason)),
-            "it does not say why: {output}"
-        );
-        world.fleet.leader().await?;
-        disks[0].mend()?;
-        node.start()?;
-        world.fleet.wait_whole().await
-    })
-    .await?;
     played.verify()?;
     for node in world.fleet.nodes() {
         node.stop().await?;
@@ -71,10 +65,7 @@ async fn lead(fleet: &Fleet, id: u64) -> Result<()> {
         if leader.id() == id {
             return Ok(Some(()));
         }
-        let order = TransferLeaderRequest {
-            to_node_id: id,
-            ..Default::default()
-        };
+        let order = TransferLeaderRequest { to_node_id: id, ..Default::default() };
         leader.api().cluster().transfer_leader(order).await?;
         Ok(None)
     })

@@ -24,11 +24,7 @@ pub async fn play() -> Result<()> {
             slow::inject(world, who, LONG).await?;
             for node in world.fleet.nodes() {
                 let resident = resident_bytes(node)?;
-                ensure!(
-                    resident < RESIDENT_MAX,
-                    "node {} holds {resident} bytes",
-                    node.id()
-                );
+                ensure!(resident < RESIDENT_MAX, "node {} holds {resident} bytes", node.id());
             }
             world.fleet.wait_whole().await?;
         }

@@ -32,9 +32,7 @@ fn registry() -> Builder {
 
 async fn write(fleet: &Fleet, names: &str, count: usize) -> Result<()> {
     for n in 0..count {
-        fleet
-            .token(Role::Service, &format!("{names}-{n}"), "", &[])
-            .await?;
+        fleet.token(Role::Service, &format!("{names}-{n}"), "", &[]).await?;
     }
     Ok(())
 }
@@ -64,10 +62,7 @@ fn log(node: &Node) -> Result<String> {
 async fn refuses(node: &Node, expected: &[&str]) -> Result<()> {
     let before = log(node)?.len();
     node.start()?;
-    until("the end of a node", TIMEOUT, async || {
-        Ok((!node.is_running()).then_some(()))
-    })
-    .await?;
+    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
     let logged = log(node)?.split_off(before);
     for text in expected {
         ensure!(logged.contains(text), "{text:?} is missing in {logged}");
@@ -92,10 +87,7 @@ async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let response = node
         .api()
         .cluster()
-        .get_cluster(GetClusterRequest {
-            with_state_hash: true,
-            ..Default::default()
-        })
+        .get_cluster(GetClusterRequest { with_state_hash: true, ..Default::default() })
         .await?;
     Ok(response.into_inner())
 }
@@ -120,10 +112,7 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     let old = victim.id();
     let refused = run(&fleet, old, &["rejoin"]).await?;
     let why = output_text(&refused);
-    ensure!(
-        !refused.status.success() && why.contains("another process uses"),
-        "{why}"
-    );
+    ensure!(!refused.status.success() && why.contains("another process uses"), "{why}");
 
     victim.stop().await?;
     let newest = files(&victim.data_dir().join("wal"), |name| name.ends_with(".wal"))?;
@@ -136,14 +125,8 @@ async fn a_damaged_log_keeps_its_node_out_and_one_command_brings_it_back_as_a_ne
     let done = run(&fleet, old, &["rejoin"]).await?;
     let text = output_text(&done);
     ensure!(done.status.success(), "{text}");
-    ensure!(
-        text.contains(&format!("joined as node 4 (it was node {old})")),
-        "{text}"
-    );
-    ensure!(
-        !text.contains("remove-node"),
-        "its old id is off the roll: {text}"
-    );
+    ensure!(text.contains(&format!("joined as node 4 (it was node {old})")), "{text}");
+    ensure!(!text.contains("remove-node"), "its old id is off the roll: {text}");
     // Its configuration still says the old id.
     victim.start()?;
     until("the new node among three voters", TIMEOUT, async || {
@@ -185,10 +168,7 @@ async fn a_damaged_archive_is_whole_again_by_the_others() -> Result<()> {
         let text = log(victim)?.split_off(before);
         noticed += usize::from(text.contains(DAMAGE) && text.contains("archive/sled/"));
     }
-    ensure!(
-        noticed > 0,
-        "no flip was noticed: all of them hit what nobody needs?"
-    );
+    ensure!(noticed > 0, "no flip was noticed: all of them hit what nobody needs?");
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
 }
@@ -223,10 +203,7 @@ async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> 
     for node in fleet.nodes() {
         // Room that nothing was written to.
         let db = node.data_dir().join("archive/sled/db");
-        std::fs::File::options()
-            .write(true)
-            .open(db)?
-            .set_len(129 << 20)?;
+        std::fs::File::options().write(true).open(db)?.set_len(129 << 20)?;
         node.start()?;
     }
     fleet.wait_whole().await?;
@@ -234,10 +211,7 @@ async fn large_archives_are_opened_beside_everything_else_and_lack_nothing() -> 
     audit_chain_whole::hold(&fleet).await?;
     for node in fleet.nodes() {
         let text = log(node)?;
-        ensure!(
-            text.contains("the archive is open") && !text.contains(DAMAGE),
-            "{text}"
-        );
+        ensure!(text.contains("the archive is open") && !text.contains(DAMAGE), "{text}");
     }
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
@@ -250,10 +224,7 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     let victim = follower(&fleet).await?;
     let folder = victim.data_dir().join("snapshots");
     let whole = || files(&folder, |name| !name.contains('.'));
-    until("two snapshots", TIMEOUT, async || {
-        Ok((whole()?.len() == 2).then_some(()))
-    })
-    .await?;
+    until("two snapshots", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
 
     // While it runs, the scrub finds it, and another one is made.
     let newest = whole()?.pop().context("no snapshot")?;
@@ -266,30 +237,18 @@ async fn a_damaged_snapshot_is_set_aside_before_it_is_needed_and_when_it_is() ->
     })
     .await?;
     let since = "reeve_data_damage_last_timestamp_seconds{part=\"snapshots\"}";
-    until("the metric of it", TIMEOUT, async || {
-        Ok((metric(victim, since).await? != "0").then_some(()))
-    })
-    .await?;
+    until("the metric of it", TIMEOUT, async || Ok((metric(victim, since).await? != "0").then_some(())))
+        .await?;
     let stats = cluster(victim).await?.vitals.context("no vitals")?;
     let parts: Vec<_> = stats.damages.iter().map(|damage| &damage.part).collect();
     ensure!(parts == ["snapshots"], "{parts:?}");
     let text = log(victim)?;
-    let named = newest
-        .file_name()
-        .context("a name")?
-        .to_string_lossy()
-        .into_owned();
-    ensure!(
-        text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"),
-        "it is not named"
-    );
+    let named = newest.file_name().context("a name")?.to_string_lossy().into_owned();
+    ensure!(text.contains(DAMAGE) && text.contains(&named) && text.contains("from byte"), "it is not named");
 
     // At a start, an older one is used.
     write(&fleet, "more", 60).await?;
-    until("two snapshots again", TIMEOUT, async || {
-        Ok((whole()?.len() == 2).then_some(()))
-    })
-    .await?;
+    until("two snapshots again", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
     victim.stop().await?;
     let newest = whole()?.pop().context("no snapshot")?;
     flip(&newest, 20, 4)?;
@@ -315,10 +274,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
         std::fs::write(&file, [whole[0] ^ (1 << bit)])?;
         let started = run(&fleet, 2, &["run"]).await?;
         let why = output_text(&started);
-        ensure!(
-            !started.status.success() && why.contains("node_id"),
-            "bit {bit}: {why}"
-        );
+        ensure!(!started.status.success() && why.contains("node_id"), "bit {bit}: {why}");
     }
     std::fs::write(&file, whole)?;
 
@@ -332,10 +288,7 @@ async fn a_flipped_bit_of_who_a_node_is_is_told_with_its_file() -> Result<()> {
         std::fs::write(&former, odd)?;
         let started = run(&fleet, 2, &had_seven).await?;
         let why = output_text(&started);
-        ensure!(
-            !started.status.success() && why.contains("former_ids.json"),
-            "byte {at} bit {bit}: {why}"
-        );
+        ensure!(!started.status.success() && why.contains("former_ids.json"), "byte {at} bit {bit}: {why}");
     }
     std::fs::remove_file(&former)?;
     node.start()?;
@@ -348,10 +301,7 @@ async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> R
     let fleet = registry().nodes(1).start().await?;
     let second = run(&fleet, 1, &["run"]).await?;
     let why = output_text(&second);
-    ensure!(
-        !second.status.success() && why.contains("another process uses"),
-        "{why}"
-    );
+    ensure!(!second.status.success() && why.contains("another process uses"), "{why}");
     write(&fleet, "unharmed", 3).await?;
 
     let other = registry().cluster("clinic").nodes(1).start().await?;
@@ -362,10 +312,7 @@ async fn a_folder_of_another_cluster_and_a_second_process_are_turned_away() -> R
     let taken = run(&fleet, 1, &["--set", &format!("data_dir={folder}"), "run"]).await?;
     let why = output_text(&taken);
     ensure!(!taken.status.success(), "it ran on a stranger's folder");
-    ensure!(
-        why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"),
-        "{why}"
-    );
+    ensure!(why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"), "{why}");
     stranger.start()?;
     other.wait_whole().await?;
     other.shutdown().await?;

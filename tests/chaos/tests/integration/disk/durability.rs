@@ -48,14 +48,8 @@ async fn no_answer_leaves_before_a_majority_has_flushed() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_answers_before_its_flush_is_found() -> Result<()> {
-    let fleet = registry()
-        .node_env("REEVE_MUTANT", "answer_before_flush")
-        .start()
-        .await?;
-    ensure!(
-        early_answers(&fleet, 2, STANDSTILL).await? > 0,
-        "the mutant was not noticed"
-    );
+    let fleet = registry().node_env("REEVE_MUTANT", "answer_before_flush").start().await?;
+    ensure!(early_answers(&fleet, 2, STANDSTILL).await? > 0, "the mutant was not noticed");
     fleet.shutdown().await
 }
 
@@ -84,10 +78,7 @@ async fn early_answers(fleet: &Fleet, writes: usize, flush: Duration) -> Result<
 
 fn has_flushed(calls: &[Syscall], sent: Micros, answered: Micros) -> bool {
     let log = |call: &&Syscall| call.is_ok && call.path.ends_with(".wal");
-    let mut writes = calls
-        .iter()
-        .filter(log)
-        .filter(|call| call.name != "fdatasync" && call.began >= sent);
+    let mut writes = calls.iter().filter(log).filter(|call| call.name != "fdatasync" && call.began >= sent);
     writes.any(|write| {
         let mut flushes = calls.iter().filter(log).filter(|call| call.name == "fdatasync");
         flushes.any(|flush| flush.began >= write.ended && flush.ended <= answered)
@@ -107,16 +98,10 @@ async fn a_flush_that_fails_ends_the_node_and_is_not_tried_again() -> Result<()>
     }
     ended(victim).await?;
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(
-        log.contains("flush") && log.contains("Input/output error"),
-        "its log does not say why"
-    );
+    ensure!(log.contains("flush") && log.contains("Input/output error"), "its log does not say why");
     let calls = trace.end()?;
     let flushes: Vec<_> = calls.iter().filter(|call| call.path.ends_with(".wal")).collect();
-    ensure!(
-        flushes.len() == 1 && !flushes[0].is_ok,
-        "it was tried again: {flushes:?}"
-    );
+    ensure!(flushes.len() == 1 && !flushes[0].is_ok, "it was tried again: {flushes:?}");
 
     victim.start()?;
     fleet.wait_whole().await?;
@@ -139,10 +124,7 @@ async fn a_flush_of_the_archives_index_that_finds_no_room_is_not_tried_again_nor
     for call in ["sync_file_range", "fdatasync"] {
         let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
         ensure!(failed.is_once(FOR_NOW, "No space left"), "{call}: {failed:?}");
-        ensure!(
-            failed.is_forgotten,
-            "{call}: the next process would read what the disk lacks"
-        );
+        ensure!(failed.is_forgotten, "{call}: the next process would read what the disk lacks");
     }
     Ok(())
 }
@@ -181,11 +163,8 @@ async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<Flus
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let file = victim.data_dir().join("archive").join(file).display().to_string();
     let fault = ["-P", &file, "-e", &format!("inject={fault}")];
-    let trace = Trace::attach(
-        victim.pid().unwrap_or_default(),
-        "fdatasync,sync_file_range,fadvise64",
-        &fault,
-    )?;
+    let trace =
+        Trace::attach(victim.pid().unwrap_or_default(), "fdatasync,sync_file_range,fadvise64", &fault)?;
     for n in 0..WRITES {
         write(&fleet, &format!("while-{n}")).await?;
     }
@@ -266,12 +245,7 @@ async fn a_node_that_believes_its_folder_alone_is_found() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "believe_folder");
     let noticed = put_back_as_a_whole(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
-    ensure!(
-        noticed
-            .as_ref()
-            .is_some_and(|message| message.contains("is gone")),
-        "{noticed:?}"
-    );
+    ensure!(noticed.as_ref().is_some_and(|message| message.contains("is gone")), "{noticed:?}");
     Ok(())
 }
 
@@ -314,31 +288,19 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
         if make_region(third, &format!("probe-{tries}")).await.is_ok() {
             let there = regions(third).await?;
             let gone = acked.iter().find(|name| !there.contains(name));
-            ensure!(
-                gone.is_none(),
-                "{gone:?} is gone, which was acknowledged: {there:?}"
-            );
+            ensure!(gone.is_none(), "{gone:?} is gone, which was acknowledged: {there:?}");
         }
         Ok((!victim.is_running()).then_some(()))
     })
     .await?;
-    ensure!(
-        victim.exit_code() == Some(FATAL),
-        "it ended with {:?}",
-        victim.exit_code()
-    );
+    ensure!(victim.exit_code() == Some(FATAL), "it ended with {:?}", victim.exit_code());
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(
-        log.contains("was rolled back") && log.contains("rejoin"),
-        "its log does not say why"
-    );
+    ensure!(log.contains("was rolled back") && log.contains("rejoin"), "its log does not say why");
     refuses(victim, "was rolled back").await?;
 
     up.start()?;
-    until("changes again", TIMEOUT, async || {
-        Ok(make_region(third, "after").await.is_ok().then_some(()))
-    })
-    .await?;
+    until("changes again", TIMEOUT, async || Ok(make_region(third, "after").await.is_ok().then_some(())))
+        .await?;
     let there = regions(third).await?;
     for name in acked {
         ensure!(there.contains(&name), "{name} is gone: {there:?}");
@@ -349,10 +311,7 @@ async fn put_back_as_a_whole(registry: Builder) -> Result<()> {
 async fn make_region(node: &Node, name: &str) -> Result<()> {
     let region = CreateRegionRequest {
         request_id: reeve_client::request_id(),
-        region: Some(Region {
-            name: name.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(Region { name: name.to_owned(), ..Default::default() }),
         ..Default::default()
     };
     let mut request = tonic::Request::new(region);
@@ -362,25 +321,12 @@ async fn make_region(node: &Node, name: &str) -> Result<()> {
 }
 
 async fn regions(node: &Node) -> Result<Vec<String>> {
-    let answer = node
-        .api()
-        .groups()
-        .list_regions(ListRegionsRequest::default())
-        .await?;
-    Ok(answer
-        .into_inner()
-        .regions
-        .into_iter()
-        .map(|region| region.name)
-        .collect())
+    let answer = node.api().groups().list_regions(ListRegionsRequest::default()).await?;
+    Ok(answer.into_inner().regions.into_iter().map(|region| region.name).collect())
 }
 
 async fn applied(node: &Node) -> Result<u64> {
-    let answer = node
-        .api()
-        .cluster()
-        .get_cluster(GetClusterRequest::default())
-        .await?;
+    let answer = node.api().cluster().get_cluster(GetClusterRequest::default()).await?;
     Ok(answer.into_inner().applied_index)
 }
 
@@ -394,15 +340,8 @@ async fn refuses(node: &Node, why: &str) -> Result<()> {
 
 /// Waits for the end of a node that nobody may start again as it is.
 async fn ended(node: &Node) -> Result<()> {
-    until("the end of a node", TIMEOUT, async || {
-        Ok((!node.is_running()).then_some(()))
-    })
-    .await?;
-    ensure!(
-        node.exit_code() == Some(FATAL),
-        "it ended with {:?}",
-        node.exit_code()
-    );
+    until("the end of a node", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
+    ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
     Ok(())
 }
 

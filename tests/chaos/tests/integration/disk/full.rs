@@ -52,9 +52,7 @@ async fn write_until_another_leads(fleet: &Fleet, than: &Node) -> Result<()> {
         }
         Ok(())
     };
-    tokio::time::timeout(TIMEOUT, writing)
-        .await
-        .context("nobody else leads")?
+    tokio::time::timeout(TIMEOUT, writing).await.context("nobody else leads")?
 }
 
 /// A fleet whose nodes have a small disk each, in the order of the nodes.
@@ -76,18 +74,15 @@ async fn small_disks(fleet: &Fleet) -> Result<Vec<SmallDisk>> {
 }
 
 async fn cluster(node: &Node) -> Result<v1::GetClusterResponse> {
-    Ok(node
-        .api()
-        .cluster()
-        .get_cluster(GetClusterRequest::default())
-        .await?
-        .into_inner())
+    Ok(node.api().cluster().get_cluster(GetClusterRequest::default()).await?.into_inner())
 }
 
 async fn wait_for(node: &Node, name: &str, value: &str) -> Result<()> {
-    until(&format!("{name} {value}"), TIMEOUT, async || {
-        Ok((metric(node, name).await? == value).then_some(()))
-    })
+    until(
+        &format!("{name} {value}"),
+        TIMEOUT,
+        async || Ok((metric(node, name).await? == value).then_some(())),
+    )
     .await
 }
 
@@ -103,10 +98,7 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
     wait_for(first, "reeve_disk_full", "1").await?;
     write(&fleet, "with-one-full").await?;
     until("a refusal to hand back", TIMEOUT, async || {
-        let rehearsal = v1::TransferLeaderRequest {
-            to_node_id: first.id(),
-            validate_only: true,
-        };
+        let rehearsal = v1::TransferLeaderRequest { to_node_id: first.id(), validate_only: true };
         let mut leader = fleet.leader().await?.api().cluster();
         let refused = leader.transfer_leader(rehearsal).await.err();
         Ok(refused.filter(|status| status.message().contains("is full; free space there")))
@@ -122,27 +114,17 @@ async fn full_disks_refuse_changes_when_they_are_a_majority_and_heal_by_themselv
         Ok(write(&fleet, &format!("late-{written}")).await.err())
     })
     .await?;
-    let reason = refused
-        .downcast_ref::<Status>()
-        .and_then(reeve_client::grpc::reason);
-    ensure!(
-        reason == Some(ErrorReason::DiskFull),
-        "another refusal: {refused:#}"
-    );
+    let reason = refused.downcast_ref::<Status>().and_then(reeve_client::grpc::reason);
+    ensure!(reason == Some(ErrorReason::DiskFull), "another refusal: {refused:#}");
     for node in fleet.nodes() {
-        cluster(node)
-            .await
-            .with_context(|| format!("reading at node {}", node.id()))?;
+        cluster(node).await.with_context(|| format!("reading at node {}", node.id()))?;
         ensure!(node.is_running(), "node {} has ended", node.id());
     }
 
     // Room again: it goes on without anybody's help, and all nodes come to the same.
     disks[first.id() as usize - 1].clear()?;
     disks[second.id() as usize - 1].clear()?;
-    until("changes again", TIMEOUT, async || {
-        Ok(write(&fleet, "after").await.is_ok().then_some(()))
-    })
-    .await?;
+    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
     nodes_agree::hold(&fleet).await?;
     for node in [first, second] {
         wait_for(node, "reeve_disk_full", "0").await?;
@@ -198,10 +180,7 @@ async fn disks_without_any_room_end_nobody() -> Result<()> {
     for disk in &disks {
         disk.clear()?;
     }
-    until("changes again", TIMEOUT, async || {
-        Ok(write(&fleet, "after").await.is_ok().then_some(()))
-    })
-    .await?;
+    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
     // A majority takes changes before the last has seen that there is room.
     for node in fleet.nodes() {
         wait_for(node, "reeve_disk_full", "0").await?;
@@ -242,12 +221,7 @@ async fn a_leader_that_refuses_what_is_in_its_log_is_noticed() -> Result<()> {
     let planted = registry().node_env("REEVE_MUTANT", "refuse_blindly");
     let noticed = refused_is_refused(planted).await.err();
     let noticed = noticed.map(|error| format!("{error:#}"));
-    ensure!(
-        noticed
-            .as_ref()
-            .is_some_and(|message| message.contains("happened all the same")),
-        "{noticed:?}"
-    );
+    ensure!(noticed.as_ref().is_some_and(|message| message.contains("happened all the same")), "{noticed:?}");
     Ok(())
 }
 
@@ -274,23 +248,14 @@ async fn refused_is_refused(registry: Builder) -> Result<()> {
     .await?;
     // What was carried out is known, and has the answer that it had.
     let again = fleet.api().groups().create_region(known).await;
-    ensure!(
-        again.is_ok(),
-        "known was refused and happened all the same: {again:?}"
-    );
+    ensure!(again.is_ok(), "known was refused and happened all the same: {again:?}");
     for disk in full {
         disk.clear()?;
     }
-    until("changes again", TIMEOUT, async || {
-        Ok(write(&fleet, "after").await.is_ok().then_some(()))
-    })
-    .await?;
+    until("changes again", TIMEOUT, async || Ok(write(&fleet, "after").await.is_ok().then_some(()))).await?;
     let made = regions(&fleet).await?;
     for name in refused {
-        ensure!(
-            !made.contains(&name),
-            "{name} was refused and happened all the same: {made:?}"
-        );
+        ensure!(!made.contains(&name), "{name} was refused and happened all the same: {made:?}");
     }
     nodes_agree::hold(&fleet).await?;
     fleet.shutdown().await
@@ -308,18 +273,13 @@ async fn full_but_for_the_leader<'a>(fleet: &Fleet, disks: &'a [SmallDisk]) -> R
 }
 
 fn reason(error: &anyhow::Error) -> Option<ErrorReason> {
-    error
-        .downcast_ref::<Status>()
-        .and_then(reeve_client::grpc::reason)
+    error.downcast_ref::<Status>().and_then(reeve_client::grpc::reason)
 }
 
 fn region(name: &str) -> v1::CreateRegionRequest {
     v1::CreateRegionRequest {
         request_id: reeve_client::request_id(),
-        region: Some(v1::Region {
-            name: name.to_owned(),
-            ..Default::default()
-        }),
+        region: Some(v1::Region { name: name.to_owned(), ..Default::default() }),
         ..Default::default()
     }
 }
@@ -343,12 +303,7 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
     let held = PausableFleet::in_fleet(registry()).await?;
     let fleet = &held.fleet;
     let disks = small_disks(fleet).await?;
-    let case = Case {
-        step: "create_database",
-        way: "forward",
-        moment: "before",
-        victim: Victim::Agent,
-    };
+    let case = Case { step: "create_database", way: "forward", moment: "before", victim: Victim::Agent };
     held.hold(&case)?;
     let begun = held.create("cho-ray", "ehr").await?;
     held.is_there().await?;
@@ -362,31 +317,17 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
     .await?;
 
     held.release()?;
-    let databases = format!(
-        "SELECT count(*) FROM pg_database WHERE datname = '{}'",
-        begun.tenant_id
-    );
+    let databases = format!("SELECT count(*) FROM pg_database WHERE datname = '{}'", begun.tenant_id);
     until("its database", TIMEOUT, async || {
         Ok((held.ask("postgres", &databases).await? == "1").then_some(()))
     })
     .await?;
-    let request = v1::GetOperationRequest {
-        operation: begun.id.clone(),
-        ..Default::default()
-    };
-    let seen = fleet
-        .api()
-        .operations()
-        .get_operation(request)
-        .await?
-        .into_inner();
+    let request = v1::GetOperationRequest { operation: begun.id.clone(), ..Default::default() };
+    let seen = fleet.api().operations().get_operation(request).await?.into_inner();
     let seen = seen.operation.context("no operation")?;
     let step = seen.steps.iter().find(|step| step.name == case.step);
     let state = step.map(v1::Step::state);
-    ensure!(
-        state == Some(v1::step::State::Open),
-        "it was written down: {seen:?}"
-    );
+    ensure!(state == Some(v1::step::State::Open), "it was written down: {seen:?}");
 
     // Whoever is killed now has nothing in memory that matters.
     let agent = fleet.agent(AGENT)?;
@@ -400,10 +341,7 @@ async fn what_an_agent_has_done_while_nothing_can_be_written_down_is_neither_los
     agent.start()?;
     let ended = held.ended(&begun.id).await?;
     ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
-    ensure!(
-        held.ask("postgres", &databases).await? == "1",
-        "its database is gone"
-    );
+    ensure!(held.ask("postgres", &databases).await? == "1", "its database is gone");
     nodes_agree::hold(fleet).await?;
     held.fleet.shutdown().await
 }
@@ -413,14 +351,8 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
     let (fleet, disks) = on_small_disks(registry()).await?;
     let leader = fleet.leader().await?.id();
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
-    let (disk, ballast) = (
-        &disks[victim.id() as usize - 1],
-        victim.data_dir().join("ballast"),
-    );
-    until("its ballast", TIMEOUT, async || {
-        Ok(ballast.exists().then_some(()))
-    })
-    .await?;
+    let (disk, ballast) = (&disks[victim.id() as usize - 1], victim.data_dir().join("ballast"));
+    until("its ballast", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
     victim.kill9()?;
     disk.fill(0)?;
     victim.start()?;
@@ -432,10 +364,7 @@ async fn a_node_on_a_disk_without_any_room_starts_on_its_ballast() -> Result<()>
 
     disk.clear()?;
     nodes_agree::hold(&fleet).await?;
-    until("its ballast again", TIMEOUT, async || {
-        Ok(ballast.exists().then_some(()))
-    })
-    .await?;
+    until("its ballast again", TIMEOUT, async || Ok(ballast.exists().then_some(()))).await?;
     fleet.shutdown().await
 }
 

@@ -28,11 +28,8 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
     wait_refused(agent, &kept).await?;
     scan(&fleet, "kept").await?;
     others.ping().await?;
-    let resume = ResumeTenantRequest {
-        request_id: request_id(),
-        tenant: "kept".to_owned(),
-        ..Default::default()
-    };
+    let resume =
+        ResumeTenantRequest { request_id: request_id(), tenant: "kept".to_owned(), ..Default::default() };
     fleet.api().tenants().resume_tenant(resume).await?;
     connect_once_named(&fleet, agent, "kept", &kept).await?;
 
@@ -48,18 +45,12 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
     fleet.cut_from_registry(GROUP);
     agent.stop().await?;
     agent.start()?;
-    until("the agent", TIMEOUT, async || {
-        http::get(&agent.http()?, "/livez").await.map(Some)
-    })
-    .await?;
+    until("the agent", TIMEOUT, async || http::get(&agent.http()?, "/livez").await.map(Some)).await?;
     wait_refused(agent, &other).await?;
 
     fleet.restore_host(GROUP)?;
-    let unfence = UnfenceGroupRequest {
-        request_id: request_id(),
-        group: GROUP.to_owned(),
-        ..Default::default()
-    };
+    let unfence =
+        UnfenceGroupRequest { request_id: request_id(), group: GROUP.to_owned(), ..Default::default() };
     fleet.api().groups().unfence_group(unfence).await?;
     connect_once_named(&fleet, agent, "other", &other).await?;
     ensure_no_finding_ever(&fleet).await?;
@@ -74,11 +65,7 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
         logins.push(onboard(&fleet, slug).await?);
     }
     let primary = fleet.wait_replicated(GROUP).await?;
-    let standby = fleet
-        .agents()
-        .iter()
-        .find(|agent| agent.name() != primary.name())
-        .unwrap();
+    let standby = fleet.agents().iter().find(|agent| agent.name() != primary.name()).unwrap();
     let mut sessions = Vec::new();
     for login in &logins {
         sessions.push(open(standby, login).await?);
@@ -118,10 +105,7 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
     let hba = |agent: &Agent| std::fs::read_to_string(agent.postgres().data_dir().join("pg_hba.conf"));
     until("the same rules on both members", TIMEOUT, async || {
         let rules = hba(standby)?;
-        ensure!(
-            rules.contains("192.0.2.0/24") && rules == hba(primary)?,
-            "{rules}"
-        );
+        ensure!(rules.contains("192.0.2.0/24") && rules == hba(primary)?, "{rules}");
         Ok(Some(()))
     })
     .await?;
@@ -149,14 +133,8 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
         for (agent, checks) in [(&**standby, true), (primary, false)] {
             let page = http::get(&agent.http()?, "/metrics").await?;
             let has_round = !page.contains("reeve_isolation_audit_last_timestamp_seconds 0\n");
-            ensure!(
-                has_round == checks && page.contains("reeve_tenant_up{") == checks,
-                "{page}"
-            );
-            ensure!(
-                page.contains("reeve_member_role{role=\"primary\"} 1") == checks,
-                "{page}"
-            );
+            ensure!(has_round == checks && page.contains("reeve_tenant_up{") == checks, "{page}");
+            ensure!(page.contains("reeve_member_role{role=\"primary\"} 1") == checks, "{page}");
             ensure!(page.contains("reeve_isolation_audit_findings 0\n"), "{page}");
         }
         Ok(Some(()))
@@ -172,18 +150,12 @@ pub async fn switch_over(fleet: &Fleet, to: &Agent) -> Result<()> {
     let request = ManageReplicationRequest {
         request_id: request_id(),
         group: GROUP.to_owned(),
-        action: Some(Action::Switchover(Switchover {
-            to: to.name().to_owned(),
-        })),
+        action: Some(Action::Switchover(Switchover { to: to.name().to_owned() })),
         ..Default::default()
     };
     fleet.api().groups().manage_replication(request).await?;
     let primary = fleet.wait_replicated(GROUP).await?.name();
-    ensure!(
-        primary == to.name(),
-        "{primary} is the primary, not {}",
-        to.name()
-    );
+    ensure!(primary == to.name(), "{primary} is the primary, not {}", to.name());
     Ok(())
 }
 
@@ -196,36 +168,21 @@ pub async fn onboard(fleet: &Fleet, slug: &str) -> Result<PgConnectOptions> {
 }
 
 pub async fn suspend(fleet: &Fleet, slug: &str) -> Result<()> {
-    let request = SuspendTenantRequest {
-        request_id: request_id(),
-        tenant: slug.to_owned(),
-        ..Default::default()
-    };
+    let request =
+        SuspendTenantRequest { request_id: request_id(), tenant: slug.to_owned(), ..Default::default() };
     Ok(fleet.api().tenants().suspend_tenant(request).await.map(drop)?)
 }
 
 pub async fn scan(fleet: &Fleet, slug: &str) -> Result<()> {
-    let request = ScanIsolationRequest {
-        request_id: request_id(),
-        tenant: slug.to_owned(),
-        ..Default::default()
-    };
+    let request =
+        ScanIsolationRequest { request_id: request_id(), tenant: slug.to_owned(), ..Default::default() };
     let response = fleet.api().databases().scan_isolation(request).await?;
     wait_done(fleet, &response.into_inner().operation.unwrap()).await
 }
 
 async fn ensure_no_finding_ever(fleet: &Fleet) -> Result<()> {
-    let request = ListFindingsRequest {
-        include_closed: true,
-        ..Default::default()
-    };
-    let findings = fleet
-        .api()
-        .databases()
-        .list_findings(request)
-        .await?
-        .into_inner()
-        .findings;
+    let request = ListFindingsRequest { include_closed: true, ..Default::default() };
+    let findings = fleet.api().databases().list_findings(request).await?.into_inner().findings;
     ensure!(findings.is_empty(), "{findings:?}");
     Ok(())
 }
@@ -242,10 +199,7 @@ async fn connect_once_named(
     login: &PgConnectOptions,
 ) -> Result<()> {
     let resolve = ResolveRequest {
-        claim: Some(Claim {
-            kind: claim::Kind::Slug as i32,
-            key: slug.to_owned(),
-        }),
+        claim: Some(Claim { kind: claim::Kind::Slug as i32, key: slug.to_owned() }),
         ..Default::default()
     };
     until("the tenant to resolve", TIMEOUT, async || {
@@ -256,28 +210,20 @@ async fn connect_once_named(
 }
 
 pub async fn open(member: &Agent, login: &PgConnectOptions) -> Result<PgConnection> {
-    until("a login", TIMEOUT, async || {
-        Ok(Some(connect(member, login).await?))
-    })
-    .await
+    until("a login", TIMEOUT, async || Ok(Some(connect(member, login).await?))).await
 }
 
 pub async fn wait_refused(member: &Agent, login: &PgConnectOptions) -> Result<()> {
-    until("a refusal", TIMEOUT, async || {
-        match connect(member, login).await {
-            Ok(_) => Ok(None),
-            Err(sqlx::Error::Database(error)) if error.code().is_some_and(|code| code.starts_with("28")) => {
-                Ok(Some(()))
-            }
-            Err(error) => Err(error.into()),
+    until("a refusal", TIMEOUT, async || match connect(member, login).await {
+        Ok(_) => Ok(None),
+        Err(sqlx::Error::Database(error)) if error.code().is_some_and(|code| code.starts_with("28")) => {
+            Ok(Some(()))
         }
+        Err(error) => Err(error.into()),
     })
     .await
 }
 
 async fn wait_ended(mut session: PgConnection) -> Result<()> {
-    until("the end of a session", TIMEOUT, async || {
-        Ok(session.ping().await.is_err().then_some(()))
-    })
-    .await
+    until("the end of a session", TIMEOUT, async || Ok(session.ping().await.is_err().then_some(()))).await
 }

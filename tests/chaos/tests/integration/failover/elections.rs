@@ -24,10 +24,7 @@ async fn the_registry_leader_may_die_before_and_during_a_failover() -> Result<()
     group.release()?;
     group.wait_failover(&primary).await?;
     let history = group.wait_status("the history", |_| true).await?.history;
-    ensure!(
-        history.is_sorted_by(|new, old| new.epoch > old.epoch),
-        "two winners of one epoch: {history:?}"
-    );
+    ensure!(history.is_sorted_by(|new, old| new.epoch > old.epoch), "two winners of one epoch: {history:?}");
     group.finish().await
 }
 
@@ -38,17 +35,13 @@ async fn a_candidate_that_dies_after_its_promotion_is_superseded_and_rejoins() -
     group.hold_at("promote forward after")?;
     primary.agent.postgres().kill9()?;
     group.wait_held().await?;
-    let status = group
-        .wait_status("a candidate", |status| !status.next_primary.is_empty())
-        .await?;
+    let status = group.wait_status("a candidate", |status| !status.next_primary.is_empty()).await?;
     let candidate = status.next_primary;
     group.fleet.lose_host(&candidate)?;
     group.release()?;
     group.wait_failover(&primary).await?;
     let history = group.fleet.replication(GROUP).await?.history;
-    let is_abandoned = history
-        .iter()
-        .any(|entry| entry.to == candidate && entry.timeline.is_none());
+    let is_abandoned = history.iter().any(|entry| entry.to == candidate && entry.timeline.is_none());
     ensure!(is_abandoned, "{history:?}");
     group.finish().await
 }
@@ -66,10 +59,7 @@ async fn with_primary_and_a_standby_lost_only_a_returning_standby_or_a_person_en
     group.manage(forced_failover("")).await?;
     ensure!(group.wait_failover(&primary).await? == primary.standbys[1].name());
     let history = group.fleet.replication(GROUP).await?.history;
-    ensure!(
-        history.iter().any(|entry| entry.cause() == Cause::Forced),
-        "{history:?}"
-    );
+    ensure!(history.iter().any(|entry| entry.cause() == Cause::Forced), "{history:?}");
     one_writer_per_group::verify(&group.sampler.samples())?;
     group.shutdown().await
 }
@@ -83,10 +73,7 @@ async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     group.fleet.lose_host(primary.name())?;
     group.acknowledges_nothing().await?;
     let reason = format!("acknowledged commits may exist only on {standby}");
-    group
-        .wait_status(&reason, |status| status.blocker == reason)
-        .await
-        .map(drop)
+    group.wait_status(&reason, |status| status.blocker == reason).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,10 +81,7 @@ async fn a_member_in_another_region_is_promoted_only_by_a_person() -> Result<()>
     let fleet = builder().members(2).start().await?;
     let region = CreateRegionRequest {
         request_id: reeve_client::request_id(),
-        region: Some(Region {
-            name: "eu".to_owned(),
-            display_name: "EU".to_owned(),
-        }),
+        region: Some(Region { name: "eu".to_owned(), display_name: "EU".to_owned() }),
         validate_only: false,
     };
     fleet.api().groups().create_region(region).await?;
@@ -106,35 +90,16 @@ async fn a_member_in_another_region_is_promoted_only_by_a_person() -> Result<()>
     let remote = group.add_member("eu").await?;
     let primary = group.recover().await?;
 
-    for member in group
-        .fleet
-        .members(GROUP)
-        .iter()
-        .filter(|member| member.region() == "vn")
-    {
+    for member in group.fleet.members(GROUP).iter().filter(|member| member.region() == "vn") {
         group.fleet.lose_host(member.name())?;
     }
-    group
-        .wait_status("a reason to wait", |status| !status.blocker.is_empty())
-        .await?;
+    group.wait_status("a reason to wait", |status| !status.blocker.is_empty()).await?;
     group.acknowledges_nothing().await?;
-    let standby = group
-        .wait_member(remote.name(), "to report", |member| member.last_wal.is_some())
-        .await?;
-    ensure!(
-        standby.role() == MemberRole::Standby && !standby.in_quorum,
-        "{standby:?}"
-    );
+    let standby = group.wait_member(remote.name(), "to report", |member| member.last_wal.is_some()).await?;
+    ensure!(standby.role() == MemberRole::Standby && !standby.in_quorum, "{standby:?}");
 
-    let without_consent = Action::Failover(Failover {
-        to: remote.name().to_owned(),
-        ..Default::default()
-    });
-    let refusal = group
-        .manage(without_consent)
-        .await
-        .err()
-        .context("it was accepted")?;
+    let without_consent = Action::Failover(Failover { to: remote.name().to_owned(), ..Default::default() });
+    let refusal = group.manage(without_consent).await.err().context("it was accepted")?;
     ensure!(refusal.message().contains("loss of data"), "{refusal}");
     group.manage(forced_failover(remote.name())).await?;
     ensure!(group.wait_failover(&primary).await? == remote.name());

@@ -65,24 +65,13 @@ async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Res
     let response = as_agent.agents().sync_replication(late).await?.into_inner();
     let topology = response.topology.unwrap();
     ensure!(!response.lease_granted, "{topology:?}");
-    ensure!(
-        topology.epoch > old_epoch && topology.leader != primary.name(),
-        "{topology:?}"
-    );
+    ensure!(topology.epoch > old_epoch && topology.leader != primary.name(), "{topology:?}");
 
     // The agent reads a late lease from its socket, and receives nothing newer.
     group.fleet.cut_from_registry(primary.name());
     primary.agent.resume();
     tokio::time::sleep(BEYOND_LEASE).await;
-    let in_recovery = primary
-        .agent
-        .postgres()
-        .ask("postgres", "SELECT pg_is_in_recovery()")
-        .await;
-    ensure!(
-        in_recovery.ok().as_deref() != Some("f"),
-        "{} is a primary again",
-        primary.name()
-    );
+    let in_recovery = primary.agent.postgres().ask("postgres", "SELECT pg_is_in_recovery()").await;
+    ensure!(in_recovery.ok().as_deref() != Some("f"), "{} is a primary again", primary.name());
     group.finish().await
 }

@@ -65,11 +65,7 @@ pub fn domain(slug: &str) -> String {
 
 /// The request for a failover that may lose data.
 pub fn forced_failover(to: &str) -> Action {
-    Action::Failover(Failover {
-        to: to.to_owned(),
-        accept_data_loss: true,
-        confirm: GROUP.to_owned(),
-    })
+    Action::Failover(Failover { to: to.to_owned(), accept_data_loss: true, confirm: GROUP.to_owned() })
 }
 
 /// Starts onboarding a tenant that allows these regions.
@@ -99,10 +95,7 @@ impl LoadedGroup {
         let builder = builder.agent_env("REEVE_HOLD", &failpoints.path().to_string_lossy());
         let fleet = builder.start().await?;
         onboard_load_tenants(&fleet, &["vn"]).await?;
-        Ok(LoadedGroup {
-            failpoints,
-            ..LoadedGroup::load(fleet).await?
-        })
+        Ok(LoadedGroup { failpoints, ..LoadedGroup::load(fleet).await? })
     }
 
     /// Starts the load on a fleet that has its tenants.
@@ -110,10 +103,7 @@ impl LoadedGroup {
         let service = fleet.service_client("load", &[]).await?;
         let mut sampler = WriteSampler::new(login(&service, &domain("sampler")).await?);
         fleet.agents().iter().for_each(|agent| sampler.add(agent));
-        let database = tenants::wait_resolved(&service, &domain(TENANT))
-            .await?
-            .database()
-            .to_owned();
+        let database = tenants::wait_resolved(&service, &domain(TENANT)).await?.database().to_owned();
         Ok(LoadedGroup {
             writers: RowWriters::start(&service, &domain(TENANT))?,
             sampler,
@@ -138,12 +128,7 @@ impl LoadedGroup {
             action: Some(action),
             ..Default::default()
         };
-        self.fleet
-            .api()
-            .groups()
-            .manage_replication(request)
-            .await
-            .map(drop)
+        self.fleet.api().groups().manage_replication(request).await.map(drop)
     }
 
     /// Ends all faults, waits until the group is healthy, and checks both invariants.
@@ -169,16 +154,8 @@ impl LoadedGroup {
             let present = acked_rows_survive::observe(agent.postgres(), &self.database).await?;
             let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
             let streaming = agent.postgres().ask("postgres", streaming).await?;
-            ensure!(
-                streaming.parse::<usize>()? >= standbys.len(),
-                "{streaming} standbys stream from {name}"
-            );
-            let primary = Primary {
-                agent,
-                standbys,
-                postmaster,
-                timeline,
-            };
+            ensure!(streaming.parse::<usize>()? >= standbys.len(), "{streaming} standbys stream from {name}");
+            let primary = Primary { agent, standbys, postmaster, timeline };
             ensure!(primary.is_running(), "{name} has stopped");
             Ok(Some((primary, acked, present)))
         })
@@ -221,15 +198,10 @@ impl LoadedGroup {
     pub async fn wait_failover(&self, old: &Primary) -> Result<String> {
         let what = format!("a successor of {}", old.name());
         let waited = until(&what, TIMEOUT, async || {
-            let row = self
-                .writers
-                .last_acked()
-                .filter(|row| row.timeline > old.timeline);
+            let row = self.writers.last_acked().filter(|row| row.timeline > old.timeline);
             row.ok_or_else(|| self.last_error())?;
             let mut samples = self.sampler.samples().into_iter();
-            Ok(samples
-                .find(|sample| sample.timeline > old.timeline)
-                .map(|sample| sample.member))
+            Ok(samples.find(|sample| sample.timeline > old.timeline).map(|sample| sample.member))
         });
         match waited.await {
             Ok(name) => Ok(name),
@@ -240,9 +212,8 @@ impl LoadedGroup {
     /// Fails unless this primary still acknowledges writes after every lease from before has expired.
     pub async fn keeps_writing(&self, primary: &Primary) -> Result<()> {
         tokio::time::sleep(BEYOND_LEASE).await;
-        let stopped = until("the primary to stop", 2 * TIMEOUT, async || {
-            Ok((!primary.is_running()).then_some(()))
-        });
+        let stopped =
+            until("the primary to stop", 2 * TIMEOUT, async || Ok((!primary.is_running()).then_some(())));
         tokio::select! {
             timeline = self.wait_write() => ensure!(timeline? == primary.timeline, "{} was replaced", primary.name()),
             _ = stopped => anyhow::bail!("{} was stopped", primary.name()),
@@ -280,9 +251,7 @@ impl LoadedGroup {
     ) -> Result<MemberReplication> {
         let is_it = |member: &MemberReplication| member.name == name && holds(member);
         let what = format!("{name} {what}");
-        let status = self
-            .wait_status(&what, |status| status.members.iter().any(is_it))
-            .await?;
+        let status = self.wait_status(&what, |status| status.members.iter().any(is_it)).await?;
         Ok(status.members.into_iter().find(is_it).unwrap())
     }
 

@@ -21,11 +21,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
     let fleet = builder().members(2).start().await?;
     let login = onboard(&fleet, "proxied").await?;
     let old = fleet.wait_replicated(GROUP).await?;
-    let new = fleet
-        .agents()
-        .iter()
-        .find(|agent| agent.name() != old.name())
-        .unwrap();
+    let new = fleet.agents().iter().find(|agent| agent.name() != old.name()).unwrap();
     let ports = free_ports(2)?;
     let (writes, reads) = (login.clone().port(ports[0]), login.port(ports[1]));
     let mut haproxy = start(&fleet, &ports)?;
@@ -41,9 +37,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
     }
 
     // A standby that has stopped replaying is taken out of reads.
-    new.postgres()
-        .ask("postgres", "SELECT pg_wal_replay_pause()")
-        .await?;
+    new.postgres().ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     let write = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 100000))";
     old.postgres().ask("postgres", write).await?;
     wait_status(new, "GET", "/replica?lag=64kB", 503).await?;
@@ -54,9 +48,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
         Ok((new.postgres().ask("postgres", is_held).await? == "t").then_some(()))
     })
     .await?;
-    new.postgres()
-        .ask("postgres", "SELECT pg_wal_replay_resume()")
-        .await?;
+    new.postgres().ask("postgres", "SELECT pg_wal_replay_resume()").await?;
     wait_status(new, "GET", "/replica?lag=64kB", 200).await?;
 
     switch_over(&fleet, new).await?;
@@ -68,9 +60,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
 
 /// Only the addresses differ from the guide's configuration.
 fn start(fleet: &Fleet, ports: &[u16]) -> Result<Child> {
-    let (_, rest) = GUIDE
-        .split_once("```haproxy\n")
-        .context("no configuration in the guide")?;
+    let (_, rest) = GUIDE.split_once("```haproxy\n").context("no configuration in the guide")?;
     let mut config = rest.split("```").next().unwrap().to_owned();
     for (documented, port) in ["bind :5000", "bind :5001"].into_iter().zip(ports) {
         config = config.replace(documented, &format!("bind 127.0.0.1:{port}"));
@@ -83,41 +73,24 @@ fn start(fleet: &Fleet, ports: &[u16]) -> Result<Child> {
             &format!("127.0.0.1:{postgres} check port {http}"),
         );
     }
-    ensure!(
-        !config.contains(".internal") && !config.contains("bind :"),
-        "{config}"
-    );
+    ensure!(!config.contains(".internal") && !config.contains("bind :"), "{config}");
     let path = fleet.dir().join("haproxy.cfg");
     std::fs::write(&path, config)?;
-    let program = if Path::new(INSTALLED).exists() {
-        INSTALLED
-    } else {
-        "haproxy"
-    };
-    let started = Command::new(program)
-        .args(["-db", "-f"])
-        .arg(path)
-        .kill_on_drop(true)
-        .spawn();
+    let program = if Path::new(INSTALLED).exists() { INSTALLED } else { "haproxy" };
+    let started = Command::new(program).args(["-db", "-f"]).arg(path).kill_on_drop(true).spawn();
     started.context("cannot start haproxy; scripts/setup.sh installs it")
 }
 
 /// Waits until several connections in a row reach this member.
 async fn wait_routed(login: &PgConnectOptions, member: &Agent) -> Result<()> {
-    until(
-        &format!("connections to {}", member.name()),
-        TIMEOUT,
-        async || {
-            for _ in 0..3 {
-                let mut session = PgConnection::connect_with(login).await?;
-                let port: i32 = sqlx::query_scalar("SELECT inet_server_port()")
-                    .fetch_one(&mut session)
-                    .await?;
-                ensure!(port == i32::from(member.postgres().port()), "reached port {port}");
-            }
-            Ok(Some(()))
-        },
-    )
+    until(&format!("connections to {}", member.name()), TIMEOUT, async || {
+        for _ in 0..3 {
+            let mut session = PgConnection::connect_with(login).await?;
+            let port: i32 = sqlx::query_scalar("SELECT inet_server_port()").fetch_one(&mut session).await?;
+            ensure!(port == i32::from(member.postgres().port()), "reached port {port}");
+        }
+        Ok(Some(()))
+    })
     .await
 }
 
@@ -125,9 +98,7 @@ async fn wait_status(member: &Agent, method: &str, path: &str, status: u16) -> R
     let what = format!("{status} for {method} {path} on {}", member.name());
     until(&what, TIMEOUT, async || {
         let mut stream = TcpStream::connect(member.http()?).await?;
-        stream
-            .write_all(format!("{method} {path} HTTP/1.0\r\n\r\n").as_bytes())
-            .await?;
+        stream.write_all(format!("{method} {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
         ensure!(response.starts_with(&format!("HTTP/1.0 {status} ")), "{response}");

@@ -20,17 +20,11 @@ use super::fixture::{GROUP, LoadedGroup, TIMEOUT, builder};
 async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced() -> Result<()> {
     let mut group = LoadedGroup::start(builder()).await?;
     overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
-    held_replay_blocks_no_failover(&group)
-        .await
-        .context("replay held up")?;
-    hung_postmaster_is_replaced(&group)
-        .await
-        .context("postmaster hung")?;
+    held_replay_blocks_no_failover(&group).await.context("replay held up")?;
+    hung_postmaster_is_replaced(&group).await.context("postmaster hung")?;
     // Its commits wait for no standby, so it could write on a promoted one until the agent notices.
     group.sampler.stop().await;
-    promoted_standby_is_cloned(&group)
-        .await
-        .context("promoted by hand")?;
+    promoted_standby_is_cloned(&group).await.context("promoted by hand")?;
     group.finish().await
 }
 
@@ -41,41 +35,28 @@ async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     let before = before.await?;
     let marker = standby.postgres().data_dir().join("from-before-the-promotion");
     fs::write(&marker, "")?;
-    standby
-        .postgres()
-        .ask("postgres", "SELECT pg_promote(false)")
-        .await?;
+    standby.postgres().ask("postgres", "SELECT pg_promote(false)").await?;
     wait_cloned(group, &marker).await?;
     ensure!(fs::read_to_string(standby.log())?.contains("promoted or started by hand"));
     let healed = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let healed = healed.await?;
-    ensure!(
-        healed.diverged == before.diverged,
-        "WAL without a commit is reported: {healed:?}"
-    );
+    ensure!(healed.diverged == before.diverged, "WAL without a commit is reported: {healed:?}");
     Ok(())
 }
 
 async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let (paused, delayed) = (&primary.standbys[0], &primary.standbys[1]);
-    paused
-        .postgres()
-        .ask("postgres", "SELECT pg_wal_replay_pause()")
-        .await?;
+    paused.postgres().ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     wait_fenced(group, paused, "replay is paused").await?;
     let is_behind = |member: &MemberReplication| {
         member.replay_lag_bytes > Some(0) && member.replay_lag.is_some_and(|lag| lag.seconds >= 1)
     };
-    let left = group.wait_member(paused.name(), "to lag outside the quorum", |m| {
-        is_behind(m) && !m.in_quorum
-    });
+    let left =
+        group.wait_member(paused.name(), "to lag outside the quorum", |m| is_behind(m) && !m.in_quorum);
     left.await?;
 
-    for statement in [
-        "ALTER SYSTEM SET recovery_min_apply_delay = '1h'",
-        "SELECT pg_reload_conf()",
-    ] {
+    for statement in ["ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()"] {
         delayed.postgres().ask("postgres", statement).await?;
     }
     wait_fenced(group, delayed, "recovery_min_apply_delay").await?;
@@ -87,17 +68,11 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
-    postgres
-        .ask("postgres", "CREATE UNLOGGED SEQUENCE tickets START 7")
-        .await?;
+    postgres.ask("postgres", "CREATE UNLOGGED SEQUENCE tickets START 7").await?;
     suspend(postgres.pid().context("no postmaster")?)?;
     let successor = group.wait_failover(&primary).await?;
     ensure!(!primary.is_running(), "the hung postmaster was not killed");
-    let next = group
-        .fleet
-        .postgres(&successor)?
-        .ask("postgres", "SELECT nextval('tickets')")
-        .await?;
+    let next = group.fleet.postgres(&successor)?.ask("postgres", "SELECT nextval('tickets')").await?;
     ensure!(next == "7", "the sequence gave {next}");
     Ok(())
 }
@@ -105,9 +80,7 @@ async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connections_is_not() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
-    exhausted_connections_are_no_fault(&group)
-        .await
-        .context("no free connection")?;
+    exhausted_connections_are_no_fault(&group).await.context("no free connection")?;
 
     let primary = group.recover().await?;
     group.fleet.cut_from_peers(primary.name())?;
@@ -121,10 +94,7 @@ async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connectio
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
     let oid = format!("SELECT oid FROM pg_database WHERE datname = '{}'", group.database);
-    let folder = postgres
-        .data_dir()
-        .join("base")
-        .join(postgres.ask("postgres", &oid).await?);
+    let folder = postgres.data_dir().join("base").join(postgres.ask("postgres", &oid).await?);
     fs::remove_file(folder.join("pg_filenode.map"))?;
     ensure!(group.wait_failover(&primary).await.context("deleted file")? != primary.name());
     group.manage(Action::Reinit(primary.name().to_owned())).await?;
@@ -133,10 +103,7 @@ async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connectio
 
     let primary = group.recover().await?;
     let data_dir = primary.agent.postgres().data_dir();
-    until("the deletion", TIMEOUT, async || {
-        Ok(Some(fs::remove_dir_all(data_dir)?))
-    })
-    .await?;
+    until("the deletion", TIMEOUT, async || Ok(Some(fs::remove_dir_all(data_dir)?))).await?;
     ensure!(group.wait_failover(&primary).await.context("deleted directory")? != primary.name());
     group.finish().await
 }
@@ -176,10 +143,7 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
 
     let standby = group.recover().await?.standbys.remove(0);
     let postgres = standby.postgres();
-    for statement in [
-        "ALTER SYSTEM SET primary_conninfo = ''",
-        "SELECT pg_reload_conf()",
-    ] {
+    for statement in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
         postgres.ask("postgres", statement).await?;
     }
     until("the setting to be reset", TIMEOUT, async || {
@@ -196,23 +160,14 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
     fs::write(&marker, "")?;
     standby.kill9_and_keep_down()?;
     postgres.ask("postgres", "SELECT pg_promote()").await?;
-    postgres
-        .ask(
-            "postgres",
-            "SET synchronous_commit = local; CREATE TABLE by_hand ()",
-        )
-        .await?;
-    postgres
-        .ask("postgres", "COPY (SELECT) TO PROGRAM 'touch standby.signal'")
-        .await?;
+    postgres.ask("postgres", "SET synchronous_commit = local; CREATE TABLE by_hand ()").await?;
+    postgres.ask("postgres", "COPY (SELECT) TO PROGRAM 'touch standby.signal'").await?;
     postgres.kill9()?;
     group.fleet.restore_host(standby.name())?;
     wait_cloned(&group, &marker).await?;
     let has_commit =
         |member: &MemberReplication| member.diverged.as_ref().is_some_and(|wal| wal.commits == Some(1));
-    group
-        .wait_member(standby.name(), "to report its commit", has_commit)
-        .await?;
+    group.wait_member(standby.name(), "to report its commit", has_commit).await?;
     group.finish().await
 }
 
@@ -276,21 +231,11 @@ async fn low_limits_are_raised(group: &LoadedGroup) -> Result<()> {
     wait_higher_limit(&standbys[0]).await?;
 
     let before = group.recover().await?;
-    for statement in [
-        "ALTER SYSTEM SET synchronous_standby_names = ''",
-        "SELECT pg_reload_conf()",
-    ] {
+    for statement in ["ALTER SYSTEM SET synchronous_standby_names = ''", "SELECT pg_reload_conf()"] {
         successor.ask("postgres", statement).await?;
     }
-    group
-        .manage(Action::Switchover(Switchover {
-            to: standbys[0].name().to_owned(),
-        }))
-        .await?;
-    until("the old primary to stop", TIMEOUT, async || {
-        Ok((!before.is_running()).then_some(()))
-    })
-    .await?;
+    group.manage(Action::Switchover(Switchover { to: standbys[0].name().to_owned() })).await?;
+    until("the old primary to stop", TIMEOUT, async || Ok((!before.is_running()).then_some(()))).await?;
     group.wait_write().await?;
     wait_higher_limit(&standbys[1]).await
 }
@@ -319,15 +264,9 @@ async fn a_full_disk_loses_nothing_and_a_single_server_comes_back_once_there_is_
         // Lets starts fail for a while.
         tokio::time::sleep(Duration::from_secs(5)).await;
         disk.clear()?;
-        group
-            .wait_write()
-            .await
-            .with_context(|| format!("agent restarted: {restarts_agent}"))?;
+        group.wait_write().await.with_context(|| format!("agent restarted: {restarts_agent}"))?;
         let acked = group.writers.acked();
-        acked_rows_survive::verify(
-            &acked,
-            &acked_rows_survive::observe(postgres, &group.database).await?,
-        )?;
+        acked_rows_survive::verify(&acked, &acked_rows_survive::observe(postgres, &group.database).await?)?;
     }
     // The fleet can remove its folder only after this.
     group.fleet.lose_host(member.name())?;
@@ -344,10 +283,7 @@ async fn wait_higher_limit(standby: &Agent) -> Result<()> {
 }
 
 async fn wait_cloned(group: &LoadedGroup, marker: &Path) -> Result<()> {
-    until("a new clone", TIMEOUT, async || {
-        Ok((!marker.exists()).then_some(()))
-    })
-    .await?;
+    until("a new clone", TIMEOUT, async || Ok((!marker.exists()).then_some(()))).await?;
     group.recover().await.map(drop)
 }
 
@@ -363,10 +299,7 @@ async fn wait_fenced(group: &LoadedGroup, standby: &Agent, why: &str) -> Result<
 }
 
 fn suspend(pid: i32) -> Result<()> {
-    Ok(kill_process(
-        Pid::from_raw(pid).context("no process")?,
-        Signal::STOP,
-    )?)
+    Ok(kill_process(Pid::from_raw(pid).context("no process")?, Signal::STOP)?)
 }
 
 /// A folder that is mounted read-only over itself. Files that are already open stay writable.
@@ -375,10 +308,7 @@ struct ReadOnly(PathBuf);
 impl ReadOnly {
     fn mount(folder: PathBuf) -> Result<ReadOnly> {
         let twice: [&Path; 2] = [&folder, &folder];
-        let mounted = Command::new("mount")
-            .args(["--bind", "-o", "ro"])
-            .args(twice)
-            .status()?;
+        let mounted = Command::new("mount").args(["--bind", "-o", "ro"]).args(twice).status()?;
         ensure!(mounted.success(), "mounting needs root");
         Ok(ReadOnly(folder))
     }

@@ -31,9 +31,6 @@ async fn a_primary_whose_commits_skip_the_quorum_is_found() -> Result<()> {
     group.fleet.lose_host(primary.name())?;
     group.wait_failover(&primary).await?;
     let found = group.recover().await.err().context("the loss was not noticed")?;
-    ensure!(
-        is_broken(&found) && found.to_string().contains("acked_rows_survive"),
-        "{found:#}"
-    );
+    ensure!(is_broken(&found) && found.to_string().contains("acked_rows_survive"), "{found:#}");
     group.shutdown().await
 }

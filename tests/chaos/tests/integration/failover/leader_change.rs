@@ -34,16 +34,10 @@ async fn join_member(fleet: &Fleet, name: &str, node: &str) -> Result<(Api, Cred
     let api = Api::connect(&[node.to_owned()], &joined.identity.credentials)?;
     until("its facts to be stored", TIMEOUT, async || {
         heartbeat(&api, 0).await?;
-        let request = v1::GetGroupRequest {
-            group: GROUP.into(),
-            ..Default::default()
-        };
+        let request = v1::GetGroupRequest { group: GROUP.into(), ..Default::default() };
         let group = fleet.api().groups().get_group(request).await?.into_inner().group;
         let members = group.context("no group")?.members;
-        Ok(members
-            .iter()
-            .all(|m| m.state() == v1::member::State::Ready)
-            .then_some(()))
+        Ok(members.iter().all(|m| m.state() == v1::member::State::Ready).then_some(()))
     })
     .await?;
     Ok((api, joined.identity.credentials))
@@ -54,23 +48,12 @@ async fn heartbeat(member: &Api, restart_revision: u64) -> Result<Option<u64>> {
     let facts = Some(v1::MemberFacts {
         postgres_up: true,
         replication: true,
-        config: Some(v1::ConfigStatus {
-            restart_revision,
-            ..Default::default()
-        }),
+        config: Some(v1::ConfigStatus { restart_revision, ..Default::default() }),
         ..Default::default()
     });
-    let hello = Up::Hello(Hello {
-        facts: facts.clone(),
-        ..Default::default()
-    });
-    let beat = Up::Beat(Beat {
-        facts,
-        ..Default::default()
-    });
-    let messages = [hello, beat].map(|message| v1::SessionRequest {
-        message: Some(message),
-    });
+    let hello = Up::Hello(Hello { facts: facts.clone(), ..Default::default() });
+    let beat = Up::Beat(Beat { facts, ..Default::default() });
+    let messages = [hello, beat].map(|message| v1::SessionRequest { message: Some(message) });
     let outbound = futures::stream::iter(messages).chain(futures::stream::pending());
     let mut inbound = member.agents().session(outbound).await?.into_inner();
     while let Some(response) = inbound.message().await? {
@@ -83,10 +66,7 @@ async fn heartbeat(member: &Api, restart_revision: u64) -> Result<Option<u64>> {
 
 async fn sync(member: &Api, report: &ReplicationReport) -> Result<(v1::Topology, bool)> {
     let report = Some(report.clone());
-    let answer = member
-        .agents()
-        .sync_replication(v1::SyncReplicationRequest { report })
-        .await?;
+    let answer = member.agents().sync_replication(v1::SyncReplicationRequest { report }).await?;
     let answer = answer.into_inner();
     Ok((answer.topology.context("no topology")?, answer.lease_granted))
 }
@@ -101,11 +81,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     let (one, _) = join_member(&fleet, "vn-1", follower).await?;
     let (two, two_credentials) = join_member(&fleet, "vn-2", follower).await?;
 
-    let report = |role: MemberRole| ReplicationReport {
-        epoch: 1,
-        role: role.into(),
-        ..Default::default()
-    };
+    let report = |role: MemberRole| ReplicationReport { epoch: 1, role: role.into(), ..Default::default() };
     let (mut primary, mut standby) = (report(MemberRole::Primary), report(MemberRole::Standby));
     primary.standbys.push(replication_report::Standby {
         name: "vn-2".into(),
@@ -113,11 +89,7 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
         ..Default::default()
     });
     let quorum = until("a quorum", TIMEOUT, async || {
-        Ok(sync(&one, &primary)
-            .await?
-            .0
-            .quorum
-            .filter(|quorum| quorum.synchronous))
+        Ok(sync(&one, &primary).await?.0.quorum.filter(|quorum| quorum.synchronous))
     });
     primary.quorum_revision = Some(quorum.await?.revision);
     let both_report = async || anyhow::Ok((sync(&two, &standby).await?, sync(&one, &primary).await?));
@@ -128,11 +100,8 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     .await?;
 
     // A follower asks the leader whose turn it is to restart.
-    let restart = v1::RestartGroupRequest {
-        request_id: request_id(),
-        group: GROUP.into(),
-        ..Default::default()
-    };
+    let restart =
+        v1::RestartGroupRequest { request_id: request_id(), group: GROUP.into(), ..Default::default() };
     fleet.api().groups().restart_group(restart).await?;
     let scheduling_of = async |member| {
         until("a restart request", TIMEOUT, async || {
@@ -142,17 +111,9 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
         .await
     };
     let wanted = scheduling_of(&two).await?;
-    let early = until("a heartbeat", TIMEOUT, async || {
-        heartbeat(&one, 0).await.map(Some)
-    });
-    ensure!(
-        early.await?.is_none(),
-        "the primary was to restart before its standby"
-    );
-    until("a heartbeat", TIMEOUT, async || {
-        heartbeat(&two, wanted).await.map(Some)
-    })
-    .await?;
+    let early = until("a heartbeat", TIMEOUT, async || heartbeat(&one, 0).await.map(Some));
+    ensure!(early.await?.is_none(), "the primary was to restart before its standby");
+    until("a heartbeat", TIMEOUT, async || heartbeat(&two, wanted).await.map(Some)).await?;
     ensure!(scheduling_of(&one).await? == wanted);
 
     let granted = until("a lease", TIMEOUT, async || {
@@ -169,9 +130,6 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     })
     .await?;
     let waited = granted.elapsed();
-    ensure!(
-        waited >= Duration::from_millis(LEASE_MS),
-        "an election began {waited:?} into a lease"
-    );
+    ensure!(waited >= Duration::from_millis(LEASE_MS), "an election began {waited:?} into a lease");
     fleet.shutdown().await
 }

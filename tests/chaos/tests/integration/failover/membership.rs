@@ -30,17 +30,13 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     // When the registry has just put a new member into the quorum, which then needs two of four.
     let primary = group.recover().await?;
     let new = group.add_member("vn").await?;
-    group
-        .wait_member(new.name(), "to join the quorum", |member| member.in_quorum)
-        .await?;
+    group.wait_member(new.name(), "to join the quorum", |member| member.in_quorum).await?;
     lose(&group, &primary).await?;
 
     // Before it learns of a removal.
     let primary = group.recover().await?;
     group.fleet.cut_from_registry(primary.name());
-    group
-        .manage(Action::RemoveMember(primary.standbys[0].name().to_owned()))
-        .await?;
+    group.manage(Action::RemoveMember(primary.standbys[0].name().to_owned())).await?;
     lose(&group, &primary).await?;
 
     // When it has just applied a removal, after which commits wait for one standby instead of two.
@@ -48,11 +44,7 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     let removed = primary.standbys[0].name();
     group.manage(Action::RemoveMember(removed.to_owned())).await?;
     until("the primary to apply the quorum", TIMEOUT, async || {
-        let names = primary
-            .agent
-            .postgres()
-            .ask("postgres", "SHOW synchronous_standby_names")
-            .await?;
+        let names = primary.agent.postgres().ask("postgres", "SHOW synchronous_standby_names").await?;
         Ok((!names.contains(removed)).then_some(()))
     })
     .await?;
@@ -73,10 +65,8 @@ async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
 async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() -> Result<()> {
     let current = Binaries::find()?;
     let links = tempfile::tempdir()?;
-    let installed = Binaries {
-        registry: links.path().join("reeve-registry"),
-        agent: links.path().join("reeve-agent"),
-    };
+    let installed =
+        Binaries { registry: links.path().join("reeve-registry"), agent: links.path().join("reeve-agent") };
     let mut builder = builder().members(1).binaries(installed.clone());
     if let Some(dir) = std::env::var_os("REEVE_LAST_RELEASE_BIN_DIR").map(PathBuf::from) {
         symlink(dir.join("reeve-registry"), &installed.registry)?;

@@ -22,21 +22,13 @@ async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result
 
     let count = format!("SELECT count(*) FROM note WHERE text = '{DIVERGED}'");
     ensure!(old.agent.postgres().ask(&group.database, &count).await? == "0");
-    let member = group
-        .wait_member(old.name(), "to report its WAL", |member| {
-            member.diverged.is_some()
-        })
-        .await?;
+    let member =
+        group.wait_member(old.name(), "to report its WAL", |member| member.diverged.is_some()).await?;
     let kept = member.diverged.unwrap();
-    ensure!(
-        kept.bytes > 0 && contains(Path::new(&kept.path), DIVERGED)?,
-        "the row is not in {kept:?}"
-    );
+    ensure!(kept.bytes > 0 && contains(Path::new(&kept.path), DIVERGED)?, "the row is not in {kept:?}");
     ensure!(kept.commits.is_some_and(|commits| commits > 0), "{kept:?}");
     std::fs::remove_dir_all(&kept.path)?;
-    let forgotten = group.wait_member(old.name(), "to end its report", |member| {
-        member.diverged.is_none()
-    });
+    let forgotten = group.wait_member(old.name(), "to end its report", |member| member.diverged.is_none());
     forgotten.await?;
     group.finish().await
 }
@@ -89,39 +81,22 @@ async fn stall_rewind(group: &LoadedGroup, table: &str) -> Result<(Primary, Stri
     let postgres = group.fleet.postgres(&source)?;
     let create = format!("CREATE TABLE {table} AS SELECT generate_series(1, 100000) AS n");
     postgres.ask(&group.database, &create).await?;
-    let file = postgres
-        .ask(
-            &group.database,
-            &format!("SELECT pg_relation_filepath('{table}')"),
-        )
-        .await?;
+    let file = postgres.ask(&group.database, &format!("SELECT pg_relation_filepath('{table}')")).await?;
 
     group.fleet.restore_host(old.name())?;
-    let link = group
-        .fleet
-        .hops()
-        .get(&format!("pg {}->pg {source}", old.name()))?;
+    let link = group.fleet.hops().get(&format!("pg {}->pg {source}", old.name()))?;
     link.set(ProxyMode::Delay(Duration::from_millis(200)));
     let data_dir = old.agent.postgres().data_dir();
-    until("pg_rewind to create a file", TIMEOUT, async || {
-        Ok(data_dir.join(&file).exists().then_some(()))
-    })
-    .await?;
+    until("pg_rewind to create a file", TIMEOUT, async || Ok(data_dir.join(&file).exists().then_some(())))
+        .await?;
     link.set(ProxyMode::Freeze);
-    ensure!(
-        !data_dir.join("backup_label").exists(),
-        "pg_rewind has ended, or this is a clone"
-    );
+    ensure!(!data_dir.join("backup_label").exists(), "pg_rewind has ended, or this is a clone");
     Ok((old, source))
 }
 
 async fn has_table_after_recovery(group: &LoadedGroup, old: &Primary, table: &str) -> Result<()> {
     group.recover().await?;
-    let rows = old
-        .agent
-        .postgres()
-        .ask(&group.database, &format!("SELECT count(*) FROM {table}"))
-        .await?;
+    let rows = old.agent.postgres().ask(&group.database, &format!("SELECT count(*) FROM {table}")).await?;
     ensure!(rows == "100000", "{} has {rows} rows", old.name());
     Ok(())
 }
@@ -165,9 +140,6 @@ async fn diverge(group: &LoadedGroup, primary: &Primary) -> Result<()> {
 }
 
 fn contains(dir: &Path, text: &str) -> Result<bool> {
-    let found = std::process::Command::new("grep")
-        .args(["-rqF", text])
-        .arg(dir)
-        .status()?;
+    let found = std::process::Command::new("grep").args(["-rqF", text]).arg(dir).status()?;
     Ok(found.success())
 }

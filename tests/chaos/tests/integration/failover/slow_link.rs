@@ -9,10 +9,7 @@ use reeve_local::{ProxyMode, until};
 
 use super::fixture::{GROUP, LoadedGroup, Primary, TIMEOUT, builder};
 
-const SLOW: ProxyMode = ProxyMode::Slow {
-    bytes_per_second: 1_250_000,
-    delay: Duration::from_millis(100),
-};
+const SLOW: ProxyMode = ProxyMode::Slow { bytes_per_second: 1_250_000, delay: Duration::from_millis(100) };
 /// Longer than PostgreSQL's timeouts for streaming.
 const STALL: Duration = Duration::from_secs(7);
 
@@ -29,12 +26,8 @@ async fn switchovers_and_clean_stops_lose_nothing_in_any_durability() -> Result<
     let group = LoadedGroup::start(builder()).await?;
     for durability in [Durability::Async, Durability::Available, Durability::Strict] {
         set_durability(&group, durability).await?;
-        switch_over(&group)
-            .await
-            .with_context(|| format!("switchover, {durability:?}"))?;
-        stop_agent(&group)
-            .await
-            .with_context(|| format!("clean stop, {durability:?}"))?;
+        switch_over(&group).await.with_context(|| format!("switchover, {durability:?}"))?;
+        stop_agent(&group).await.with_context(|| format!("clean stop, {durability:?}"))?;
     }
     group.finish().await
 }
@@ -65,9 +58,7 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
     group.manage(Action::Reinit(standby.name().to_owned())).await?;
     let is_cloning =
         |member: &reeve_client::v1::MemberReplication| !member.reinit_pending && !member.streaming;
-    group
-        .wait_member(standby.name(), "to begin its clone", is_cloning)
-        .await?;
+    group.wait_member(standby.name(), "to begin its clone", is_cloning).await?;
     stall(&group).await;
     wait_rebuilt(&group).await?;
     group.finish().await
@@ -77,22 +68,16 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
-    group
-        .manage(Action::SetLease(Duration::from_secs(1).try_into()?))
-        .await?;
+    group.manage(Action::SetLease(Duration::from_secs(1).try_into()?)).await?;
     for _ in 0..2 {
         let primary = group.recover().await?;
-        group
-            .wait_status("the short lease", |status| status.lease_in_force_ms == 1_000)
-            .await?;
+        group.wait_status("the short lease", |status| status.lease_in_force_ms == 1_000).await?;
         group.fleet.cut_from_registry(primary.name());
         group.fleet.cut_from_peers(primary.name())?;
         group.wait_failover(&primary).await?;
         ensure!(!primary.is_running(), "{} still runs", primary.name());
     }
-    group
-        .manage(Action::SetLease(Duration::from_secs(3).try_into()?))
-        .await?;
+    group.manage(Action::SetLease(Duration::from_secs(3).try_into()?)).await?;
     group.finish().await
 }
 
@@ -118,9 +103,7 @@ async fn switch_over(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let to = primary.standbys[0].name().to_owned();
     group.fleet.set_replication_links(SLOW);
-    group
-        .manage(Action::Switchover(Switchover { to: to.clone() }))
-        .await?;
+    group.manage(Action::Switchover(Switchover { to: to.clone() })).await?;
     stall(group).await;
     let successor = group.wait_failover(&primary).await?;
     ensure!(successor == to, "{successor} took over, not {to}");
@@ -135,10 +118,7 @@ async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     stall(group).await;
     let successor = group.wait_failover(&primary).await?;
     ensure!(successor != primary.name(), "no standby was promoted");
-    until("the agent to exit", TIMEOUT, async || {
-        Ok((!primary.agent.is_running()).then_some(()))
-    })
-    .await?;
+    until("the agent to exit", TIMEOUT, async || Ok((!primary.agent.is_running()).then_some(()))).await?;
     check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
@@ -149,15 +129,9 @@ async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Ca
     let mut changes = status.history.iter();
     let last = changes.find(|change| change.from == old.name());
     ensure!(last.is_some_and(|change| change.cause() == cause), "{status:?}");
-    ensure!(
-        status.members.iter().all(|member| member.diverged.is_none()),
-        "{status:?}"
-    );
+    ensure!(status.members.iter().all(|member| member.diverged.is_none()), "{status:?}");
     let mut errors = group.writers.errors();
     errors.retain(|error| error.contains("pg_hba.conf"));
-    ensure!(
-        errors.is_empty(),
-        "a primary that the registry named refused a login: {errors:?}"
-    );
+    ensure!(errors.is_empty(), "a primary that the registry named refused a login: {errors:?}");
     Ok(())
 }

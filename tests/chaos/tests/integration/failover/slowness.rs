@@ -66,10 +66,7 @@ async fn a_starved_machine_loses_hosts_and_no_row() -> Result<()> {
     }
     group.recover().await?;
     onboard_and_back_up(&group).await?;
-    println!(
-        "the longest time without a write: {:.1?}",
-        group.writers.longest_gap()
-    );
+    println!("the longest time without a write: {:.1?}", group.writers.longest_gap());
     drop(load);
     group.finish().await
 }
@@ -114,11 +111,8 @@ async fn onboard_and_back_up(group: &LoadedGroup) -> Result<()> {
     let onboard = async |n| wait_done(create_tenant(fleet, &format!("slow-{n}"), &["vn"]).await?).await;
     try_join_all((0..10).map(onboard)).await?;
     println!("ten onboardings: {:.1?}", began.elapsed());
-    let request = CreateBackupRequest {
-        request_id: request_id(),
-        tenant: TENANT.to_owned(),
-        ..Default::default()
-    };
+    let request =
+        CreateBackupRequest { request_id: request_id(), tenant: TENANT.to_owned(), ..Default::default() };
     let response = fleet.api().backups().create_backup(request).await?;
     wait_done(response.into_inner().operation.context("no operation")?).await?;
     let log = std::fs::read_to_string(fleet.nodes()[0].log())?;

@@ -13,14 +13,10 @@ async fn a_primary_keeps_writing_without_the_registry_or_without_one_standby() -
     group.fleet.cut_from_registry(primary.name());
     group.keeps_writing(&primary).await?;
     let reason = "standbys still receive its WAL";
-    group
-        .wait_status(reason, |status| status.blocker.contains(reason))
-        .await?;
+    group.wait_status(reason, |status| status.blocker.contains(reason)).await?;
 
     let primary = group.recover().await?;
-    group
-        .fleet
-        .cut_between(primary.name(), primary.standbys[0].name())?;
+    group.fleet.cut_between(primary.name(), primary.standbys[0].name())?;
     group.keeps_writing(&primary).await?;
     let left = group.wait_member(primary.standbys[0].name(), "to leave the quorum", |member| {
         !member.in_quorum && !member.readable
@@ -43,17 +39,13 @@ async fn without_standbys_a_strict_group_blocks_and_an_available_one_writes_alon
     group.acknowledges_nothing().await?;
     group.recover().await?;
 
-    group
-        .manage(Action::SetDurability(Durability::Available.into()))
-        .await?;
+    group.manage(Action::SetDurability(Durability::Available.into())).await?;
     let primary = group.recover().await?;
     for standby in &primary.standbys {
         group.fleet.lose_host(standby.name())?;
     }
     group.wait_write().await?;
-    group
-        .wait_status("failover to be off", |status| !status.can_fail_over)
-        .await?;
+    group.wait_status("failover to be off", |status| !status.can_fail_over).await?;
 
     // The standbys lack what it wrote alone, so neither may replace it.
     group.fleet.lose_host(primary.name())?;
@@ -61,17 +53,11 @@ async fn without_standbys_a_strict_group_blocks_and_an_available_one_writes_alon
         group.fleet.restore_host(standby.name())?;
     }
     let reason = "no synchronous standby";
-    group
-        .wait_status(reason, |status| status.blocker.contains(reason))
-        .await?;
+    group.wait_status(reason, |status| status.blocker.contains(reason)).await?;
     group.acknowledges_nothing().await?;
 
     let primary = group.recover().await?;
-    let names = primary
-        .agent
-        .postgres()
-        .ask("postgres", "SHOW synchronous_standby_names")
-        .await?;
+    let names = primary.agent.postgres().ask("postgres", "SHOW synchronous_standby_names").await?;
     ensure!(names.starts_with("ANY 1"), "commits wait for {names:?}");
     group.finish().await
 }

@@ -68,10 +68,7 @@ async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a
         agent.stop().await?;
         damage.apply(&agent.dir().join("agent/doors").join(file))?;
         agent.start()?;
-        until("the agent", TIMEOUT, async || {
-            http::get(&agent.http()?, "/livez").await.map(Some)
-        })
-        .await?;
+        until("the agent", TIMEOUT, async || http::get(&agent.http()?, "/livez").await.map(Some)).await?;
         ensure!(connect(agent, &suspended).await.is_err(), "{file} {damage:?}");
         if file != "doors.json" {
             connect(agent, &active).await.context("it needs no registry")?;
@@ -132,11 +129,7 @@ async fn round(
     // The sampler tries to write on each member meanwhile, and the recovery below checks what it achieved.
     tokio::time::sleep(BEYOND_LEASE).await;
     for agent in fleet.agents() {
-        ensure!(
-            connect(agent, suspended).await.is_err(),
-            "{} admits it",
-            agent.name()
-        );
+        ensure!(connect(agent, suspended).await.is_err(), "{} admits it", agent.name());
     }
     for (agent, times) in without_identity {
         wait_logged(agent, JOIN_ADVICE, times).await?;
@@ -208,10 +201,8 @@ fn times_logged(agent: &Agent, text: &str) -> Result<usize> {
 }
 
 async fn wait_logged(agent: &Agent, text: &str, times_before: usize) -> Result<()> {
-    until(
-        &format!("{} to log {text:?}", agent.name()),
-        TIMEOUT,
-        async || Ok((times_logged(agent, text)? > times_before).then_some(())),
-    )
+    until(&format!("{} to log {text:?}", agent.name()), TIMEOUT, async || {
+        Ok((times_logged(agent, text)? > times_before).then_some(()))
+    })
     .await
 }

@@ -22,10 +22,9 @@ const NEW_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_onboarding_continues_on_the_new_primary() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
-    for (slug, failpoint) in [
-        ("early", "create_database forward after"),
-        ("late", "open_doors forward journaled"),
-    ] {
+    for (slug, failpoint) in
+        [("early", "create_database forward after"), ("late", "open_doors forward journaled")]
+    {
         let primary = group.recover().await?;
         group.hold_at(failpoint)?;
         let operation = create_tenant(&group.fleet, slug, &["vn"]).await?;
@@ -139,10 +138,7 @@ async fn is_refused(
             Ok(_) => Ok(Some(false)),
             Err(error) => {
                 let code = error.as_database_error().and_then(|error| error.code());
-                ensure!(
-                    code.is_some_and(|code| code.starts_with(INVALID_AUTHORIZATION)),
-                    "{error}"
-                );
+                ensure!(code.is_some_and(|code| code.starts_with(INVALID_AUTHORIZATION)), "{error}");
                 Ok(Some(true))
             }
         }

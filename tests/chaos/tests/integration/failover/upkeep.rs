@@ -19,10 +19,7 @@ async fn a_primary_that_stops_or_crashes_is_replaced() -> Result<()> {
     ensure!(group.wait_failover(&primary).await? != primary.name());
     let history = group.wait_status("the promotion", |status| !status.history.is_empty());
     let cause = history.await?.history[0].cause();
-    ensure!(
-        cause == Cause::Switchover,
-        "the agent left without a report: {cause:?}"
-    );
+    ensure!(cause == Cause::Switchover, "the agent left without a report: {cause:?}");
     let old = primary;
     group.recover().await?;
     let member = group.wait_member(old.name(), "to stream", |member| member.streaming);
@@ -41,12 +38,8 @@ async fn standbys_are_cloned_again_when_needed_and_only_members_replicate() -> R
     keys_stay_on_their_hosts(&group).await.context("keys")?;
     lost_slot_is_replaced(&group).await.context("lost slot")?;
     interrupted_clone_is_repeated(&group).await.context("reinit")?;
-    a_clone_repairs_damaged_settings_and_pg_control(&group)
-        .await
-        .context("settings")?;
-    removed_members_stop_and_are_refused(&group)
-        .await
-        .context("removal")?;
+    a_clone_repairs_damaged_settings_and_pg_control(&group).await.context("settings")?;
+    removed_members_stop_and_are_refused(&group).await.context("removal")?;
     group.shutdown().await
 }
 
@@ -64,22 +57,14 @@ async fn lost_slot_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let (postgres, standby) = (primary.agent.postgres(), primary.standbys[0].name());
     group.fleet.lose_host(standby)?;
-    let limits = [
-        "ALTER SYSTEM SET wal_keep_size = 0",
-        "ALTER SYSTEM SET max_slot_wal_keep_size = '32MB'",
-    ];
+    let limits = ["ALTER SYSTEM SET wal_keep_size = 0", "ALTER SYSTEM SET max_slot_wal_keep_size = '32MB'"];
     for statement in limits.into_iter().chain(["SELECT pg_reload_conf()"]) {
         postgres.ask("postgres", statement).await?;
     }
     until("the slot to be reported as lost", TIMEOUT, async || {
-        postgres
-            .ask("postgres", "SELECT pg_switch_wal(); CHECKPOINT")
-            .await?;
+        postgres.ask("postgres", "SELECT pg_switch_wal(); CHECKPOINT").await?;
         let members = group.fleet.replication(GROUP).await?.members;
-        Ok(members
-            .iter()
-            .any(|m| m.name == standby && m.slot_lost)
-            .then_some(()))
+        Ok(members.iter().any(|m| m.name == standby && m.slot_lost).then_some(()))
     })
     .await?;
     for statement in ["ALTER SYSTEM RESET ALL", "SELECT pg_reload_conf()"] {
@@ -100,10 +85,7 @@ async fn interrupted_clone_is_repeated(group: &LoadedGroup) -> Result<()> {
     group.manage(Action::Reinit(standby.name().to_owned())).await?;
     group.wait_held().await?;
     group.fleet.lose_host(standby.name())?;
-    ensure!(
-        marker.exists(),
-        "the old data was deleted before the clone was in place"
-    );
+    ensure!(marker.exists(), "the old data was deleted before the clone was in place");
     group.release()?;
     group.recover().await?;
     ensure!(!marker.exists(), "the data directory was not replaced");
@@ -112,10 +94,7 @@ async fn interrupted_clone_is_repeated(group: &LoadedGroup) -> Result<()> {
 
 async fn a_clone_repairs_damaged_settings_and_pg_control(group: &LoadedGroup) -> Result<()> {
     let (standby, garbage) = (group.recover().await?.standbys[0].clone(), b"\xff' = \x01");
-    fs::write(
-        standby.postgres().data_dir().join("postgresql.auto.conf"),
-        garbage,
-    )?;
+    fs::write(standby.postgres().data_dir().join("postgresql.auto.conf"), garbage)?;
     standby.postgres().kill9()?;
     until("the advice", TIMEOUT, async || {
         let members = group.fleet.replication(GROUP).await?.members;
@@ -145,9 +124,7 @@ async fn removed_members_stop_and_are_refused(group: &LoadedGroup) -> Result<()>
         let port = primary.agent.postgres().port();
         let mut psql = tokio::process::Command::new("psql");
         psql.args(["-Xw", "-c", "IDENTIFY_SYSTEM"]);
-        psql.arg(format!(
-            "host=127.0.0.1 port={port} user=ctl_replicator replication=true sslmode=require"
-        ));
+        psql.arg(format!("host=127.0.0.1 port={port} user=ctl_replicator replication=true sslmode=require"));
         let output = psql.env("PGSSLCERT", cert).env("PGSSLKEY", key).output().await?;
         anyhow::Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     };
@@ -158,9 +135,7 @@ async fn removed_members_stop_and_are_refused(group: &LoadedGroup) -> Result<()>
         let (cert, key) = certificate(standby);
         let error = replicate(&cert, &key).await?;
         ensure!(error.is_empty(), "a member was refused: {error}");
-        group
-            .manage(Action::RemoveMember(standby.name().to_owned()))
-            .await?;
+        group.manage(Action::RemoveMember(standby.name().to_owned())).await?;
         until("the removed member to stop and be refused", TIMEOUT, async || {
             let is_refused = replicate(&cert, &key).await?.contains("FATAL");
             Ok((is_refused && standby.postgres().pid().is_none()).then_some(()))
@@ -172,9 +147,7 @@ async fn removed_members_stop_and_are_refused(group: &LoadedGroup) -> Result<()>
     // The last member behaves as if it had always been alone.
     let postgres = primary.agent.postgres();
     until("the slots to be dropped", TIMEOUT, async || {
-        let slots = postgres
-            .ask("postgres", "SELECT count(*) FROM pg_replication_slots")
-            .await?;
+        let slots = postgres.ask("postgres", "SELECT count(*) FROM pg_replication_slots").await?;
         Ok((slots == "0").then_some(()))
     })
     .await?;

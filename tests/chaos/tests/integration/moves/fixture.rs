@@ -76,10 +76,7 @@ impl MovingTenant {
         let service = reeve_client::Fleet::builder()
             .nodes(fleet.addresses())
             .credentials(fleet.enroll(Role::Service, "bank", &[]).await?)
-            .limits(Limits {
-                patience: POOL_TIMEOUT,
-                ..Limits::default()
-            })
+            .limits(Limits { patience: POOL_TIMEOUT, ..Limits::default() })
             .build()?;
         MovingTenant::onboard(fleet, service, failpoints, 1).await
     }
@@ -141,16 +138,10 @@ impl MovingTenant {
         let ended = self.try_move(moment, fault).await;
         let (ended, has_failed_over) = ended.with_context(|| format!("{fault:?} at {moment}"))?;
         let (state, seconds) = (ended.state(), began.elapsed().as_secs());
-        println!(
-            "{fault:?} at {moment}: {state:?} {} after {seconds} s",
-            ended.reason
-        );
+        println!("{fault:?} at {moment}: {state:?} {} after {seconds} s", ended.reason);
         let must_resume = !has_failed_over && !matches!(fault, Fault::Cancel | Fault::TargetStaysDown);
         let may_end = MAY_END_A_MOVE.contains(&ended.reason.as_str()) && !must_resume;
-        ensure!(
-            state == State::Done || may_end,
-            "{fault:?} at {moment}: {ended:?}"
-        );
+        ensure!(state == State::Done || may_end, "{fault:?} at {moment}: {ended:?}");
         Ok(state == State::Done)
     }
 
@@ -221,19 +212,12 @@ impl MovingTenant {
         until("the operations to end", TIMEOUT, async || {
             let request = ListOperationsRequest::default();
             let listed = self.fleet.api().operations().list_operations(request).await?;
-            Ok(listed
-                .get_ref()
-                .operations
-                .iter()
-                .all(tenants::has_ended)
-                .then_some(()))
+            Ok(listed.get_ref().operations.iter().all(tenants::has_ended).then_some(()))
         })
         .await?;
         let login = login(&self.service, &domain(self.number)).await?;
         let members = self.fleet.members(self.source);
-        let logins = members
-            .iter()
-            .map(|one| login.clone().port(one.postgres().port()));
+        let logins = members.iter().map(|one| login.clone().port(one.postgres().port()));
         self.bank.write_directly(logins.collect()).await;
         self.wait_for_writes().await?;
         Ok((primaries.remove(0), primaries.remove(0)))

@@ -47,18 +47,10 @@ impl Case {
         let mut all = Vec::new();
         for step in goals.into_iter().map(Goal::as_str) {
             // Whether an outcome is in the journal yet is nothing to anybody but the agent.
-            let moments: [(_, &[Victim]); 3] = [
-                ("before", &ANYBODY),
-                ("after", &[Victim::Agent]),
-                ("journaled", &ANYBODY),
-            ];
+            let moments: [(_, &[Victim]); 3] =
+                [("before", &ANYBODY), ("after", &[Victim::Agent]), ("journaled", &ANYBODY)];
             for (moment, victims) in moments {
-                all.extend(victims.iter().map(|victim| Case {
-                    step,
-                    way,
-                    moment,
-                    victim: *victim,
-                }));
+                all.extend(victims.iter().map(|victim| Case { step, way, moment, victim: *victim }));
             }
         }
         all
@@ -76,9 +68,7 @@ impl Case {
 
     /// A tenant's name that says what was done to it, short enough for one.
     pub fn slug(&self) -> String {
-        self.name()
-            .replace(&format!(" {}", self.way), "")
-            .replace(['_', ' '], "-")
+        self.name().replace(&format!(" {}", self.way), "").replace(['_', ' '], "-")
     }
 }
 
@@ -145,10 +135,7 @@ impl PausableFleet {
 
     /// Waits until the agent stands still.
     pub async fn is_there(&self) -> Result<()> {
-        until("the agent to come there", TIMEOUT, async || {
-            Ok(self.file("here").exists().then_some(()))
-        })
-        .await
+        until("the agent to come there", TIMEOUT, async || Ok(self.file("here").exists().then_some(()))).await
     }
 
     /// Lets the agent go on from where it stands, up to another moment.
@@ -214,10 +201,7 @@ impl PausableFleet {
 
     pub async fn ask(&self, database: &str, sql: &str) -> Result<String> {
         let postgres = self.fleet.agent(AGENT)?.postgres();
-        until("PostgreSQL to answer", TIMEOUT, async || {
-            Ok(postgres.ask(database, sql).await.ok())
-        })
-        .await
+        until("PostgreSQL to answer", TIMEOUT, async || Ok(postgres.ask(database, sql).await.ok())).await
     }
 
     /// Orders a tenant, once the group is known to have come back from what was done to it last.

@@ -65,13 +65,7 @@ impl PausableFleet {
         for step in &ended.steps {
             let proved =
                 step.state() == step::State::Done && (step.addressee == "registry" || !step.proof.is_empty());
-            ensure!(
-                proved,
-                "{} is {:?} and proved by {:?}",
-                step.name,
-                step.state(),
-                step.proof
-            );
+            ensure!(proved, "{} is {:?} and proved by {:?}", step.name, step.state(), step.proof);
         }
         let roles = format!("SELECT count(*) FROM pg_roles WHERE left(rolname, 14) = '{tenant}'");
         ensure!(self.ask("postgres", &roles).await? == "5", "roles");
@@ -79,17 +73,11 @@ impl PausableFleet {
                     FROM _reeve.schema_migrations GROUP BY kind ORDER BY kind";
         let applied = self.ask(tenant, book).await?;
         let first = self.first.get_or_init(|| applied.clone());
-        ensure!(
-            &applied == first,
-            "{applied:?} is applied, and {first:?} elsewhere"
-        );
+        ensure!(&applied == first, "{applied:?} is applied, and {first:?} elsewhere");
         let logins = format!(
             "SELECT string_agg(rolname, ' ') FROM pg_roles WHERE left(rolname, 14) = '{tenant}' AND rolcanlogin"
         );
-        ensure!(
-            self.ask("postgres", &logins).await? == format!("{tenant}_a"),
-            "logins"
-        );
+        ensure!(self.ask("postgres", &logins).await? == format!("{tenant}_a"), "logins");
         let files = self.written_by_steps(tenant)?;
         ensure!(files.len() == 3, "{files:?}");
         Ok(())
@@ -102,38 +90,21 @@ impl PausableFleet {
             "SELECT count(*) FROM (SELECT rolname::text AS name FROM pg_roles UNION ALL SELECT datname FROM pg_database \
              UNION ALL SELECT usename FROM pg_stat_activity) AS named WHERE left(name, 14) = '{tenant}'"
         );
-        ensure!(
-            self.ask("postgres", &things).await? == "0",
-            "roles, databases or sessions are left"
-        );
+        ensure!(self.ask("postgres", &things).await? == "0", "roles, databases or sessions are left");
         let files = self.written_by_steps(tenant)?;
         ensure!(files.is_empty(), "{files:?} name it");
         self.gone.lock().unwrap().push(tenant.clone());
         let slug = ended.tenant_slug.clone();
         let domain = format!("{slug}.example");
         for (kind, key) in [(claim::Kind::Slug, slug), (claim::Kind::Domain, domain)] {
-            let request = ResolveRequest {
-                claim: Some(Claim {
-                    kind: kind.into(),
-                    key,
-                }),
-                ..Default::default()
-            };
+            let request =
+                ResolveRequest { claim: Some(Claim { kind: kind.into(), key }), ..Default::default() };
             let resolved = self.fleet.api().resolver().resolve(request).await;
             let free = resolved.as_ref().err().and_then(reason) == Some(ErrorReason::TenantNotFound);
             ensure!(free, "its claim is held: {resolved:?}");
         }
-        let request = GetCredentialRequest {
-            tenant_id: tenant.clone(),
-            ..Default::default()
-        };
-        let given = self
-            .service()
-            .await?
-            .api()
-            .resolver()
-            .get_credential(request)
-            .await;
+        let request = GetCredentialRequest { tenant_id: tenant.clone(), ..Default::default() };
+        let given = self.service().await?.api().resolver().get_credential(request).await;
         let error_reason = given.as_ref().err().and_then(reason);
         ensure!(
             error_reason == Some(ErrorReason::TenantNotFound),
@@ -221,27 +192,14 @@ async fn doors_are_changed_or_changed_back_and_looks_change_nothing_whoever_dies
         hba_rules = held.hba_rules(&tenant)?;
         // The agent's own tries come from the first one.
         let open = ["127.0.0.1/32".to_owned(), wanted.clone()];
-        let is_open = |cidr: &String| {
-            hba_rules
-                .iter()
-                .filter(|line| line.contains(cidr.as_str()))
-                .count()
-                == 1
-        };
-        ensure!(
-            hba_rules.len() == 2 && open.iter().all(is_open),
-            "{}: {hba_rules:?}",
-            case.name()
-        );
+        let is_open =
+            |cidr: &String| hba_rules.iter().filter(|line| line.contains(cidr.as_str())).count() == 1;
+        ensure!(hba_rules.len() == 2 && open.iter().all(is_open), "{}: {hba_rules:?}", case.name());
         ensure!(held.allowlist(&tenant).await? == [wanted], "{}", case.name());
     }
     let before = held.allowlist(&tenant).await?;
     for case in Case::back(Kind::Allow) {
-        held.hold(&Case {
-            way: "forward",
-            moment: "before",
-            ..case
-        })?;
+        held.hold(&Case { way: "forward", moment: "before", ..case })?;
         let operation = held.allow(&tenant, "127.99.0.0/16").await?;
         held.is_there().await?;
         held.cancel(&operation.id).await?;
@@ -301,10 +259,7 @@ impl PausableFleet {
         let operation = self.create(&case.slug(), "ehr-broken").await?;
         self.inject(case).await?;
         let ended = self.ended(&operation.id).await?;
-        ensure!(
-            ended.state() == State::Undone && ended.reason == "42P01",
-            "{ended:?}"
-        );
+        ensure!(ended.state() == State::Undone && ended.reason == "42P01", "{ended:?}");
         self.is_gone(&ended).await
     }
 
@@ -317,10 +272,7 @@ impl PausableFleet {
         self.go_on_to(case)?;
         self.inject(case).await?;
         let ended = self.ended(&operation.id).await?;
-        ensure!(
-            ended.state() == State::Undone && ended.reason == "CANCELLED",
-            "{ended:?}"
-        );
+        ensure!(ended.state() == State::Undone && ended.reason == "CANCELLED", "{ended:?}");
         self.is_gone(&ended).await
     }
 
@@ -347,13 +299,7 @@ impl PausableFleet {
             confirm: slug,
             ..Default::default()
         };
-        let answer = self
-            .fleet
-            .api()
-            .tenants()
-            .delete_tenant(order)
-            .await?
-            .into_inner();
+        let answer = self.fleet.api().tenants().delete_tenant(order).await?.into_inner();
         let operation = answer.operation.context("no operation")?;
         self.inject(case).await?;
         let ended = self.ended_for_good(&operation.id, case, Kind::Offboard).await?;
@@ -393,10 +339,7 @@ impl PausableFleet {
     }
 
     async fn allowlist(&self, tenant: &str) -> Result<Vec<String>> {
-        let request = GetTenantRequest {
-            tenant: tenant.to_owned(),
-            ..Default::default()
-        };
+        let request = GetTenantRequest { tenant: tenant.to_owned(), ..Default::default() };
         let answer = self.fleet.api().tenants().get_tenant(request).await?;
         let tenant = answer.into_inner().tenant.context("no tenant")?;
         Ok(tenant.allowlist_cidrs)
@@ -405,9 +348,7 @@ impl PausableFleet {
     /// The lines that let the tenant's logins in.
     fn hba_rules(&self, tenant: &str) -> Result<Vec<String>> {
         let lines = std::fs::read_to_string(self.fleet.dir().join(AGENT).join("pg/pg_hba.conf"))?;
-        let its = lines
-            .lines()
-            .filter(|line| line.starts_with("hostssl") && line.contains(tenant));
+        let its = lines.lines().filter(|line| line.starts_with("hostssl") && line.contains(tenant));
         Ok(its.map(str::to_owned).collect())
     }
 
@@ -415,14 +356,8 @@ impl PausableFleet {
     async fn nobody_else_is_there(&self, tenants: usize) -> Result<()> {
         let databases = "SELECT count(*) FROM pg_database WHERE datname ~ '^t_'";
         let roles = "SELECT count(*) FROM pg_roles WHERE rolname ~ '^t_'";
-        ensure!(
-            self.ask("postgres", databases).await? == tenants.to_string(),
-            "databases"
-        );
-        ensure!(
-            self.ask("postgres", roles).await? == (5 * tenants).to_string(),
-            "roles"
-        );
+        ensure!(self.ask("postgres", databases).await? == tenants.to_string(), "databases");
+        ensure!(self.ask("postgres", roles).await? == (5 * tenants).to_string(), "roles");
         let gone = self.gone.lock().unwrap().clone();
         until("no file to name a tenant that is gone", TIMEOUT, async || {
             for tenant in &gone {

@@ -47,20 +47,13 @@ impl Load {
                 while !stop.load(Ordering::SeqCst) {
                     let shared = SHARED[done.load(Ordering::SeqCst) as usize % SHARED.len()];
                     // Said where it happens: whoever waits for more of them gives up later.
-                    transaction(&service, shared)
-                        .await
-                        .inspect_err(|error| eprintln!("{error:#}"))?;
+                    transaction(&service, shared).await.inspect_err(|error| eprintln!("{error:#}"))?;
                     done.fetch_add(1, Ordering::SeqCst);
                 }
                 Ok(())
             })
         });
-        Ok(Load {
-            workers: workers.collect(),
-            stop,
-            done,
-            service,
-        })
+        Ok(Load { workers: workers.collect(), stop, done, service })
     }
 
     /// Every worker has done some more since.
@@ -72,10 +65,7 @@ impl Load {
             Ok((failed || since > 10 * WORKERS as u64).then_some(()))
         })
         .await?;
-        ensure!(
-            !self.workers.iter().any(JoinHandle::is_finished),
-            "a worker has failed"
-        );
+        ensure!(!self.workers.iter().any(JoinHandle::is_finished), "a worker has failed");
         Ok(())
     }
 
@@ -91,10 +81,7 @@ impl Load {
 }
 
 async fn transaction(service: &Fleet, shared: &str) -> Result<()> {
-    let tenant = service
-        .resolve(&Selector::domain(DOMAIN)?)
-        .await
-        .context("resolve")?;
+    let tenant = service.resolve(&Selector::domain(DOMAIN)?).await.context("resolve")?;
     let pool = service.pool(&tenant, Access::Write).await.context("pool")?;
     let mut transaction = pool.begin().await.context("begin")?;
     sqlx::query(
@@ -158,16 +145,8 @@ async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
 /// What a service is given, and holds from then on.
 async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
-    let request = GetCredentialRequest {
-        tenant_id: tenant.tenant.to_string(),
-        ..Default::default()
-    };
-    Ok(service
-        .api()
-        .resolver()
-        .get_credential(request)
-        .await?
-        .into_inner())
+    let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
+    Ok(service.api().resolver().get_credential(request).await?.into_inner())
 }
 
 /// The service says that it holds nothing before a version.
@@ -206,10 +185,7 @@ async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredenti
         Ok(session) => Ok(session.close().await.map(|()| true)?),
         Err(sqlx::Error::Database(refused)) => {
             let code = refused.code().unwrap_or_default();
-            ensure!(
-                ["28P01", "28000"].contains(&code.as_ref()),
-                "turned away with {code}"
-            );
+            ensure!(["28P01", "28000"].contains(&code.as_ref()), "turned away with {code}");
             Ok(false)
         }
         Err(error) => Err(error.into()),
@@ -223,20 +199,13 @@ async fn one_is_left(
     former: Option<&GetCredentialResponse>,
 ) -> Result<()> {
     let now = credential(service).await?;
-    ensure!(
-        lets_in(held, service, &now).await?,
-        "what is in force does not let in"
-    );
+    ensure!(lets_in(held, service, &now).await?, "what is in force does not let in");
     let tenant = tenants::wait_resolved(service, DOMAIN).await?.tenant.clone();
     let usable = format!(
         "SELECT string_agg(rolname, ' ') FROM pg_authid WHERE left(rolname, 14) = '{tenant}' \
          AND (rolcanlogin OR rolpassword IS NOT NULL)"
     );
-    ensure!(
-        held.ask("postgres", &usable).await? == now.role,
-        "{} and others",
-        now.role
-    );
+    ensure!(held.ask("postgres", &usable).await? == now.role, "{} and others", now.role);
     let logins = std::fs::read_to_string(held.fleet.dir().join(AGENT).join("agent/doors/logins.json"))?;
     ensure!(logins.matches(tenant.as_str()).count() == 1, "{logins}");
     if let Some(former) = former.filter(|former| former.version != now.version) {
@@ -254,11 +223,7 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
     for round in 2..5 {
         let ended = held.ended(&rotate(&held, false).await?.id).await?;
         ensure!(ended.state() == State::Done, "{ended:?}");
-        let drained = ended
-            .steps
-            .iter()
-            .find(|s| s.name == "drain_clients")
-            .context("no drain")?;
+        let drained = ended.steps.iter().find(|s| s.name == "drain_clients").context("no drain")?;
         // By word of the clients, and not because the grace was over.
         ensure!(
             drained.proof == [format!("clients: none holds a credential older than v{round}")],
@@ -267,18 +232,9 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
         );
         load.goes_on().await?;
         one_is_left(&held, &looking, None).await?;
-        let request = ListCredentialsRequest {
-            tenant: SLUG.into(),
-            include_clients: true,
-            ..Default::default()
-        };
-        let listed = held
-            .fleet
-            .api()
-            .databases()
-            .list_credentials(request)
-            .await?
-            .into_inner();
+        let request =
+            ListCredentialsRequest { tenant: SLUG.into(), include_clients: true, ..Default::default() };
+        let listed = held.fleet.api().databases().list_credentials(request).await?.into_inner();
         let shown = listed.credentials.first().context("no credential")?;
         ensure!(shown.version == round && shown.behind_count == 0, "{shown:?}");
         let names = |who: &str| shown.clients.iter().any(|c| c.principal.ends_with(who));
@@ -294,36 +250,27 @@ async fn services_at_work_follow_each_change_and_not_one_transaction_fails() -> 
 async fn one_login_lets_in_whoever_dies_around_whichever_step() -> Result<()> {
     let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
-    let (database, others): (Vec<Case>, Vec<Case>) = Case::forth(Kind::Rotate)
-        .into_iter()
-        .partition(|case| case.victim == Victim::Postgres);
+    let (database, others): (Vec<Case>, Vec<Case>) =
+        Case::forth(Kind::Rotate).into_iter().partition(|case| case.victim == Victim::Postgres);
     let load = Load::begin(&held).await?;
     for case in others.into_iter().chain(within()) {
-        change(&held, &looking, &case, false)
-            .await
-            .with_context(|| case.name())?;
+        change(&held, &looking, &case, false).await.with_context(|| case.name())?;
         load.goes_on().await.with_context(|| case.name())?;
     }
     for case in Case::back(Kind::Rotate) {
         if case.victim != Victim::Postgres {
-            take_back(&held, &looking, &case)
-                .await
-                .with_context(|| case.name())?;
+            take_back(&held, &looking, &case).await.with_context(|| case.name())?;
             load.goes_on().await.with_context(|| case.name())?;
         }
     }
     println!("{} transactions while agents and leaders died", load.end().await?);
     // A database that is killed fails those who are inside: nobody is.
     for case in database {
-        change(&held, &looking, &case, false)
-            .await
-            .with_context(|| case.name())?;
+        change(&held, &looking, &case, false).await.with_context(|| case.name())?;
     }
     for case in Case::back(Kind::Rotate) {
         if case.victim == Victim::Postgres {
-            take_back(&held, &looking, &case)
-                .await
-                .with_context(|| case.name())?;
+            take_back(&held, &looking, &case).await.with_context(|| case.name())?;
         }
     }
     looking.close().await;
@@ -339,16 +286,11 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
         let former = read(&looking).await?;
         let operation = rotate(&held, false).await?;
         let waits = async || {
-            let request = GetOperationRequest {
-                operation: operation.id.clone(),
-                ..Default::default()
-            };
+            let request = GetOperationRequest { operation: operation.id.clone(), ..Default::default() };
             let answer = held.fleet.api().operations().get_operation(request).await?;
             let steps = answer.into_inner().operation.context("no operation")?.steps;
             let drains = |s: &step::State| *s == step::State::Open;
-            let waits = steps
-                .iter()
-                .any(|s| s.name == "drain_clients" && drains(&s.state()));
+            let waits = steps.iter().any(|s| s.name == "drain_clients" && drains(&s.state()));
             Ok(waits.then_some(()))
         };
         reeve_local::until("clients to be waited for", TIMEOUT, &waits).await?;
@@ -359,10 +301,7 @@ async fn while_a_service_holds_the_former_one_both_let_in_whoever_dies() -> Resu
             let lets_in = lets_in(&held, &looking, credential).await?;
             ensure!(lets_in, "{victim:?}: v{} does not let in", credential.version);
         }
-        ensure!(
-            waits().await?.is_some(),
-            "{victim:?}: nobody is waited for any more"
-        );
+        ensure!(waits().await?.is_some(), "{victim:?}: nobody is waited for any more");
         let_go(&looking, now.version).await?;
         let ended = held.ended(&operation.id).await?;
         ensure!(ended.state() == State::Done, "{victim:?}: {ended:?}");
@@ -379,9 +318,7 @@ async fn a_leaked_one_is_changed_without_waiting_for_anybody_whoever_dies() -> R
     let looking = held.fleet.service_client("looking", &[]).await?;
     for case in Case::forth(Kind::Rotate) {
         if case.victim != Victim::Postgres {
-            change(&held, &looking, &case, true)
-                .await
-                .with_context(|| case.name())?;
+            change(&held, &looking, &case, true).await.with_context(|| case.name())?;
         }
     }
     looking.close().await;
@@ -400,29 +337,16 @@ async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool
     let ended = held.ended(&operation.id).await?;
     ensure!(ended.state() == State::Done, "{ended:?}");
     let proved = |s: &step::State| *s == step::State::Done;
-    ensure!(
-        ended.steps.iter().all(|s| proved(&s.state())),
-        "{:?}",
-        ended.steps
-    );
+    ensure!(ended.steps.iter().all(|s| proved(&s.state())), "{:?}", ended.steps);
     let now = credential(looking).await?;
-    ensure!(
-        now.version == former.version + 1,
-        "v{} after v{}",
-        now.version,
-        former.version
-    );
+    ensure!(now.version == former.version + 1, "v{} after v{}", now.version, former.version);
     one_is_left(held, looking, Some(&former)).await
 }
 
 /// Begins to change it and takes that back, with a death on the way back.
 async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result<()> {
     let former = credential(looking).await?;
-    let forth = Case {
-        way: "forward",
-        moment: "after",
-        ..*case
-    };
+    let forth = Case { way: "forward", moment: "after", ..*case };
     held.hold(&forth)?;
     let operation = rotate(held, false).await?;
     held.is_there().await?;
@@ -438,10 +362,6 @@ async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result
     let ended = held.ended(&operation.id).await?;
     ensure!(ended.state() == State::Undone, "{ended:?}");
     let now = credential(looking).await?;
-    ensure!(
-        (now.version, &now.password) == (former.version, &former.password),
-        "v{}",
-        now.version
-    );
+    ensure!((now.version, &now.password) == (former.version, &former.password), "v{}", now.version);
     one_is_left(held, looking, None).await
 }

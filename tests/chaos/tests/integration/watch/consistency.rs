@@ -48,9 +48,11 @@ async fn fall_behind(fleet: &Fleet) -> Result<()> {
     let away = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let before = applied(fleet).await?;
     away.kill9()?;
-    until("more than a log keeps", TIMEOUT, async || {
-        Ok((applied(fleet).await? > before + FAR).then_some(()))
-    })
+    until(
+        "more than a log keeps",
+        TIMEOUT,
+        async || Ok((applied(fleet).await? > before + FAR).then_some(())),
+    )
     .await?;
     away.start()?;
     fleet.wait_whole().await?;
@@ -71,10 +73,7 @@ async fn applied(fleet: &Fleet) -> Result<u64> {
 
 /// The first that a watcher hears who stands at the beginning.
 async fn first_of(node: &Node) -> Result<Option<Event>> {
-    let request = WatchRequest {
-        after_revision: 1,
-        ..Default::default()
-    };
+    let request = WatchRequest { after_revision: 1, ..Default::default() };
     let mut stream = node.api().resolver().watch(request).await?.into_inner();
     Ok(stream.message().await?.and_then(|message| message.event))
 }
@@ -99,10 +98,7 @@ async fn play(
             fall_behind(&world.fleet).await?;
         }
         world.fleet.wait_whole().await?;
-        until("enough to judge", TIMEOUT, async || {
-            Ok(watchers.with_streams(&is_enough).then_some(()))
-        })
-        .await
+        until("enough to judge", TIMEOUT, async || Ok(watchers.with_streams(&is_enough).then_some(()))).await
     };
     let hurting = async {
         let hurt = hurting.await;
@@ -114,10 +110,7 @@ async fn play(
     let last = changes.last().await?;
     let streams = watchers.end(last).await;
     let verdict = verify(&streams, &changes.acked);
-    Ok((
-        streams,
-        verdict.map(|()| println!("{} changes", changes.acked.len())),
-    ))
+    Ok((streams, verdict.map(|()| println!("{} changes", changes.acked.len()))))
 }
 
 fn count(streams: &[Stream], is_wanted: impl Fn(&StreamMessage) -> bool) -> usize {
@@ -144,9 +137,7 @@ async fn watchers_are_told_everything_once_and_in_order_while_the_nodes_are_hurt
     let is_enough =
         |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50 && resumed(streams) > 30;
     let (streams, verdict) = play(&mut world, &FAULTS, SEED, is_enough).await?;
-    let compacted = count(&streams, |received| {
-        matches!(received, StreamMessage::Compacted(_))
-    });
+    let compacted = count(&streams, |received| matches!(received, StreamMessage::Compacted(_)));
     println!(
         "{} streams, {} of them resumed; {} changes told, {} bookmarks, {compacted} compacted",
         streams.len(),
@@ -166,10 +157,7 @@ async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
     let found = verdict.err().with_context(|| format!("{mutant} was not found"))?;
     let found = format!("{found:#}");
     println!("{mutant}: {found}");
-    ensure!(
-        found.contains(property),
-        "{mutant} was found by another property: {found}"
-    );
+    ensure!(found.contains(property), "{mutant} was found by another property: {found}");
     world.shutdown().await
 }
 

@@ -45,18 +45,10 @@ async fn change(api: &Api, tenant: &str, number: usize, request_id: &str) -> Res
     let (tenant, request_id) = (tenant.to_owned(), request_id.to_owned());
     let mut api = api.tenants();
     let answer = if number.is_multiple_of(2) {
-        let order = SuspendTenantRequest {
-            request_id,
-            tenant,
-            ..Default::default()
-        };
+        let order = SuspendTenantRequest { request_id, tenant, ..Default::default() };
         api.suspend_tenant(order).await?.into_inner().tenant
     } else {
-        let order = ResumeTenantRequest {
-            request_id,
-            tenant,
-            ..Default::default()
-        };
+        let order = ResumeTenantRequest { request_id, tenant, ..Default::default() };
         api.resume_tenant(order).await?.into_inner().tenant
     };
     Ok(answer.context("no tenant")?.mod_revision)
@@ -91,12 +83,7 @@ async fn hear(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let no_regions: [&str; 0] = [];
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(no_regions)
-        .direct()
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(no_regions).direct().start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
     let order = tenants::order("watched", "watched.example", "vn", "ehr");
     let made = tenants::create(fleet.api(), order).await?;
@@ -104,10 +91,7 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
 
     let node = fleet.node(1)?;
     let mut cluster = node.api().cluster();
-    let now = cluster
-        .get_cluster(GetClusterRequest::default())
-        .await?
-        .into_inner();
+    let now = cluster.get_cluster(GetClusterRequest::default()).await?.into_inner();
     let after = now.freshness.context("no freshness")?.revision;
     ensure!(!has_huge_pages(node)?, "memory is rounded up to huge pages");
     let before = resident_bytes(node)?;
@@ -131,21 +115,12 @@ async fn ten_thousand_watchers_on_one_node_hear_each_change() -> Result<()> {
     let last = *changes.last().context("no change")?;
     let watchers = channels.into_iter().zip(streams);
     let hearing = try_join_all(watchers.map(|(channel, stream)| hear(channel, stream, after, last)));
-    let received = tokio::time::timeout(TIMEOUT, hearing)
-        .await
-        .context("some were not told")??;
+    let received = tokio::time::timeout(TIMEOUT, hearing).await.context("some were not told")??;
     let most = opened.max(resident_bytes(node)?);
     let each = most.saturating_sub(before) / received.len() as u64;
-    println!(
-        "{} watchers, {each} bytes each; before {before}, opened {opened}, most {most}",
-        received.len()
-    );
+    println!("{} watchers, {each} bytes each; before {before}, opened {opened}, most {most}", received.len());
 
-    ensure!(
-        received.len() == CONNECTIONS * STREAMS_EACH,
-        "{} watchers",
-        received.len()
-    );
+    ensure!(received.len() == CONNECTIONS * STREAMS_EACH, "{} watchers", received.len());
     let odd = received.iter().find(|received| **received != changes);
     ensure!(odd.is_none(), "told {odd:?}, and {changes:?} were made");
     ensure!(each < BYTES_EACH_MAX, "a watcher costs {each} bytes");

@@ -31,10 +31,8 @@ use tokio::time::timeout;
 use super::{TIMEOUT, rust_driver};
 
 /// The drivers other than Rust's: the language, and a command relative to the repository.
-pub(super) const DRIVERS: &[(&str, &[&str])] = &[
-    ("node", &["scripts/node.sh", "driver"]),
-    ("python", &["scripts/python.sh", "driver"]),
-];
+pub(super) const DRIVERS: &[(&str, &[&str])] =
+    &[("node", &["scripts/node.sh", "driver"]), ("python", &["scripts/python.sh", "driver"])];
 
 pub(super) const PROBE: &str = "SELECT current_database()::text AS database, session_user::text AS role, \
                                 inet_server_port() AS port, pg_is_in_recovery() AS standby";
@@ -87,10 +85,7 @@ impl Driver {
         let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
         let first = timeout(START_TIMEOUT, lines.next_line()).await??;
         let first = first.with_context(|| format!("the {language} driver did not start"))?;
-        ensure!(
-            serde_json::from_str::<Value>(&first)? == json!({"id": 0}),
-            "{first}"
-        );
+        ensure!(serde_json::from_str::<Value>(&first)? == json!({"id": 0}), "{first}");
         let pending: Pending = Arc::new(Mutex::new(Some(HashMap::new())));
         let waiting = pending.clone();
         tokio::spawn(async move {
@@ -107,30 +102,17 @@ impl Driver {
             }
             *waiting.lock().await = None;
         });
-        let program = DriverProgram {
-            input: Mutex::new(child.stdin.take()),
-            child: Mutex::new(child),
-            pending,
-        };
-        Ok(Driver::new(
-            language,
-            identity,
-            Backend::Program(Box::new(program)),
-        ))
+        let program =
+            DriverProgram { input: Mutex::new(child.stdin.take()), child: Mutex::new(child), pending };
+        Ok(Driver::new(language, identity, Backend::Program(Box::new(program))))
     }
 
     fn new(language: &'static str, identity: &Path, backend: Backend) -> Driver {
-        Driver {
-            language,
-            identity: identity.to_owned(),
-            next_id: AtomicU64::new(1),
-            backend,
-        }
+        Driver { language, identity: identity.to_owned(), next_id: AtomicU64::new(1), backend }
     }
 
     pub(super) async fn resolve(&self, kind: &str, key: &str) -> Result<Value> {
-        self.send(json!({"op": "resolve", "kind": kind, "key": key}))
-            .await
+        self.send(json!({"op": "resolve", "kind": kind, "key": key})).await
     }
 
     pub(super) async fn read(&self, host: &str) -> Result<Value> {
@@ -139,11 +121,7 @@ impl Driver {
 
     /// Inserts a new visit. The reply gets its id as `visit`.
     pub(super) async fn write(&self, host: &str, hold_ms: u64) -> Result<Value> {
-        let visit = format!(
-            "{}-{}",
-            self.language,
-            self.next_id.fetch_add(1, Ordering::Relaxed)
-        );
+        let visit = format!("{}-{}", self.language, self.next_id.fetch_add(1, Ordering::Relaxed));
         let request = json!({"op": "write", "host": host, "visit": visit, "hold_ms": hold_ms});
         let mut reply = self.send(request).await?;
         reply["visit"] = visit.into();
@@ -164,11 +142,7 @@ impl Driver {
             Backend::Program(program) => {
                 program.input.lock().await.take();
                 let status = timeout(TIMEOUT, program.child.lock().await.wait()).await??;
-                ensure!(
-                    status.success(),
-                    "the {} driver ended with {status}",
-                    self.language
-                );
+                ensure!(status.success(), "the {} driver ended with {status}", self.language);
             }
         }
         Ok(())
@@ -183,10 +157,7 @@ impl Driver {
                 Backend::Program(program) => program.send(id, &request).await,
             }
         };
-        let reply = timeout(TIMEOUT, reply)
-            .await
-            .context("no reply")
-            .and_then(|reply| reply);
+        let reply = timeout(TIMEOUT, reply).await.context("no reply").and_then(|reply| reply);
         reply.with_context(|| format!("{}: {request}", self.language))
     }
 }
@@ -194,19 +165,10 @@ impl Driver {
 impl DriverProgram {
     async fn send(&self, id: u64, request: &Value) -> Result<Value> {
         let (sender, reply) = oneshot::channel();
-        self.pending
-            .lock()
-            .await
-            .as_mut()
-            .context("the driver has ended")?
-            .insert(id, sender);
+        self.pending.lock().await.as_mut().context("the driver has ended")?.insert(id, sender);
         let line = format!("{request}\n");
         let mut input = self.input.lock().await;
-        input
-            .as_mut()
-            .context("the driver is closed")?
-            .write_all(line.as_bytes())
-            .await?;
+        input.as_mut().context("the driver is closed")?.write_all(line.as_bytes()).await?;
         drop(input);
         reply.await.context("the driver has ended")
     }

@@ -45,11 +45,7 @@ pub(super) struct Load {
 impl Load {
     /// Each driver's workers take the tenants in turn, so that the requests in flight are for different ones.
     pub(super) fn start(drivers: &[Arc<Driver>], tenants: &[Tenant], hold_ms: u64) -> Load {
-        let mut load = Load {
-            stop: Arc::default(),
-            replies: Vec::new(),
-            workers: JoinSet::new(),
-        };
+        let mut load = Load { stop: Arc::default(), replies: Vec::new(), workers: JoinSet::new() };
         for driver in drivers {
             let (replies, sent) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
             load.replies.push(replies.clone());
@@ -78,10 +74,7 @@ impl Load {
     /// Waits for so many more replies from each driver.
     pub(super) async fn advance(&mut self, more: usize) -> Result<()> {
         let counts = |replies: &[Arc<AtomicUsize>]| -> Vec<usize> {
-            replies
-                .iter()
-                .map(|count| count.load(Ordering::Relaxed))
-                .collect()
+            replies.iter().map(|count| count.load(Ordering::Relaxed)).collect()
         };
         let (replies, workers) = (&self.replies, &mut self.workers);
         let before = counts(replies);

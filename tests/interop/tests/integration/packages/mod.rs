@@ -54,9 +54,7 @@ async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Resu
     let short_certificates: toml::Table = toml::from_str("[access]\ncertificate_lifetime_ms = 150000\n")?;
     let world = TestFleet::start_with(|fleet| {
         let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
-        fleet
-            .regions(["vn", "eu", "us"])
-            .node_settings(short_certificates)
+        fleet.regions(["vn", "eu", "us"]).node_settings(short_certificates)
     })
     .await?;
     let mut regions = ["vn"; 50];
@@ -76,10 +74,7 @@ async fn fifty_tenants_through_a_move_a_failover_renewal_and_an_outage() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> Result<()> {
-    let provider = Provider::start(provider::Options {
-        replica: true,
-        ..Default::default()
-    });
+    let provider = Provider::start(provider::Options { replica: true, ..Default::default() });
     let world = TestFleet::start_with(|fleet| {
         let fleet = fleet.schema("visits", root().join("tests/interop/visits"));
         fleet.regions(["vn", "eu", "us"]).own_groups(["vn", "eu"])
@@ -141,16 +136,10 @@ impl Contract {
             let host = format!("{slug}.example");
             created.push(Tenant { id, slug, host });
         }
-        let scope: Vec<&str> = created
-            .iter()
-            .map(|tenant| tenant.slug.as_str())
-            .chain(VISIBLE)
-            .collect();
+        let scope: Vec<&str> = created.iter().map(|tenant| tenant.slug.as_str()).chain(VISIBLE).collect();
         let addresses = world.fleet.addresses();
-        let nodes: Vec<String> = addresses
-            .iter()
-            .map(|node| node.replace("127.0.0.1", "localhost"))
-            .collect();
+        let nodes: Vec<String> =
+            addresses.iter().map(|node| node.replace("127.0.0.1", "localhost")).collect();
         let mut drivers = Vec::new();
         for program in DRIVERS.iter().copied().map(Some).chain([None]) {
             let language = program.map_or("rust", |(language, _)| language);
@@ -162,12 +151,7 @@ impl Contract {
                 None => Driver::rust(&nodes, &folder, &token).await?,
             }));
         }
-        Ok(Contract {
-            world,
-            tenants: created,
-            drivers,
-            writes: Vec::new(),
-        })
+        Ok(Contract { world, tenants: created, drivers, writes: Vec::new() })
     }
 
     /// Runs the cases of `contract.json` that a service can express with its client.
@@ -196,11 +180,7 @@ impl Contract {
                 }
             }
             let reply = driver.resolve("slug", &self.tenants[0].slug).await?;
-            ensure!(
-                reply["settings"] == json!({"beds": 40}),
-                "{}: {reply}",
-                driver.language
-            );
+            ensure!(reply["settings"] == json!({"beds": 40}), "{}: {reply}", driver.language);
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
         Ok(())
@@ -235,13 +215,7 @@ impl Contract {
             tenant: tenant.id.clone(),
             ..Default::default()
         };
-        let response = self
-            .world
-            .fleet
-            .api()
-            .databases()
-            .rotate_credential(request)
-            .await?;
+        let response = self.world.fleet.api().databases().rotate_credential(request).await?;
         done(&self.world, response.into_inner().operation).await.map(drop)
     }
 
@@ -278,11 +252,8 @@ impl Contract {
             })
             .await?;
         }
-        let resume = ResumeTenantRequest {
-            request_id: request_id(),
-            tenant: tenant.id.clone(),
-            ..Default::default()
-        };
+        let resume =
+            ResumeTenantRequest { request_id: request_id(), tenant: tenant.id.clone(), ..Default::default() };
         until("the resumption", TIMEOUT, async || {
             Ok(Some(api.tenants().resume_tenant(resume.clone()).await?))
         })
@@ -299,13 +270,8 @@ impl Contract {
         load.advance(10).await?;
         self.move_to_vn(&tenant).await?;
         let writes = load.finish().await?;
-        let other = writes
-            .iter()
-            .find(|write| write.failed() && write.tenant.id != tenant.id);
-        ensure!(
-            other.is_none(),
-            "the move failed another tenant's write: {other:?}"
-        );
+        let other = writes.iter().find(|write| write.failed() && write.tenant.id != tenant.id);
+        ensure!(other.is_none(), "the move failed another tenant's write: {other:?}");
         self.writes.extend(writes);
         Ok(())
     }
@@ -360,9 +326,7 @@ impl Contract {
 
     fn certificate_expiry(&self) -> Result<Vec<SystemTime>> {
         let read = |driver: &Arc<Driver>| -> Result<SystemTime> {
-            Ok(IdentityFiles::in_folder(&driver.identity)
-                .credentials()?
-                .not_after())
+            Ok(IdentityFiles::in_folder(&driver.identity).credentials()?.not_after())
         };
         self.drivers.iter().map(read).collect()
     }
@@ -372,10 +336,7 @@ impl Contract {
         let last = *first_expiry.iter().max().context("no drivers")?;
         tokio::time::sleep(last.duration_since(SystemTime::now()).unwrap_or_default()).await;
         let expiry = self.certificate_expiry()?;
-        ensure!(
-            expiry.iter().all(|expiry| *expiry > SystemTime::now()),
-            "{expiry:?}"
-        );
+        ensure!(expiry.iter().all(|expiry| *expiry > SystemTime::now()), "{expiry:?}");
         Ok(())
     }
 
@@ -400,15 +361,11 @@ impl Contract {
 
     async fn unknown_host_gives(&self, expected: (u16, &str)) -> Result<()> {
         for driver in &self.drivers {
-            until(
-                &format!("{expected:?} from {}", driver.language),
-                TIMEOUT,
-                async || {
-                    let reply = driver.read("unknown.example").await?;
-                    ensure!(is_error(&reply, expected), "{reply}");
-                    Ok(Some(()))
-                },
-            )
+            until(&format!("{expected:?} from {}", driver.language), TIMEOUT, async || {
+                let reply = driver.read("unknown.example").await?;
+                ensure!(is_error(&reply, expected), "{reply}");
+                Ok(Some(()))
+            })
             .await?;
         }
         Ok(())
@@ -421,9 +378,7 @@ impl Contract {
         }
         let primary = self.world.fleet.primary("vn-1").await?.postgres();
         for tenant in &self.tenants {
-            let rows = primary
-                .ask(&tenant.id, "SELECT id || ' ' || host FROM visit")
-                .await?;
+            let rows = primary.ask(&tenant.id, "SELECT id || ' ' || host FROM visit").await?;
             let rows: HashSet<&str> = rows.lines().filter(|row| !row.is_empty()).collect();
             let suffix = format!(" {}", tenant.host);
             let foreign = rows.iter().find(|row| !row.ends_with(&suffix));
@@ -431,34 +386,19 @@ impl Contract {
             let own = self.writes.iter().filter(|write| write.tenant.id == tenant.id);
             for write in own.filter(|write| !write.failed()) {
                 let row = format!("{}{suffix}", write.reply["visit"].as_str().unwrap_or_default());
-                ensure!(
-                    rows.contains(row.as_str()),
-                    "a committed write is missing: {write:?}"
-                );
+                ensure!(rows.contains(row.as_str()), "a committed write is missing: {write:?}");
             }
         }
-        let request = ListCredentialsRequest {
-            tenant: self.tenants[0].id.clone(),
-            ..Default::default()
-        };
+        let request = ListCredentialsRequest { tenant: self.tenants[0].id.clone(), ..Default::default() };
         until("the passwords to be released", TIMEOUT, async || {
-            let listed = self
-                .world
-                .fleet
-                .api()
-                .databases()
-                .list_credentials(request.clone())
-                .await?;
+            let listed = self.world.fleet.api().databases().list_credentials(request.clone()).await?;
             let listed = listed.into_inner().credentials;
             ensure!(listed.len() == 1 && listed[0].client_count == 0, "{listed:?}");
             Ok(Some(()))
         })
         .await?;
         let failed = self.writes.iter().filter(|write| write.failed()).count();
-        println!(
-            "{} writes, of which {failed} failed in a move or failover",
-            self.writes.len()
-        );
+        println!("{} writes, of which {failed} failed in a move or failover", self.writes.len());
         self.world.fleet.shutdown().await
     }
 
@@ -484,18 +424,11 @@ impl Contract {
 
     async fn writes_reach_port(&self, tenant: &Tenant, port: u16) -> Result<()> {
         for driver in &self.drivers {
-            until(
-                &format!("{} to write to port {port}", driver.language),
-                TIMEOUT,
-                async || {
-                    let reply = driver.write(&tenant.host, 0).await?;
-                    ensure!(
-                        reply["port"] == port && reply["database"] == tenant.id.as_str(),
-                        "{reply}"
-                    );
-                    Ok(Some(()))
-                },
-            )
+            until(&format!("{} to write to port {port}", driver.language), TIMEOUT, async || {
+                let reply = driver.write(&tenant.host, 0).await?;
+                ensure!(reply["port"] == port && reply["database"] == tenant.id.as_str(), "{reply}");
+                Ok(Some(()))
+            })
             .await?;
         }
         Ok(())
@@ -505,10 +438,7 @@ impl Contract {
         for driver in &self.drivers {
             until(&format!("a read by {}", driver.language), TIMEOUT, async || {
                 let reply = driver.read(&tenant.host).await?;
-                ensure!(
-                    reply["standby"] == standby && reply["database"] == tenant.id.as_str(),
-                    "{reply}"
-                );
+                ensure!(reply["standby"] == standby && reply["database"] == tenant.id.as_str(), "{reply}");
                 Ok(Some(()))
             })
             .await?;

@@ -13,10 +13,7 @@ fn unittest(module: &str) -> Result<()> {
         .env("PATH", format!("{folder}:{}", std::env::var("PATH")?))
         .output()?;
     let report = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success() && !report.contains("Ran 0 tests"),
-        "{report}"
-    );
+    ensure!(output.status.success() && !report.contains("Ran 0 tests"), "{report}");
     Ok(())
 }
 

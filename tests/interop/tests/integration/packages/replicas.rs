@@ -32,12 +32,8 @@ pub(super) async fn run() -> Result<()> {
         .await?;
     let issuer = Issuer::start().await?;
     let first = create_token(&fleet, &issuer).await?;
-    only_the_named_workload_enrolls(&fleet, &issuer, &first)
-        .await
-        .context("OIDC")?;
-    let token = replace_for_a_new_root(&fleet, &issuer, &first)
-        .await
-        .context("a new root")?;
+    only_the_named_workload_enrolls(&fleet, &issuer, &first).await.context("OIDC")?;
+    let token = replace_for_a_new_root(&fleet, &issuer, &first).await.context("a new root")?;
 
     let (folders, mut drivers) = (tempfile::tempdir()?, Vec::new());
     for program in DRIVERS.iter().copied().map(Some).chain([None]) {
@@ -72,22 +68,13 @@ async fn create_token(fleet: &Fleet, issuer: &Issuer) -> Result<JoinToken> {
 
 async fn enroll(nodes: Vec<String>, token: JoinToken, jwt: String) -> Result<()> {
     let enrolled = join::enroll_with_oidc(&nodes, &token, &jwt, &KeyRequest::generate()?).await?;
-    ensure!(
-        enrolled.principal_id.ends_with("/svc/ehr"),
-        "{}",
-        enrolled.principal_id
-    );
+    ensure!(enrolled.principal_id.ends_with("/svc/ehr"), "{}", enrolled.principal_id);
     Ok(())
 }
 
 async fn is_refused(fleet: &Fleet, token: &JoinToken, jwt: String, why: &str) -> Result<()> {
     let result = enroll(fleet.addresses(), token.clone(), jwt).await;
-    ensure!(
-        result
-            .as_ref()
-            .is_err_and(|error| error.to_string().contains(why)),
-        "{why}: {result:?}"
-    );
+    ensure!(result.as_ref().is_err_and(|error| error.to_string().contains(why)), "{why}: {result:?}");
     Ok(())
 }
 
@@ -102,20 +89,11 @@ async fn only_the_named_workload_enrolls(fleet: &Fleet, issuer: &Issuer, token: 
     for (jwt, why) in [
         (String::new(), "set REEVE_OIDC_TOKEN_FILE"),
         ("a.b.c".to_owned(), "is malformed"),
-        (
-            issuer.sign(json!({"sub": format!("{SUBJECT}2")}))?,
-            "does not allow",
-        ),
+        (issuer.sign(json!({"sub": format!("{SUBJECT}2")}))?, "does not allow"),
         (issuer.sign(json!({"aud": ["vault"]}))?, "another audience"),
-        (
-            issuer.sign(json!({"iss": "https://id.example"}))?,
-            "another issuer",
-        ),
+        (issuer.sign(json!({"iss": "https://id.example"}))?, "another issuer"),
         (issuer.sign(json!({"exp": 1}))?, "has expired"),
-        (
-            Issuer::start().await?.sign(json!({"iss": issuer.url}))?,
-            "invalid signature",
-        ),
+        (Issuer::start().await?.sign(json!({"iss": issuer.url}))?, "invalid signature"),
     ] {
         is_refused(fleet, token, jwt, why).await?;
     }
@@ -132,14 +110,7 @@ async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken)
     fleet.api().ca().rotate_ca(start).await?;
     let new = create_token(fleet, issuer).await?;
     ensure!(new.pins().count() == 2);
-    let ca = fleet
-        .api()
-        .ca()
-        .get_ca(v1::GetCaRequest::default())
-        .await?
-        .into_inner()
-        .ca
-        .context("no CA")?;
+    let ca = fleet.api().ca().get_ca(v1::GetCaRequest::default()).await?.into_inner().ca.context("no CA")?;
     let awaited = ca.behind.iter().filter(|one| one.is_enrollment_token);
     ensure!(awaited.map(|one| one.name.as_str()).eq([old.id()]), "{ca:?}");
     let revoke = v1::RevokeEnrollmentTokenRequest {
@@ -168,19 +139,14 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
         done(Some(tenants::create(api, order).await?)).await?;
     }
     fleet.add_backup_stores(0).await?;
-    let backup = v1::CreateBackupRequest {
-        request_id: request_id(),
-        tenant: "a".into(),
-        ..Default::default()
-    };
+    let backup =
+        v1::CreateBackupRequest { request_id: request_id(), tenant: "a".into(), ..Default::default() };
     done(api.backups().create_backup(backup).await?.into_inner().operation).await?;
     let clone = v1::CloneTenantRequest {
         request_id: request_id(),
         tenant: "a".into(),
         slug: "copy".into(),
-        source: Some(v1::RestoreSource {
-            source: Some(v1::restore_source::Source::Backup("latest".into())),
-        }),
+        source: Some(v1::RestoreSource { source: Some(v1::restore_source::Source::Backup("latest".into())) }),
         ..Default::default()
     };
     done(api.backups().clone_tenant(clone).await?.into_inner().operation).await?;
@@ -190,10 +156,7 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
         (json!({}), json!(["a", "b"])),
         (json!({"channel": "visits"}), json!(["a"])),
         (json!({"labels": {"plan": "basic"}}), json!(["b"])),
-        (
-            json!({"channel": "visits", "labels": {"plan": "basic"}}),
-            json!([]),
-        ),
+        (json!({"channel": "visits", "labels": {"plan": "basic"}}), json!([])),
     ] {
         all_select(drivers, filter, slugs).await?;
     }
@@ -245,17 +208,11 @@ impl Issuer {
                 let is_keys = head.starts_with("GET /keys");
                 counter.fetch_add(usize::from(is_keys), Ordering::SeqCst);
                 let body = if is_keys { &keys } else { &discovery };
-                stream
-                    .write_all(format!("HTTP/1.1 200 OK\r\n\r\n{body}").as_bytes())
-                    .await?;
+                stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{body}").as_bytes()).await?;
             }
             anyhow::Ok(())
         });
-        Ok(Issuer {
-            url,
-            key,
-            key_fetches,
-        })
+        Ok(Issuer { url, key, key_fetches })
     }
 
     /// A service account's token, with these claims changed.
@@ -265,10 +222,6 @@ impl Issuer {
         for (name, value) in changes.as_object().into_iter().flatten() {
             claims[name] = value.clone();
         }
-        Ok(jsonwebtoken::encode(
-            &Header::new(Algorithm::ES256),
-            &claims,
-            &self.key,
-        )?)
+        Ok(jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &self.key)?)
     }
 }

@@ -32,10 +32,8 @@ async fn no_transaction_of_rust_python_or_the_pool_fails_in_an_online_move() -> 
     fleet.add_backup_stores(0).await?;
     let (api, nodes) = (fleet.api(), fleet.addresses());
     let mut order = tenants::order("hue", "hue.example", "vn", "visits");
-    order.region_policy = Some(RegionPolicy {
-        home: "vn".to_owned(),
-        allowed: vec!["vn".to_owned(), "eu".to_owned()],
-    });
+    order.region_policy =
+        Some(RegionPolicy { home: "vn".to_owned(), allowed: vec!["vn".to_owned(), "eu".to_owned()] });
     let created = tenants::create(api, order).await?;
     let tenant = Tenant {
         id: tenants::ended(api, &created.id, TIMEOUT).await?.tenant_id,
@@ -62,10 +60,7 @@ async fn no_transaction_of_rust_python_or_the_pool_fails_in_an_online_move() -> 
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
-    until("the pool's port", TIMEOUT, async || {
-        Ok(Some(TcpStream::connect(("127.0.0.1", port))?))
-    })
-    .await?;
+    until("the pool's port", TIMEOUT, async || Ok(Some(TcpStream::connect(("127.0.0.1", port))?))).await?;
 
     let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     for writer in 0..4 {
@@ -105,11 +100,7 @@ async fn no_transaction_of_rust_python_or_the_pool_fails_in_an_online_move() -> 
     let rows = target.ask(&tenant.id, "SELECT id FROM visit").await?;
     let rows: HashSet<&str> = rows.lines().collect();
     let acknowledged: HashSet<&str> = written.iter().map(|(visit, _)| visit.as_str()).collect();
-    ensure!(
-        rows == acknowledged,
-        "{:?}",
-        rows.symmetric_difference(&acknowledged)
-    );
+    ensure!(rows == acknowledged, "{:?}", rows.symmetric_difference(&acknowledged));
     println!("{} writes; paused for {:?} ms", written.len(), status.paused_ms);
     for driver in &drivers {
         driver.close().await?;

@@ -111,15 +111,9 @@ impl<'a> Closer<'a> {
             }
             if began.elapsed() >= ENDING_MAX {
                 let why = obstacle(&mut session, database).await?;
-                return Err(not_closed(
-                    &why.unwrap_or_else(|| "its sessions to end".to_owned()),
-                ));
+                return Err(not_closed(&why.unwrap_or_else(|| "its sessions to end".to_owned())));
             }
-            let pids: Vec<i32> = others
-                .iter()
-                .filter(|one| one.can_be_ended)
-                .map(|one| one.pid)
-                .collect();
+            let pids: Vec<i32> = others.iter().filter(|one| one.can_be_ended).map(|one| one.pid).collect();
             let end = sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid");
             end.bind(pids).execute(&mut *session).await?;
             sleep(ENDING_POLL).await;
@@ -134,10 +128,9 @@ impl<'a> Closer<'a> {
         match connect(&self.foreign.options).await {
             Err(error) if sqlstate_of(&error).as_deref() == Some(NOT_ACCEPTING) => Ok(()),
             Err(error) => Err(Error::from(error).of("cannot verify that the source refuses new sessions")),
-            Ok(_) => Err(Error::permanent(
-                "ADMISSION",
-                "the source still admits new sessions after it was closed",
-            )),
+            Ok(_) => {
+                Err(Error::permanent("ADMISSION", "the source still admits new sessions after it was closed"))
+            }
         }
     }
 
@@ -150,9 +143,7 @@ impl<'a> Closer<'a> {
         if session.ping().await.is_err() {
             *session = self.place.admin().await?;
         }
-        sqlx::raw_sql(ours(self.reopening.clone()))
-            .execute(&mut *session)
-            .await?;
+        sqlx::raw_sql(ours(self.reopening.clone())).execute(&mut *session).await?;
         self.may_be_closed.store(false, Ordering::Relaxed);
         Ok(true)
     }
@@ -182,34 +173,21 @@ pub(super) async fn backends(session: &mut PgConnection, database: &str) -> Resu
 }
 
 async fn obstacle(session: &mut PgConnection, database: &str) -> Result<Option<String>, Error> {
-    if let Some(one) = backends(session, database)
-        .await?
-        .iter()
-        .find(|one| !one.can_be_ended)
-    {
+    if let Some(one) = backends(session, database).await?.iter().find(|one| !one.can_be_ended) {
         let Backend { pid, role, .. } = one;
         return Ok(Some(format!(
             "the end of session {pid} of role {role}, which the importing role may not end"
         )));
     }
     // It could be committed after the copy is complete.
-    let is_prepared: bool = sqlx::query_scalar(PREPARED)
-        .bind(database)
-        .fetch_one(session)
-        .await?;
+    let is_prepared: bool = sqlx::query_scalar(PREPARED).bind(database).fetch_one(session).await?;
     Ok(is_prepared.then(|| "the end of a prepared transaction".to_owned()))
 }
 
 async fn logging_in(session: &mut PgConnection, database: &str) -> Result<Vec<i32>, Error> {
-    Ok(sqlx::query_scalar(LOGGING_IN)
-        .bind(&[database][..])
-        .fetch_all(session)
-        .await?)
+    Ok(sqlx::query_scalar(LOGGING_IN).bind(&[database][..]).fetch_all(session).await?)
 }
 
 fn not_closed(awaited: &str) -> Error {
-    Error::retry(
-        "SESSIONS",
-        format!("cannot close the source: it waits for {awaited}"),
-    )
+    Error::retry("SESSIONS", format!("cannot close the source: it waits for {awaited}"))
 }

@@ -91,10 +91,9 @@ impl<'a> Run<'a> {
 
     /// The operation as it is. `None` if it has not begun, or no node answers.
     pub(super) async fn look(&self) -> Option<v1::Operation> {
-        let request = self.session.ask(v1::GetOperationRequest {
-            operation: self.operation.get()?.clone(),
-            read: None,
-        });
+        let request = self
+            .session
+            .ask(v1::GetOperationRequest { operation: self.operation.get()?.clone(), read: None });
         let mut operations = self.session.api().ok()?.operations();
         let response = tokio::time::timeout(CALL_TIMEOUT, operations.get_operation(request)).await;
         response.ok()?.ok()?.into_inner().operation
@@ -112,12 +111,7 @@ impl<'a> Run<'a> {
         self.publish().await?;
         let (start, dump, order) = self.begin_dump(import, channel).await?;
         // From here on, `pg_dump` has its own locks.
-        let Start {
-            connection,
-            lsn,
-            locks,
-            ..
-        } = start;
+        let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
         let work = async {
@@ -193,8 +187,7 @@ impl<'a> Run<'a> {
         import: &mut Import,
         channel: &v1::SchemaChannel,
     ) -> Result<(Start, Dump, v1::Import), Failure> {
-        self.session
-            .say("creating the slot, which waits for the server's open transactions");
+        self.session.say("creating the slot, which waits for the server's open transactions");
         for _ in 0..SNAPSHOT_ATTEMPTS {
             let mut start = slot::begin(&self.foreign.source, true).await.map_err(failed)?;
             let read = tokio::select! {
@@ -217,18 +210,12 @@ impl<'a> Run<'a> {
     /// Returns if `pg_dump` waits behind a statement, such as TRUNCATE, that waits for `locks`. PostgreSQL cannot see
     /// that `locks` in turn waits for `pg_dump`.
     async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), Failure> {
-        let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()")
-            .fetch_one(locks)
-            .await
-            .map_err(refused)?;
+        let pid: i32 =
+            sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
         loop {
             sleep(POLL_EVERY).await;
             let query = sqlx::query_scalar(IS_DEADLOCKED).bind(APPLICATION_NAME).bind(pid);
-            if query
-                .fetch_one(&mut *self.foreign.session.lock().await)
-                .await
-                .map_err(refused)?
-            {
+            if query.fetch_one(&mut *self.foreign.session.lock().await).await.map_err(refused)? {
                 return Ok(());
             }
         }
@@ -257,10 +244,7 @@ impl<'a> Run<'a> {
                     return Ok(());
                 }
                 check_running(operation)?;
-                let open = operation
-                    .steps
-                    .iter()
-                    .position(|step| step.state() == v1::step::State::Open);
+                let open = operation.steps.iter().position(|step| step.state() == v1::step::State::Open);
                 // Its time depends on the materialized views. An agent that reports on it ends it if it stalls.
                 let is_finishing = is_open(operation, Goal::FinishCopy) && operation.progress.is_some();
                 if seen.replace(open) != Some(open) || is_finishing {
@@ -274,10 +258,7 @@ impl<'a> Run<'a> {
                 ));
             }
             if advanced.elapsed() > STALL_MAX {
-                return Err(Failure::error(
-                    format!("the operation has not advanced for {STALL_MAX:?}"),
-                    "",
-                ));
+                return Err(Failure::error(format!("the operation has not advanced for {STALL_MAX:?}"), ""));
             }
             sleep(POLL_EVERY).await;
         }
@@ -322,10 +303,9 @@ impl<'a> Run<'a> {
 /// Fails if the operation is being undone. It says why once it has ended.
 pub(super) fn check_running(operation: &v1::Operation) -> Result<(), Failure> {
     match operation.state() {
-        State::Undoing | State::Undone | State::Stuck => Err(Failure::error(
-            format!("{} is being undone", operation.id),
-            operation.reason.clone(),
-        )),
+        State::Undoing | State::Undone | State::Stuck => {
+            Err(Failure::error(format!("{} is being undone", operation.id), operation.reason.clone()))
+        }
         State::Unspecified | State::Queued | State::Running | State::Done => Ok(()),
     }
 }

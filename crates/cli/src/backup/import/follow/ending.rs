@@ -54,8 +54,7 @@ pub(super) async fn conclude(run: &Run<'_>, ended: Result<v1::Operation, Failure
             })
         }
         Some(operation) if operation.state() == State::Done => {
-            run.session
-                .say(&format!("{} is active; the source stays closed", run.slug));
+            run.session.say(&format!("{} is active; the source stays closed", run.slug));
             run.session.print(&FinishedOperation(operation.into()))
         }
         _ => Err(unknown(run)),
@@ -98,12 +97,7 @@ async fn clean_up(run: &Run<'_>) {
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let silent = |_| {
-        Error::retry(
-            "CONNECTION",
-            format!("the source did not answer within {limit:?}"),
-        )
-    };
+    let silent = |_| Error::retry("CONNECTION", format!("the source did not answer within {limit:?}"));
     timeout(limit, work).await.map_err(silent)?
 }
 
@@ -111,18 +105,14 @@ async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>
 async fn explain(run: &Run<'_>, ended: Result<v1::Operation, Failure>) -> Failure {
     let verdict = |operation: &v1::Operation| {
         let unconfirmed = || Failure::error(format!("{} ended before the switch", operation.id), "");
-        wait::verdict(operation, ExpectedOutcome::Done)
-            .err()
-            .unwrap_or_else(unconfirmed)
+        wait::verdict(operation, ExpectedOutcome::Done).err().unwrap_or_else(unconfirmed)
     };
     let mut failure = match ended {
         Ok(operation) => return verdict(&operation),
         Err(failure) => failure,
     };
     let operation = match decide(run).await {
-        Some(operation) => timeout(UNDO_TIMEOUT, wait::quietly(run.session, &operation.id))
-            .await
-            .ok(),
+        Some(operation) => timeout(UNDO_TIMEOUT, wait::quietly(run.session, &operation.id)).await.ok(),
         None => None,
     };
     if let Some(Ok(operation)) =
@@ -143,10 +133,7 @@ async fn explain(run: &Run<'_>, ended: Result<v1::Operation, Failure>) -> Failur
 }
 
 fn still_closed(run: &Run<'_>, failure: &Failure, error: &Error) -> Failure {
-    let what = format!(
-        "{} was not imported, and the source may still be closed",
-        run.slug
-    );
+    let what = format!("{} was not imported, and the source may still be closed", run.slug);
     let why = format!("{}; reopening it failed: {error}", failure.why);
     Failure::new(Exit::NeedsPerson, what, why).fix(how_to_reopen(run))
 }
@@ -162,8 +149,5 @@ fn unknown(run: &Run<'_>) -> Failure {
 }
 
 fn how_to_reopen(run: &Run<'_>) -> String {
-    format!(
-        "run in the database {}: {}",
-        run.closer.outside, run.closer.reopening
-    )
+    format!("run in the database {}: {}", run.closer.outside, run.closer.reopening)
 }

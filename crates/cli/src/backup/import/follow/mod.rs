@@ -60,11 +60,7 @@ impl FollowArgs {
     }
 
     pub(super) fn order(&self) -> v1::Import {
-        v1::Import {
-            follow: self.follow,
-            switch_mode: self.switching.mode().into(),
-            ..Default::default()
-        }
+        v1::Import { follow: self.follow, switch_mode: self.switching.mode().into(), ..Default::default() }
     }
 }
 
@@ -100,11 +96,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
 /// Lets the registry refuse the tenant before the source is touched.
 async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
     // The caller may not be allowed to read the cluster's version.
-    if session
-        .cluster_version()
-        .await
-        .is_ok_and(|version| version < RELEASE_0_3)
-    {
+    if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
         return Err(too_old(&import.create.slug));
     }
     let request = v1::CreateTenantRequest {

@@ -46,10 +46,7 @@ struct Need {
 }
 
 fn need(is_met: bool, what: impl Into<String>, remedy: impl Into<String>) -> Need {
-    Need {
-        what: what.into(),
-        remedy: (!is_met).then(|| remedy.into()),
-    }
+    Need { what: what.into(), remedy: (!is_met).then(|| remedy.into()) }
 }
 
 /// Prints both lists, and fails unless every need is met.
@@ -69,11 +66,7 @@ pub(super) async fn check<'a>(
         "let the role connect to the database postgres, with GRANT CONNECT and in pg_hba.conf",
     ));
     let has_pg_dump = PgDump::major().is_some_and(|major| major >= foreign.major);
-    needs.push(need(
-        has_pg_dump,
-        format!("pg_dump {} or later on this machine", foreign.major),
-        INSTALL,
-    ));
+    needs.push(need(has_pg_dump, format!("pg_dump {} or later on this machine", foreign.major), INSTALL));
     // Until then the plan would only repeat what is missing.
     if needs.iter().all(|need| need.remedy.is_none()) {
         let login = foreign.source.replication().await.err();
@@ -98,10 +91,9 @@ pub(super) async fn check<'a>(
     for Need { what, remedy } in &needs {
         match remedy {
             None => session.say(&format!(" {} {what}", session.paint(Colour::Green, "✓"))),
-            Some(remedy) => session.complain(&format!(
-                " {} {what}\n     fix: {remedy}",
-                session.paint(Colour::Red, "✗")
-            )),
+            Some(remedy) => {
+                session.complain(&format!(" {} {what}\n     fix: {remedy}", session.paint(Colour::Red, "✗")))
+            }
         }
     }
     let unmet = needs.iter().filter(|need| need.remedy.is_some()).count();
@@ -111,9 +103,7 @@ pub(super) async fn check<'a>(
             .fix("meet them, or import it without --follow"));
     };
 
-    let keyless = plan::keyless(&foreign.source, &mut inside, &tables)
-        .await
-        .map_err(failed)?;
+    let keyless = plan::keyless(&foreign.source, &mut inside, &tables).await.map_err(failed)?;
     session.say("On the source it will:");
     for name in leftovers {
         session.say(&format!(" - remove the publication {name} of an earlier import"));
@@ -143,28 +133,16 @@ async fn of_server(
     session: &mut PgConnection,
     tables: &Tables,
 ) -> Result<(Vec<Need>, Vec<String>), Failure> {
-    let facts = sqlx::query(FACTS)
-        .fetch_one(&mut *session)
-        .await
-        .map_err(refused)?;
+    let facts = sqlx::query(FACTS).fetch_one(&mut *session).await.map_err(refused)?;
     let (role, provider): (&str, &str) = (facts.get("role"), facts.get("provider"));
     let (slots, senders): (i64, i64) = (facts.get("slots"), facts.get("senders"));
-    let all = [
-        &tables.published,
-        &tables.unlogged,
-        &tables.views,
-        &tables.extension_tables,
-        &tables.sequences,
-    ];
+    let all =
+        [&tables.published, &tables.unlogged, &tables.views, &tables.extension_tables, &tables.sequences];
     let all: Vec<i64> = all.into_iter().flat_map(|list| tables::oids(list)).collect();
     let owners = names(session, OTHER_OWNERS, &tables::oids(&tables.published)).await?;
-    let (unreadable, hiding) = (
-        names(session, UNREADABLE, &all).await?,
-        names(session, HIDING_ROWS, &all).await?,
-    );
-    let mut staying = closing::backends(session, &foreign.database)
-        .await
-        .map_err(failed)?;
+    let (unreadable, hiding) =
+        (names(session, UNREADABLE, &all).await?, names(session, HIDING_ROWS, &all).await?);
+    let mut staying = closing::backends(session, &foreign.database).await.map_err(failed)?;
     staying.retain(|one| !(one.can_be_ended && one.is_visible));
 
     let replication = match provider {
@@ -172,24 +150,13 @@ async fn of_server(
         _ => format!("ALTER ROLE {role} REPLICATION"),
     };
     let needs = vec![
-        need(
-            true,
-            format!(
-                "PostgreSQL 13 or later, without a pooler; it is {}",
-                foreign.major
-            ),
-            "",
-        ),
+        need(true, format!("PostgreSQL 13 or later, without a pooler; it is {}", foreign.major), ""),
         need(
             !facts.get::<bool, _>("is_standby"),
             "a primary",
             "this server is a standby; give the primary's address",
         ),
-        need(
-            facts.get("is_logical"),
-            "wal_level = logical",
-            enable_decoding(provider),
-        ),
+        need(facts.get("is_logical"), "wal_level = logical", enable_decoding(provider)),
         need(
             slots >= SLOTS,
             format!("{SLOTS} free replication slots; it has {slots}"),
@@ -204,10 +171,7 @@ async fn of_server(
         need(
             facts.get("owns"),
             "ownership of the database",
-            format!(
-                "import as its owner, or ALTER DATABASE {} OWNER TO {role}",
-                quoted(&foreign.database)
-            ),
+            format!("import as its owner, or ALTER DATABASE {} OWNER TO {role}", quoted(&foreign.database)),
         ),
         need(
             owners.is_empty(),
@@ -217,18 +181,12 @@ async fn of_server(
         need(
             unreadable.is_empty(),
             "the right to read every table and sequence",
-            format!(
-                "grant {role} SELECT on these, and USAGE on their schemas: {}",
-                some(&unreadable)
-            ),
+            format!("grant {role} SELECT on these, and USAGE on their schemas: {}", some(&unreadable)),
         ),
         need(
             hiding.is_empty(),
             "no row hidden by row-level security",
-            format!(
-                "ALTER ROLE {role} BYPASSRLS, because policies apply to it in {}",
-                some(&hiding)
-            ),
+            format!("ALTER ROLE {role} BYPASSRLS, because policies apply to it in {}", some(&hiding)),
         ),
         need(
             staying.iter().all(|one| one.is_superuser),
@@ -274,15 +232,9 @@ async fn names(
     query: &'static str,
     oids: &[i64],
 ) -> Result<Vec<String>, Failure> {
-    let found: Vec<String> = sqlx::query_scalar(query)
-        .bind(oids)
-        .fetch_all(session)
-        .await
-        .map_err(refused)?;
-    Ok(found
-        .iter()
-        .map(|name| name.replace(char::is_control, "?"))
-        .collect())
+    let found: Vec<String> =
+        sqlx::query_scalar(query).bind(oids).fetch_all(session).await.map_err(refused)?;
+    Ok(found.iter().map(|name| name.replace(char::is_control, "?")).collect())
 }
 
 fn some(names: &[String]) -> String {

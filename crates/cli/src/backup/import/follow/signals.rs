@@ -11,9 +11,7 @@ pub(super) struct Signals(Vec<Signal>);
 impl Signals {
     pub(super) fn catch() -> Result<Signals, Failure> {
         let hangup = (!ignores_hangup()).then(SignalKind::hangup);
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate()]
-            .into_iter()
-            .chain(hangup);
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
         let caught = kinds.map(signal).collect::<Result<_, _>>();
         caught
             .map(Signals)
@@ -30,6 +28,5 @@ impl Signals {
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 == 1)
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }

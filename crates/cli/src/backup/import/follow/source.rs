@@ -48,11 +48,7 @@ impl Foreign {
         let name = format!("{PREFIX}{}", hex::encode(&uuid::Uuid::new_v4().as_bytes()[8..]));
         let source = Source::foreign(options.clone(), &name);
         let mut session = source.admin().await.map_err(failed)?;
-        if !sqlx::query_scalar::<_, bool>(LOCK)
-            .fetch_one(&mut session)
-            .await
-            .map_err(refused)?
-        {
+        if !sqlx::query_scalar::<_, bool>(LOCK).fetch_one(&mut session).await.map_err(refused)? {
             return Err(still_running());
         }
         let pid = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session);
@@ -72,12 +68,7 @@ impl Foreign {
         // The source may be a tenant of another fleet, which is moving it.
         let has_slot = "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = ANY ($1))";
         let mut session = self.session.lock().await;
-        match sqlx::query_scalar(has_slot)
-            .bind(&names)
-            .fetch_one(&mut *session)
-            .await
-            .map_err(refused)?
-        {
+        match sqlx::query_scalar(has_slot).bind(&names).fetch_one(&mut *session).await.map_err(refused)? {
             true => Err(still_running()),
             false => Ok(names),
         }
@@ -85,9 +76,7 @@ impl Foreign {
 
     pub(super) async fn remove_leftovers(&self, names: &[String], session: &Session) -> Result<(), Failure> {
         for name in names {
-            publication::remove(&self.source.named(name))
-                .await
-                .map_err(failed)?;
+            publication::remove(&self.source.named(name)).await.map_err(failed)?;
             session.say(&format!(
                 "removed the publication {name} of an earlier import, and put its replica identities back"
             ));
@@ -101,14 +90,8 @@ impl Foreign {
         if session.ping().await.is_err() {
             *session = self.source.admin().await?;
             // The lock ended with the session, and another import may have begun since.
-            if !sqlx::query_scalar::<_, bool>(LOCK)
-                .fetch_one(&mut *session)
-                .await?
-            {
-                return Err(Error::retry(
-                    "PUBLICATION",
-                    "an import of this database holds its lock",
-                ));
+            if !sqlx::query_scalar::<_, bool>(LOCK).fetch_one(&mut *session).await? {
+                return Err(Error::retry("PUBLICATION", "an import of this database holds its lock"));
             }
         }
         end_others(&mut session).await?;
@@ -160,31 +143,23 @@ async fn probe(options: &PgConnectOptions, address: &Address) -> Result<i32, Fai
             });
         }
     };
-    let (major, is_direct): (i32, bool) = sqlx::query_as(PROBE)
-        .fetch_one(&mut session)
-        .await
-        .map_err(refused)?;
+    let (major, is_direct): (i32, bool) =
+        sqlx::query_as(PROBE).fetch_one(&mut session).await.map_err(refused)?;
     let _ = session.close().await;
     if !is_direct {
         return Err(pooler());
     }
     match major < OLDEST_MAJOR {
-        true => Err(unmet(&format!(
-            "it runs PostgreSQL {major}, and {OLDEST_MAJOR} or later is needed"
-        ))
-        .fix("import it without --follow")),
+        true => Err(unmet(&format!("it runs PostgreSQL {major}, and {OLDEST_MAJOR} or later is needed"))
+            .fix("import it without --follow")),
         false => Ok(major),
     }
 }
 
 fn still_running() -> Failure {
     let why = format!("the source has its sessions, under the application name {APPLICATION_NAME}");
-    Failure::new(
-        Exit::Conflict,
-        "another import of this database is still running",
-        why,
-    )
-    .fix("stop that command; if its machine has failed, its sessions end within three minutes")
+    Failure::new(Exit::Conflict, "another import of this database is still running", why)
+        .fix("stop that command; if its machine has failed, its sessions end within three minutes")
 }
 
 /// PostgreSQL's own message is safe to show here: the user can read the source anyway.

@@ -35,20 +35,10 @@ impl<'a> ImportSwitch<'a> {
     pub(super) fn new(
         run: &'a Run<'a>,
         history: &'a History,
-    ) -> (
-        ImportSwitch<'a>,
-        watch::Sender<Permit>,
-        watch::Receiver<v1::MoveProgress>,
-    ) {
+    ) -> (ImportSwitch<'a>, watch::Sender<Permit>, watch::Receiver<v1::MoveProgress>) {
         let (permits, permit) = watch::channel(None);
         let (reports, reported) = watch::channel(v1::MoveProgress::default());
-        let switch = ImportSwitch {
-            run,
-            history,
-            permit,
-            reports,
-            closed_at: None,
-        };
+        let switch = ImportSwitch { run, history, permit, reports, closed_at: None };
         (switch, permits, reported)
     }
 
@@ -62,10 +52,7 @@ impl Switch for ImportSwitch<'_> {
     async fn permission(&mut self) -> Result<Permission, Error> {
         Ok(match &*self.permit.borrow() {
             Some((given, permission)) if given.elapsed() < PERMISSION_VALID_FOR => permission.clone(),
-            _ => Permission {
-                waiting_for: "the registry".to_owned(),
-                ..Permission::default()
-            },
+            _ => Permission { waiting_for: "the registry".to_owned(), ..Permission::default() },
         })
     }
 
@@ -74,13 +61,7 @@ impl Switch for ImportSwitch<'_> {
     }
 
     async fn close(&mut self, own_pids: &[i32]) -> Result<(), Error> {
-        let Run {
-            closer,
-            foreign,
-            session,
-            slug,
-            ..
-        } = self.run;
+        let Run { closer, foreign, session, slug, .. } = self.run;
         // It is printed even with --quiet: a command that is killed from here on leaves the source closed.
         session.complain(&format!(
             "closing the source. To reopen it, unless {slug} becomes active, run in the database {}:\n  {}",

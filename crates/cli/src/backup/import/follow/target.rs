@@ -34,9 +34,7 @@ impl Target {
     ) -> Result<(Target, PgConnectOptions), Failure> {
         let cannot_listen =
             |error: std::io::Error| Failure::error("cannot listen on a loopback port", error.to_string());
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .await
-            .map_err(cannot_listen)?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(cannot_listen)?;
         let port = listener.local_addr().map_err(cannot_listen)?.port();
         let connection = transfer::dial(&transfer::connector(session)?, endpoints).await?;
         let _ = connection.get_ref().0.set_nodelay(true);
@@ -46,9 +44,7 @@ impl Target {
             return Err(lost());
         };
         let answer = Zeroizing::new(answer);
-        let login = str::from_utf8(&answer)
-            .ok()
-            .and_then(|text| text.split_once('\n'));
+        let login = str::from_utf8(&answer).ok().and_then(|text| text.split_once('\n'));
         let (name, password) = login.ok_or_else(lost)?;
         let options = PgConnectOptions::new_without_pgpass()
             .host("127.0.0.1")

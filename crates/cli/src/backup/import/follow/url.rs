@@ -102,10 +102,7 @@ impl Address {
         let root_cert = file("sslrootcert", ".postgresql/root.crt");
         let client_cert =
             file("sslcert", ".postgresql/postgresql.crt").zip(file("sslkey", ".postgresql/postgresql.key"));
-        if root_cert
-            .as_ref()
-            .is_some_and(|path| path.as_os_str() == "system")
-        {
+        if root_cert.as_ref().is_some_and(|path| path.as_os_str() == "system") {
             let failure = refusal("it does not support sslrootcert=system");
             return Err(failure.fix("name the file, such as /etc/ssl/certs/ca-certificates.crt"));
         }
@@ -166,20 +163,18 @@ impl Address {
         let port = self.port.to_string();
         let is_default_socket =
             ["/var/run/postgresql", "/run/postgresql", "/tmp"].contains(&self.host.as_str());
-        file.lines()
-            .filter(|line| !line.starts_with('#'))
-            .find_map(|line| {
-                let fields = password_fields(line);
-                let [host, line_port, database, user, password, ..] = &fields[..] else {
-                    return None;
-                };
-                let matches = |field: &String, value: &str| field == "*" || field == value;
-                let is_match = (matches(host, &self.host) || (is_default_socket && host == "localhost"))
-                    && matches(line_port, &port)
-                    && matches(database, &self.database)
-                    && matches(user, &self.user);
-                is_match.then(|| password.clone())
-            })
+        file.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
+            let fields = password_fields(line);
+            let [host, line_port, database, user, password, ..] = &fields[..] else {
+                return None;
+            };
+            let matches = |field: &String, value: &str| field == "*" || field == value;
+            let is_match = (matches(host, &self.host) || (is_default_socket && host == "localhost"))
+                && matches(line_port, &port)
+                && matches(database, &self.database)
+                && matches(user, &self.user);
+            is_match.then(|| password.clone())
+        })
     }
 }
 
@@ -208,13 +203,9 @@ fn parameters(url: &str) -> Result<BTreeMap<String, String>, Failure> {
         None => server.split_once(':').unwrap_or((server, "")),
     };
     let mut found = BTreeMap::new();
-    for (name, value) in [
-        ("user", user),
-        ("password", password),
-        ("host", host),
-        ("port", port),
-        ("dbname", database),
-    ] {
+    for (name, value) in
+        [("user", user), ("password", password), ("host", host), ("port", port), ("dbname", database)]
+    {
         found.insert(name.to_owned(), decode(value)?);
     }
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -281,12 +272,7 @@ mod tests {
     use super::*;
 
     fn parse(url: &str, variables: &[(&str, &str)]) -> Result<Address, Failure> {
-        let variable = |name: &str| {
-            variables
-                .iter()
-                .find(|one| one.0 == name)
-                .map(|one| one.1.to_owned())
-        };
+        let variable = |name: &str| variables.iter().find(|one| one.0 == name).map(|one| one.1.to_owned());
         Address::with_variables(url, variable)
     }
 
@@ -296,33 +282,16 @@ mod tests {
         for (url, expected) in [
             ("postgresql://a:b@db.example:6/d", "db.example 6 a d b Prefer"),
             ("postgres://db.example", "db.example 7 env env of-env Prefer"),
-            (
-                "postgres://a%40x:p%2F#?+@[::1]:6/d%20e",
-                "::1 6 a@x d e p/#?+ Prefer",
-            ),
-            (
-                "postgres://a@%2Frun%2Fpg/d?sslmode=require",
-                "/run/pg 7 a d of-env Disable",
-            ),
-            (
-                "postgres:///d?host=/run/pg&port=6&user=a@x&password=b+c",
-                "/run/pg 6 a@x d b+c Disable",
-            ),
-            (
-                "postgres://h/d?ssl=true&connect_timeout=3",
-                "h 7 env d of-env Require",
-            ),
-            (
-                "postgres://h/d?sslmode=require&sslrootcert=/",
-                "h 7 env d of-env VerifyCa",
-            ),
+            ("postgres://a%40x:p%2F#?+@[::1]:6/d%20e", "::1 6 a@x d e p/#?+ Prefer"),
+            ("postgres://a@%2Frun%2Fpg/d?sslmode=require", "/run/pg 7 a d of-env Disable"),
+            ("postgres:///d?host=/run/pg&port=6&user=a@x&password=b+c", "/run/pg 6 a@x d b+c Disable"),
+            ("postgres://h/d?ssl=true&connect_timeout=3", "h 7 env d of-env Require"),
+            ("postgres://h/d?sslmode=require&sslrootcert=/", "h 7 env d of-env VerifyCa"),
         ] {
             let a = parse(url, &variables).unwrap();
             let password = a.password.unwrap();
-            let found = format!(
-                "{} {} {} {} {password} {:?}",
-                a.host, a.port, a.user, a.database, a.ssl_mode
-            );
+            let found =
+                format!("{} {} {} {} {password} {:?}", a.host, a.port, a.user, a.database, a.ssl_mode);
             assert_eq!(found, expected, "{url}");
         }
     }
@@ -343,10 +312,7 @@ mod tests {
             ("postgres://h/d?sslmode=verify-full", "root certificate"),
         ] {
             let message = parse(url, &[]).err().expect(url).to_string();
-            assert!(
-                message.contains(why) && !message.contains("secret"),
-                "{url}: {message}"
-            );
+            assert!(message.contains(why) && !message.contains("secret"), "{url}: {message}");
         }
         let failure = parse("postgres://h/d", &[("PGSERVICE", "old")]).err().unwrap();
         assert_eq!(failure.fix, "unset PGSERVICE");
@@ -356,11 +322,8 @@ mod tests {
     fn the_password_file_is_used_only_if_it_is_private() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join(".pgpass");
-        fs::write(
-            &file,
-            "#h:*:*:*:no\r\nh:1:*:*:no\r\nh:*:d:a:x\\:y\\\\\r\nlocalhost:*:*:*:socket\n",
-        )
-        .unwrap();
+        fs::write(&file, "#h:*:*:*:no\r\nh:1:*:*:no\r\nh:*:d:a:x\\:y\\\\\r\nlocalhost:*:*:*:socket\n")
+            .unwrap();
         let variables = [("HOME", home.path().to_str().unwrap())];
         let password = |url| parse(url, &variables).unwrap().password;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();

@@ -11,11 +11,8 @@ use crate::fixtures::recovery::RecoveryFixture;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_survives_a_kill_at_every_step() -> Result<()> {
     let hold = tempfile::tempdir()?;
-    let (folder, at, here) = (
-        hold.path().to_string_lossy(),
-        hold.path().join("at"),
-        hold.path().join("here"),
-    );
+    let (folder, at, here) =
+        (hold.path().to_string_lossy(), hold.path().join("at"), hold.path().join("here"));
     let builder = small_fleet().nodes(3).node_env("REEVE_HOLD", &folder);
     let fleet = builder.agent_env("REEVE_HOLD", &folder).start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
@@ -79,11 +76,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     let [safe, recovery, ring] = ["safe.key", "recovery.key", "ring.json"].map(|name| app.file(name));
     fs::copy(fleet.dir().join("root.key"), &safe)?;
     let (first, old_snapshot) = (current(&app, "root")?, save_snapshot(&app, "old")?);
-    app.expect(
-        &format!("key recovery --root-key {safe} --out {recovery}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("key recovery --root-key {safe} --out {recovery}"), 0, &[])?;
     let change = format!(
         "key provider vault --recovery-key {recovery} --address {} --auth approle --role reeve --secret-file {}",
         vault.address(),
@@ -94,11 +87,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     // A node that is down holds the change back.
     let late = fleet.node(3)?;
     late.stop().await?;
-    app.expect(
-        &format!("{change} --key-name reeve --no-wait"),
-        0,
-        &["node 3 to open the new ring"],
-    )?;
+    app.expect(&format!("{change} --key-name reeve --no-wait"), 0, &["node 3 to open the new ring"])?;
     app.expect("key rotate", 4, &["reeve key cancel"])?;
     app.expect("key cancel", 0, &["the file root.key"])?;
     late.start()?;
@@ -111,20 +100,14 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     let audit = vault.audit()?;
     app.expect("key rotate --root --wal", 0, &[])?;
     let calls = transit_calls(&audit)?;
-    ensure!(
-        calls == 2 + 3,
-        "{calls} calls; expected two to make the ring, and one for each node"
-    );
+    ensure!(calls == 2 + 3, "{calls} calls; expected two to make the ring, and one for each node");
     app.expect(&format!("key export --out {ring}"), 0, &[])?;
     verify(&app, &old_snapshot, &ring)?;
     app.expect(&format!("key retire {first}"), 0, &["retired"])?;
     verify(&app, &old_snapshot, &recovery)?;
     read_offline(&app, &ring, &backup.id, "vault")?;
     let token = app.file("admin.token");
-    run_on(
-        fleet.node(1)?.config(),
-        &["admin-token", "--name", "lan", "--out", &token],
-    )?;
+    run_on(fleet.node(1)?.config(), &["admin-token", "--name", "lan", "--out", &token])?;
 
     vault.seal()?;
     app.onboard("vn", &["vinh"]).await?;
@@ -132,12 +115,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     password(&fleet, &backup.owner_id).await?;
     app.expect("key rotate", 4, &["Vault is sealed"])?;
     until("the alert", 3 * TIMEOUT, async || {
-        Ok(app
-            .admin
-            .json("alert ls", 0)?
-            .to_string()
-            .contains("KeyProviderFailing")
-            .then_some(()))
+        Ok(app.admin.json("alert ls", 0)?.to_string().contains("KeyProviderFailing").then_some(()))
     })
     .await?;
     app.expect("cluster check", 10, &["cannot open the key ring"])?;
@@ -153,8 +131,7 @@ async fn a_cluster_moves_to_vault_and_outlasts_its_outage() -> Result<()> {
     ensure!(late.is_running());
     vault.unseal()?;
     fleet.wait_whole().await?;
-    app.eventually("key ls", |listed| listed["provider_failures"][0].is_null())
-        .await?;
+    app.eventually("key ls", |listed| listed["provider_failures"][0].is_null()).await?;
 
     drop(app);
     fleet.add_node().await?;
@@ -179,11 +156,7 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     let (backup, digest) = (app.back_up("hue").await?, app.digest("hue").await?);
     app.open_window("hue").await?;
     let old_snapshot = save_snapshot(&app, "old")?;
-    app.expect(
-        &format!("key recovery --root-key {safe} --out {recovery}"),
-        0,
-        &[],
-    )?;
+    app.expect(&format!("key recovery --root-key {safe} --out {recovery}"), 0, &[])?;
     let change = format!(
         "key provider aws-kms --recovery-key {recovery} --address {} --region us-east-1 --key-name {} --access-key-file {} --secret-file {}",
         kms.address(),
@@ -196,10 +169,7 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     app.expect("key rotate --root --wal --backups", 0, &[])?;
     let archives = wait_for_archives(&app, 2).await?;
     app.onboard("vn", &["late"]).await?;
-    let late = app.admin.json("tenant get late", 0)?["id"]
-        .as_str()
-        .context("no id")?
-        .to_owned();
+    let late = app.admin.json("tenant get late", 0)?["id"].as_str().context("no id")?.to_owned();
     let expected = password(&fleet, &late).await?;
     read_offline(&app, &ring, &backup.id, "kms")?;
     let store = fleet.backup_dir("vn").display().to_string();
@@ -207,30 +177,17 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     fs::set_permissions(servers.path(), fs::Permissions::from_mode(0o755))?;
     let restore_server = |archive: &str, key: &str| {
         let out = servers.path().join(archive.len().to_string());
-        format!(
-            "backup restore-server {store} {archive} --root-key {key} --out {}",
-            out.display()
-        )
+        format!("backup restore-server {store} {archive} --root-key {key} --out {}", out.display())
     };
-    app.eventually(&restore_server(&archives[1], &ring), Value::is_object)
-        .await?;
+    app.eventually(&restore_server(&archives[1], &ring), Value::is_object).await?;
 
     fs::create_dir(&records)?;
     let exported = Path::new(&records).join("vn-1.records");
     until("the record of the late tenant", TIMEOUT, async || {
         let mut export = Command::new(Binaries::find()?.agent);
         export.arg("--config").arg(fleet.agent(GROUP)?.config());
-        ensure!(
-            export
-                .args(["records", "export"])
-                .arg(&exported)
-                .output()?
-                .status
-                .success()
-        );
-        let has_late = fs::read(&exported)?
-            .windows(late.len())
-            .any(|bytes| bytes == late.as_bytes());
+        ensure!(export.args(["records", "export"]).arg(&exported).output()?.status.success());
+        let has_late = fs::read(&exported)?.windows(late.len()).any(|bytes| bytes == late.as_bytes());
         if !has_late {
             fs::remove_file(&exported)?;
         }
@@ -250,23 +207,13 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     app.expect(&format!("{recover} {}", flags(&ring, "with-kms")?), 0, &[])?;
 
     kms.stop()?;
-    app.expect(
-        &format!("{recover} {}", flags(&ring, "without-kms")?),
-        1,
-        &["cannot be reached"],
-    )?;
+    app.expect(&format!("{recover} {}", flags(&ring, "without-kms")?), 1, &["cannot be reached"])?;
     app.expect(&format!("{recover} {}", flags(&recovery, "survivor")?), 0, &[])?;
     app.expect(&restore_server(&archives[0], &recovery), 0, &[])?;
     // The snapshot is from before the first change of keys, and the agent's records are from after the last.
     let restore = format!("cluster snapshot restore {old_snapshot} --records {records}");
-    app.expect(
-        &format!("{restore} {}", flags(&safe, "with-old-key")?),
-        1,
-        &["or the recovery key"],
-    )?;
-    let made = app
-        .admin
-        .json(&format!("{restore} {}", flags(&recovery, "restored")?), 0)?;
+    app.expect(&format!("{restore} {}", flags(&safe, "with-old-key")?), 1, &["or the recovery key"])?;
+    let made = app.admin.json(&format!("{restore} {}", flags(&recovery, "restored")?), 0)?;
     let restored = ashes.start_restored(&made)?;
     ensure!(password(&fleet, &late).await? == expected);
     app.eventually("key ls", |listed| {
@@ -282,11 +229,7 @@ async fn a_cluster_on_kms_is_restored_with_the_recovery_key_when_both_are_lost()
     write_key(&second, "2b")?;
     let change = format!("key provider file --recovery-key {recovery} --secret-file {second}");
     app.expect(&change, 10, &["holds a recovery key"])?;
-    app.expect(
-        &format!("backup extract {store} --root-key {second}"),
-        0,
-        &[&backup.id],
-    )?;
+    app.expect(&format!("backup extract {store} --root-key {second}"), 0, &[&backup.id])?;
     drop((restored, app));
     fleet.shutdown().await
 }
@@ -317,20 +260,14 @@ fn read_offline(app: &Hospitals<'_>, key: &str, backup: &str, name: &str) -> Res
         &[],
     )?;
     let store = app.fleet.backup_dir("vn");
-    let extract = format!(
-        "backup extract {} hue --backup {backup} --root-key {key} --out {dump}",
-        store.display()
-    );
+    let extract =
+        format!("backup extract {} hue --backup {backup} --root-key {key} --out {dump}", store.display());
     app.expect(&extract, 0, &["wrote"]).map(drop)
 }
 
 fn run_on(config: &Path, args: &[&str]) -> Result<()> {
     let mut command = Command::new(reeve_local::registry_program()?);
     let output = command.arg("--config").arg(config).args(args).output()?;
-    ensure!(
-        output.status.success(),
-        "{args:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    ensure!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

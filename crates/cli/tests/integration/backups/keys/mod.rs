@@ -26,26 +26,14 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
     let old_passphrase = passphrase(&app, GROUP, &safe)?;
     let first = current(&app, "root")?;
     app.expect("key ls", 0, &["keep in a safe root.key", "the file provider"])?;
-    app.expect(
-        &format!("key export --out {}", app.file("ring")),
-        4,
-        &["no key ring yet"],
-    )?;
+    app.expect(&format!("key export --out {}", app.file("ring")), 4, &["no key ring yet"])?;
 
     app.expect("key rotate --dry-run", 0, &["nothing was changed"])?;
     app.expect("key rotate", 0, &[])?;
     let middle = current(&app, "root")?;
     ensure!(middle != first);
-    app.expect(
-        &format!("key retire {middle}"),
-        4,
-        &["still needed by new secrets"],
-    )?;
-    app.expect(
-        &format!("key retire {first}"),
-        4,
-        &["WAL archive vn-1.", "the file provider"],
-    )?;
+    app.expect(&format!("key retire {middle}"), 4, &["still needed by new secrets"])?;
+    app.expect(&format!("key retire {first}"), 4, &["WAL archive vn-1.", "the file provider"])?;
     app.expect("key retire root/none", 2, &["names no key"])?;
     let middle_snapshot = save_snapshot(&app, "middle")?;
     app.expect("key rotate --root --wal --backups", 0, &[])?;
@@ -60,30 +48,14 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
     write_key(&second, "2b")?;
     let change = format!("key provider file --secret-file {second} --recovery-key");
     app.expect(&format!("{change} {safe}"), 4, &["reeve key recovery"])?;
-    app.expect(
-        &format!("key recovery --root-key {second} --out {recovery}"),
-        10,
-        &["does not open"],
-    )?;
-    app.expect(
-        &format!("key recovery --root-key {safe} --out {second}"),
-        4,
-        &["exists already"],
-    )?;
-    app.expect(
-        &format!("key recovery --root-key {safe} --out {recovery}"),
-        0,
-        &["put it in your safe"],
-    )?;
+    app.expect(&format!("key recovery --root-key {second} --out {recovery}"), 10, &["does not open"])?;
+    app.expect(&format!("key recovery --root-key {safe} --out {second}"), 4, &["exists already"])?;
+    app.expect(&format!("key recovery --root-key {safe} --out {recovery}"), 0, &["put it in your safe"])?;
     let another = format!("key recovery --root-key {safe} --out {}", app.file("another.key"));
     app.expect(&another, 4, &["--replace"])?;
     ensure!(!Path::new(&app.file("another.key")).exists());
     app.expect(&format!("{change} {safe}"), 4, &["is not the recovery key"])?;
-    app.expect(
-        &format!("{change} {recovery}"),
-        0,
-        &["keep in a safe the recovery key"],
-    )?;
+    app.expect(&format!("{change} {recovery}"), 0, &["keep in a safe the recovery key"])?;
     ensure!(!fleet.dir().join("root.key").exists());
     app.expect("key schedule --every 90d", 0, &["next rotation"])?;
     app.expect("key cancel", 0, &[])?;
@@ -93,17 +65,8 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
     for (command, code) in [
         (format!("key check {safe}"), 10),
         (format!("backup extract {store} --root-key {safe}"), 1),
-        (
-            format!("cluster snapshot verify {new_snapshot} --root-key {safe}"),
-            1,
-        ),
-        (
-            format!(
-                "backup restore-server {store} {} --print-config --root-key {safe}",
-                archives[1]
-            ),
-            1,
-        ),
+        (format!("cluster snapshot verify {new_snapshot} --root-key {safe}"), 1),
+        (format!("backup restore-server {store} {} --print-config --root-key {safe}", archives[1]), 1),
     ] {
         app.expect(&command, code, &["second.key", "or the recovery key recovery/"])?;
     }
@@ -112,11 +75,7 @@ async fn what_was_stored_before_a_rotation_stays_readable() -> Result<()> {
         verify(&app, snapshot, &recovery)?;
     }
     for key in [&recovery, &second] {
-        app.expect(
-            &format!("backup extract {store} --root-key {key}"),
-            0,
-            &[&old.id, &new.id],
-        )?;
+        app.expect(&format!("backup extract {store} --root-key {key}"), 0, &[&old.id, &new.id])?;
         ensure!(passphrase(&app, &archives[0], key)? == old_passphrase);
     }
 
@@ -134,10 +93,7 @@ fn current(app: &Hospitals<'_>, kind: &str) -> Result<String> {
     let listed = app.admin.json("key ls", 0)?;
     let mut keys = listed["keys"].as_array().context("no keys")?.iter();
     let key = keys.find(|key| key["kind"] == kind && key["state"] == "current");
-    Ok(key
-        .and_then(|key| key["id"].as_str())
-        .context("no current key")?
-        .to_owned())
+    Ok(key.and_then(|key| key["id"].as_str()).context("no current key")?.to_owned())
 }
 
 fn write_key(path: &str, byte: &str) -> Result<()> {
@@ -152,19 +108,15 @@ fn save_snapshot(app: &Hospitals<'_>, name: &str) -> Result<String> {
 }
 
 fn verify(app: &Hospitals<'_>, snapshot: &str, key: &str) -> Result<()> {
-    let report = app
-        .admin
-        .json(&format!("cluster snapshot verify {snapshot} --root-key {key}"), 0)?;
+    let report = app.admin.json(&format!("cluster snapshot verify {snapshot} --root-key {key}"), 0)?;
     ensure!(report["inside"]["tenants"].as_u64() >= Some(1), "{report}");
     Ok(())
 }
 
 fn passphrase(app: &Hospitals<'_>, archive: &str, key: &str) -> Result<String> {
     let store = app.fleet.backup_dir("vn");
-    let command = format!(
-        "backup restore-server {} {archive} --print-config --root-key {key}",
-        store.display()
-    );
+    let command =
+        format!("backup restore-server {} {archive} --print-config --root-key {key}", store.display());
     let (_, config) = app.admin.code_and_output(&command)?;
     let line = config.lines().find(|line| line.starts_with("repo1-cipher-pass="));
     Ok(line.with_context(|| format!("{command}: {config}"))?.to_owned())
@@ -187,21 +139,10 @@ async fn wait_for_archives(app: &Hospitals<'_>, count: usize) -> Result<Vec<Stri
 /// Has the registry decrypt a tenant's password for a new service.
 async fn password(fleet: &Fleet, tenant_id: &str) -> Result<String> {
     until("a password", TIMEOUT, async || {
-        let service = fleet
-            .enroll(Role::Service, &format!("s-{}", reeve_client::request_id()), &[])
-            .await?;
-        let request = v1::GetCredentialRequest {
-            tenant_id: tenant_id.to_owned(),
-            ..Default::default()
-        };
+        let service = fleet.enroll(Role::Service, &format!("s-{}", reeve_client::request_id()), &[]).await?;
+        let request = v1::GetCredentialRequest { tenant_id: tenant_id.to_owned(), ..Default::default() };
         let api = reeve_client::grpc::Api::connect(&fleet.addresses(), &service)?;
-        Ok(Some(
-            api.resolver()
-                .get_credential(request)
-                .await?
-                .into_inner()
-                .password,
-        ))
+        Ok(Some(api.resolver().get_credential(request).await?.into_inner().password))
     })
     .await
 }
@@ -216,11 +157,7 @@ fn ensure_no_copy(dir: &Path, key_file: &str) -> Result<()> {
     let finder =
         aho_corasick::AhoCorasick::new([text.trim().as_bytes().to_vec(), hex::decode(text.trim())?])?;
     for file in files_below(dir)? {
-        ensure!(
-            !finder.is_match(&fs::read(&file).unwrap_or_default()),
-            "{} holds the key",
-            file.display()
-        );
+        ensure!(!finder.is_match(&fs::read(&file).unwrap_or_default()), "{} holds the key", file.display());
     }
     Ok(())
 }

@@ -71,9 +71,7 @@ impl Patroni {
             patroni.password
         );
         let mut session = patroni.connect(primary.port).await?;
-        sqlx::raw_sql(AssertSqlSafe(account))
-            .execute(&mut session)
-            .await?;
+        sqlx::raw_sql(AssertSqlSafe(account)).execute(&mut session).await?;
         patroni.wait_for_haproxy().await?;
         Ok(patroni)
     }
@@ -95,10 +93,7 @@ impl Patroni {
             "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE state = 'active' AND strpos(query, $1) > 0)";
         let mut session = self.connect(self.writer_port).await?;
         until(text, TIMEOUT, async || {
-            let is_running: bool = sqlx::query_scalar(query)
-                .bind(text)
-                .fetch_one(&mut session)
-                .await?;
+            let is_running: bool = sqlx::query_scalar(query).bind(text).fetch_one(&mut session).await?;
             Ok(is_running.then_some(()))
         })
         .await
@@ -115,10 +110,7 @@ impl Patroni {
     /// Kills the primary's postmaster. Patroni then promotes the standby.
     pub async fn crash_primary(&self) -> Result<()> {
         let old = self.wait_healthy().await?;
-        signal(
-            self.postmaster(old).context("the primary has no pid file")?,
-            Signal::KILL,
-        );
+        signal(self.postmaster(old).context("the primary has no pid file")?, Signal::KILL);
         self.wait_replaced(old).await
     }
 
@@ -127,28 +119,23 @@ impl Patroni {
         let tail = |member: &Member| {
             let log = fs::read_to_string(self.file(&format!("{}.log", member.name))).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
-            format!(
-                "{}:\n{}\n",
-                member.name,
-                lines[lines.len().saturating_sub(15)..].join("\n")
-            )
+            format!("{}:\n{}\n", member.name, lines[lines.len().saturating_sub(15)..].join("\n"))
         };
         self.members.iter().map(tail).collect()
     }
 
     async fn wait_replaced(&self, old: &Member) -> Result<()> {
-        until("another primary", TIMEOUT, async || {
-            Ok((self.primary().await?.name != old.name).then_some(()))
-        })
+        until(
+            "another primary",
+            TIMEOUT,
+            async || Ok((self.primary().await?.name != old.name).then_some(())),
+        )
         .await?;
         self.wait_for_haproxy().await
     }
 
     async fn wait_for_haproxy(&self) -> Result<()> {
-        until("HAProxy", TIMEOUT, async || {
-            self.connect(self.writer_port).await.map(|_| Some(()))
-        })
-        .await
+        until("HAProxy", TIMEOUT, async || self.connect(self.writer_port).await.map(|_| Some(()))).await
     }
 
     async fn wait_healthy(&self) -> Result<&Member> {
@@ -171,9 +158,7 @@ impl Patroni {
     }
 
     async fn connect(&self, port: u16) -> Result<PgConnection> {
-        let options = PgConnectOptions::new_without_pgpass()
-            .host("127.0.0.1")
-            .port(port);
+        let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port);
         let options = options.username("postgres").password(&self.password);
         Ok(options.database("postgres").connect().await?)
     }
@@ -189,9 +174,7 @@ impl Patroni {
 
     fn write_files(&self) -> Result<()> {
         fs::set_permissions(self.dir.path(), fs::Permissions::from_mode(0o755))?;
-        run(Command::new("sh")
-            .args(["-c", MAKE_CERTIFICATES])
-            .current_dir(self.dir.path()))?;
+        run(Command::new("sh").args(["-c", MAKE_CERTIFICATES]).current_dir(self.dir.path()))?;
         fs::write(self.file("password"), &self.password)?;
         fs::set_permissions(self.file("password"), fs::Permissions::from_mode(0o600))?;
         for member in &self.members {
@@ -200,9 +183,7 @@ impl Patroni {
             fs::write(self.file(&format!("{}.yml", member.name)), config)?;
         }
         let listeners = [("primary", self.writer_port), ("replica", self.reader_port)].map(|(role, port)| {
-            let server = |Member {
-                              name, port, api_port, ..
-                          }: &Member| {
+            let server = |Member { name, port, api_port, .. }: &Member| {
                 format!("  server {name} 127.0.0.1:{port} check port {api_port}\n")
             };
             let servers: String = self.members.iter().map(server).collect();
@@ -210,10 +191,7 @@ impl Patroni {
         });
         let defaults = "defaults\n  mode tcp\n  timeout connect 4s\n  timeout client 30m\n  timeout server 30m\n  \
             timeout check 5s\n  default-server inter 1s fall 3 rise 2 on-marked-down shutdown-sessions\n";
-        fs::write(
-            self.file("haproxy.cfg"),
-            format!("{defaults}{}", listeners.concat()),
-        )?;
+        fs::write(self.file("haproxy.cfg"), format!("{defaults}{}", listeners.concat()))?;
         if geteuid().is_root() {
             run(Command::new("chown").args(["-R", OS_USER]).arg(self.dir.path()))?;
         }
@@ -304,9 +282,7 @@ fn signal(pid: i32, signal: Signal) {
 
 /// Returns the command's output without its line end.
 fn run(command: &mut Command) -> Result<String> {
-    let output = command
-        .output()
-        .with_context(|| format!("starting {command:?}"))?;
+    let output = command.output().with_context(|| format!("starting {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {output:?}");
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

@@ -24,17 +24,14 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     let old = it.wait_until_standbys_are_ready().await?;
     let lose = async {
         it.consumer.set(Behaviour::Refuse);
-        it.app
-            .sql("hue", "INSERT INTO visit (note) VALUES ('unsent')")
-            .await?;
+        it.app.sql("hue", "INSERT INTO visit (note) VALUES ('unsent')").await?;
         fleet.lose_host(old.name())?;
         wait_for_successor(&fleet, old.name()).await?;
         it.consumer.set(Behaviour::Store);
         Ok(())
     };
     ensure!(it.under_load(lose).await? == 0, "a lost host caused a gap");
-    it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name()))
-        .await?;
+    it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name())).await?;
     fleet.restore_host(old.name())?;
 
     // The workers that copy slots wait for this primary's answer. Its own slot was a copy once.
@@ -75,13 +72,11 @@ async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
     };
     let fleet = builder.members(3).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
-    it.app
-        .expect("group config set vn-1 hot_standby_feedback=off", 0, &[])?;
+    it.app.expect("group config set vn-1 hot_standby_feedback=off", 0, &[])?;
     it.converge().await?;
     it.app.expect("cdc resnapshot hue", 0, &[])?;
     it.wait_for_detail("while hot_standby_feedback is off").await?;
-    it.app
-        .expect("group config unset vn-1 hot_standby_feedback", 0, &[])?;
+    it.app.expect("group config unset vn-1 hot_standby_feedback", 0, &[])?;
     it.wait_until_standbys_are_ready().await?;
 
     let forced = "group failover vn-1 --accept-data-loss --confirm vn-1";
@@ -103,8 +98,7 @@ async fn a_forced_failover_discards_the_copies_and_makes_a_gap() -> Result<()> {
         Ok((standbys[0].postgres().ask("postgres", &temporary).await? == "1").then_some(()))
     })
     .await?;
-    it.app
-        .expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
+    it.app.expect("tenant delete hue --confirm hue --no-backup", 0, &[])?;
     let left = format!("SELECT count(*) FROM pg_database WHERE datname = '{}'", it.tenant);
     for standby in &standbys {
         until("the drop to be replayed", TIMEOUT, async || {
@@ -128,14 +122,10 @@ fn on_postgres_18() -> Result<Option<Builder>> {
     ensure!(found.status.success(), "{found:?}");
     let programs = String::from_utf8(found.stdout)?;
     let builder = Fleet::builder().nodes(1).regions(["vn"]);
-    Ok(Some(
-        builder.agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", programs.trim()),
-    ))
+    Ok(Some(builder.agent_env("REEVE_AGENT_POSTGRES__BIN_DIR", programs.trim())))
 }
 
 async fn wait_for_successor(fleet: &Fleet, old: &str) -> Result<()> {
-    until("a new primary", TIMEOUT, async || {
-        Ok((fleet.primary(GROUP).await?.name() != old).then_some(()))
-    })
-    .await
+    until("a new primary", TIMEOUT, async || Ok((fleet.primary(GROUP).await?.name() != old).then_some(())))
+        .await
 }

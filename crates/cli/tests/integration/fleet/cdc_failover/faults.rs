@@ -13,12 +13,7 @@ use crate::migrations::fixture::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_consumer_ends_with_the_databases_rows_whatever_is_killed() -> Result<()> {
-    let fleet = Fleet::builder()
-        .nodes(1)
-        .regions(["vn"])
-        .members(3)
-        .start()
-        .await?;
+    let fleet = Fleet::builder().nodes(1).regions(["vn"]).members(3).start().await?;
     let it = Streamed::new(&fleet, &["vn"]).await?;
     it.converge().await?;
 
@@ -40,10 +35,7 @@ async fn kill_sink(it: &Streamed<'_>) -> Result<()> {
         it.consumer.set(Behaviour::Store);
         Ok(())
     };
-    ensure!(
-        it.under_load(crash).await? == 0,
-        "a crash of the sink caused a gap"
-    );
+    ensure!(it.under_load(crash).await? == 0, "a crash of the sink caused a gap");
     Ok(())
 }
 
@@ -63,10 +55,7 @@ async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()
     // Time in which an agent that did not wait would send it.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let rows = it.consumer.replica(&it.tenant).rows("public.visit");
-    ensure!(
-        rows.iter().all(|row| row["note"] != "unreplicated"),
-        "it was sent early"
-    );
+    ensure!(rows.iter().all(|row| row["note"] != "unreplicated"), "it was sent early");
     fleet.set_replication_links(ProxyMode::Pass);
     it.converge().await
 }
@@ -79,51 +68,35 @@ async fn hand_over(it: &Streamed<'_>) -> Result<()> {
         ensure!(gaps.await? == 0, "{command} caused a gap");
     }
     let old = fleet.wait_replicated(GROUP).await?;
-    ensure!(
-        it.under_load(old.stop()).await? == 0,
-        "stopping the agent caused a gap"
-    );
+    ensure!(it.under_load(old.stop()).await? == 0, "stopping the agent caused a gap");
     fleet.restore_host(old.name())?;
 
     it.wait_until_standbys_are_ready().await?;
     let with_dead_sink = async {
         it.consumer.set(Behaviour::Refuse);
-        let failing = it
-            .app
-            .eventually("cdc status hue", |found| found["state"] == "failing");
+        let failing = it.app.eventually("cdc status hue", |found| found["state"] == "failing");
         failing.await?;
         it.app.expect("group switchover vn-1", 0, &[])?;
         it.consumer.set(Behaviour::Store);
         Ok(())
     };
     let gaps = it.under_load(with_dead_sink).await?;
-    ensure!(
-        (gaps > 0) == it.loses_slots().await?,
-        "{gaps} gaps with a dead sink"
-    );
+    ensure!((gaps > 0) == it.loses_slots().await?, "{gaps} gaps with a dead sink");
     Ok(())
 }
 
 async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
     let (fleet, loses_slots) = (it.app.fleet, it.loses_slots().await?);
     let old = it.wait_until_standbys_are_ready().await?;
-    let gaps = it
-        .under_load(async { old.kill9().and_then(|()| old.start()) })
-        .await?;
+    let gaps = it.under_load(async { old.kill9().and_then(|()| old.start()) }).await?;
     // An agent that takes longer to start than its lease lasts causes a failover.
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
-    ensure!(
-        (gaps > 0) == (has_failed_over && loses_slots),
-        "{gaps} gaps after a kill of the agent"
-    );
+    ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of the agent");
 
     let old = it.wait_until_standbys_are_ready().await?;
     let gaps = it.under_load(async { old.postgres().kill9() }).await?;
     let has_failed_over = fleet.wait_replicated(GROUP).await?.name() != old.name();
-    ensure!(
-        (gaps > 0) == (has_failed_over && loses_slots),
-        "{gaps} gaps after a kill of PostgreSQL"
-    );
+    ensure!((gaps > 0) == (has_failed_over && loses_slots), "{gaps} gaps after a kill of PostgreSQL");
 
     // A frozen agent still has events in memory when it thaws. The consumer would find them out of order.
     let old = it.wait_until_standbys_are_ready().await?;
@@ -133,17 +106,12 @@ async fn kill_agent_and_primary(it: &Streamed<'_>) -> Result<()> {
         fleet.restore_host(old.name())?;
         fleet.wait_replicated(GROUP).await.map(drop)
     };
-    ensure!(
-        it.under_load(thaw).await? == 0,
-        "the old primary's return caused a gap"
-    );
+    ensure!(it.under_load(thaw).await? == 0, "the old primary's return caused a gap");
     ensure!(old.postgres().ask("postgres", OWN_SLOTS).await? == "0");
 
     it.app.expect("cdc rm hue", 0, &[])?;
-    until("the slot to be dropped", TIMEOUT, async || {
-        it.app.expect_sql("hue", SLOTS, "0").await.map(Some)
-    })
-    .await?;
+    until("the slot to be dropped", TIMEOUT, async || it.app.expect_sql("hue", SLOTS, "0").await.map(Some))
+        .await?;
     it.restart("logical").await
 }
 
@@ -168,9 +136,7 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
     app.sql("hue", "TRUNCATE visit").await?;
 
     app.expect("cdc pause hue", 0, &[])?;
-    postgres
-        .ask("postgres", "ALTER SYSTEM SET max_slot_wal_keep_size = '16MB'")
-        .await?;
+    postgres.ask("postgres", "ALTER SYSTEM SET max_slot_wal_keep_size = '16MB'").await?;
     postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
     until("the slot to lose WAL", TIMEOUT, async || {
         let switch = "SELECT pg_logical_emit_message(true, 'test', ''); SELECT pg_switch_wal(); CHECKPOINT";
@@ -179,9 +145,7 @@ async fn a_lost_slot_a_restore_and_a_move_each_make_a_gap() -> Result<()> {
         Ok((status.await? == "lost").then_some(()))
     })
     .await?;
-    postgres
-        .ask("postgres", "ALTER SYSTEM RESET max_slot_wal_keep_size")
-        .await?;
+    postgres.ask("postgres", "ALTER SYSTEM RESET max_slot_wal_keep_size").await?;
     postgres.ask("postgres", "SELECT pg_reload_conf()").await?;
     expect_gap(&it, "cdc resume hue", "fell behind").await?;
 
@@ -201,10 +165,7 @@ async fn an_async_group_has_a_gap_only_when_a_failover_is_forced() -> Result<()>
     it.app.expect("group durability vn-1 async", 0, &[])?;
     it.converge().await?;
     let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
-    ensure!(
-        it.under_load(switchover).await? == 0,
-        "the switchover caused a gap"
-    );
+    ensure!(it.under_load(switchover).await? == 0, "the switchover caused a gap");
     fleet.wait_replicated(GROUP).await?;
     let forced = "group failover vn-1 --accept-data-loss --confirm vn-1";
     expect_gap(&it, forced, "failover").await?;
@@ -220,10 +181,7 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
     // The base backup then has the stream's publications.
     fleet.add_backup_stores(7).await?;
     until("a restore window", TIMEOUT, async || {
-        let request = ListBackupsRequest {
-            tenant: "hue".to_owned(),
-            ..Default::default()
-        };
+        let request = ListBackupsRequest { tenant: "hue".to_owned(), ..Default::default() };
         let list = fleet.api().backups().list_backups(request).await?.into_inner();
         let window = list.summary.and_then(|summary| summary.window);
         Ok(window.filter(|window| window.closed_reason.is_empty() && !window.ranges.is_empty()))
@@ -233,10 +191,7 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
     it.under_load(async { Ok(()) }).await?;
 
     fleet.lose_host(GROUP)?;
-    for command in [
-        "group fence vn-1 --confirm vn-1",
-        "group recover vn-1 --to eu-1 --confirm vn-1",
-    ] {
+    for command in ["group fence vn-1 --confirm vn-1", "group recover vn-1 --to eu-1 --confirm vn-1"] {
         it.app.expect(command, 0, &[])?;
     }
     it.under_load(async { Ok(()) }).await?;
@@ -248,8 +203,7 @@ async fn the_recovery_of_a_lost_group_makes_a_gap() -> Result<()> {
 
 async fn expect_gap(it: &Streamed<'_>, command: &str, reason: &str) -> Result<()> {
     let before = it.gaps().len();
-    it.under_load(async { it.app.expect(command, 0, &[]).map(drop) })
-        .await?;
+    it.under_load(async { it.app.expect(command, 0, &[]).map(drop) }).await?;
     let gaps = it.gaps().split_off(before);
     ensure!(gaps.iter().any(|gap| gap.contains(reason)), "{command}: {gaps:?}");
     Ok(())

@@ -42,21 +42,14 @@ async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()>
 
     let old = fleet.wait_replicated(GROUP).await?;
     let switchover = async { it.app.expect("group switchover vn-1", 0, &[]).map(drop) };
-    ensure!(
-        it.under_load(switchover).await? == 0,
-        "the switchover caused a gap"
-    );
+    ensure!(it.under_load(switchover).await? == 0, "the switchover caused a gap");
     ensure!(fleet.wait_replicated(GROUP).await?.name() != old.name());
     ensure!(old.postgres().ask("postgres", OWN_SLOTS).await? == "0");
 
     let webhook = Sink::listen().await?;
     let address = webhook.url.rsplit('@').next().context("no address")?;
-    it.app
-        .expect(&format!("webhook add all --url http://{address}"), 0, &[])?;
-    ensure!(
-        it.under_load(it.restart("logical")).await? == 0,
-        "the restart caused a gap"
-    );
+    it.app.expect(&format!("webhook add all --url http://{address}"), 0, &[])?;
+    ensure!(it.under_load(it.restart("logical")).await? == 0, "the restart caused a gap");
     webhook.receives("reeve.group.switchover", 1).await?;
     ensure!(webhook.count("reeve.group.failover") == 0);
 
@@ -96,15 +89,10 @@ impl<'a> Streamed<'a> {
         ensure!(ended.state() == State::Done, "{ended:?}");
         let tenant = app.admin.json("tenant get hue", 0)?;
         let tenant = tenant["id"].as_str().context("no id")?.to_owned();
-        app.sql("hue", "INSERT INTO visit (note) VALUES ('before')")
-            .await?;
+        app.sql("hue", "INSERT INTO visit (note) VALUES ('before')").await?;
 
         let consumer = Consumer::start().await?;
-        Ok(Streamed {
-            app,
-            consumer,
-            tenant,
-        })
+        Ok(Streamed { app, consumer, tenant })
     }
 
     /// Restarts the group, and checks every member's `wal_level`.
@@ -151,22 +139,14 @@ impl<'a> Streamed<'a> {
         })
         .await?;
         let replica = self.consumer.replica(&self.tenant);
-        println!(
-            "{count} rows, {} duplicates, gaps: {:?}",
-            replica.duplicates,
-            self.gaps()
-        );
+        println!("{count} rows, {} duplicates, gaps: {:?}", replica.duplicates, self.gaps());
         ensure!(replica.errors.is_empty(), "{:?}", replica.errors);
         let is_streaming = |found: &Value| found["state"] == "streaming" && found["position"] != "";
         self.app.eventually("cdc status hue", is_streaming).await
     }
 
     async fn wait_for_detail(&self, text: &str) -> Result<()> {
-        let has_it = |found: &Value| {
-            found["detail"]
-                .as_str()
-                .is_some_and(|detail| detail.contains(text))
-        };
+        let has_it = |found: &Value| found["detail"].as_str().is_some_and(|detail| detail.contains(text));
         self.app.eventually("cdc status hue", has_it).await
     }
 
@@ -211,8 +191,5 @@ async fn write_once(service: &reeve_client::Fleet) -> Result<()> {
 
 async fn wait_for_commits(commits: &AtomicU64) -> Result<()> {
     let wanted = commits.load(Ordering::SeqCst) + COMMITS_AROUND;
-    until("commits", TIMEOUT, async || {
-        Ok((commits.load(Ordering::SeqCst) >= wanted).then_some(()))
-    })
-    .await
+    until("commits", TIMEOUT, async || Ok((commits.load(Ordering::SeqCst) >= wanted).then_some(()))).await
 }

@@ -25,15 +25,11 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     let create = format!("cdc create hue --region vn --to {}", it.consumer.url());
     it.app.expect(&format!("{create} --tables nothing"), 4, &[])?;
     let postgres = fleet.primary(GROUP).await?.postgres();
-    ensure!(
-        postgres.ask("postgres", PENDING).await? == "0",
-        "a refused stream asks for a restart"
-    );
+    ensure!(postgres.ask("postgres", PENDING).await? == "0", "a refused stream asks for a restart");
     it.app.expect(&create, 0, &["reeve group restart vn-1"])?;
     let waits = |found: &serde_json::Value| found["state"] == "awaiting_restart";
     it.app.eventually("cdc status hue", waits).await?;
-    it.app
-        .expect("group maintenance vn-1 --window 00:00-24:00", 0, &[])?;
+    it.app.expect("group maintenance vn-1 --window 00:00-24:00", 0, &[])?;
     it.converge().await?;
 
     // PostgreSQL would refuse to start with this slot and a lower wal_level.
@@ -47,8 +43,7 @@ async fn a_group_of_release_0_2_is_raised_by_its_first_stream_or_by_an_operator(
     postgres.ask("postgres", drop_slot).await?;
     it.restart("replica").await?;
 
-    it.app
-        .expect("group maintenance vn-1 --automatic-restarts off", 0, &[])?;
+    it.app.expect("group maintenance vn-1 --automatic-restarts off", 0, &[])?;
     it.app.expect("group config set vn-1 wal_level=minimal", 2, &[])?;
     let raise = "group config set vn-1 wal_level=logical";
     it.app.expect(raise, 0, &["pending restart"])?;
@@ -78,11 +73,9 @@ async fn a_standby_that_could_not_continue_a_stream_is_named_and_gets_no_switcho
     fleet.wait_replicated(GROUP).await?;
 
     let why = "it runs with wal_level = replica; ALTER SYSTEM sets it";
-    it.wait_for_detail(&format!("standby vn-2 could not continue it: {why}"))
-        .await?;
+    it.wait_for_detail(&format!("standby vn-2 could not continue it: {why}")).await?;
     for command in ["group switchover vn-1 --dry-run", "group switchover vn-1"] {
-        it.app
-            .expect(command, 2, &["vn-2", why, "reeve group restart vn-1"])?;
+        it.app.expect(command, 2, &["vn-2", why, "reeve group restart vn-1"])?;
     }
     let reset = "ALTER SYSTEM RESET wal_level";
     standby.postgres().ask("postgres", reset).await?;

@@ -25,19 +25,12 @@ impl Channel<'_> {
         let words = format!("rollout exec {} --timeout 300s --name {flags}", self.name);
         let mut command = self.admin.command(&words);
         command.arg("--").args(program);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
     fn exec_script(&self, flags: &str, script: &str, code: i32, texts: &[&str]) -> Result<String> {
-        check(
-            self.exec_command(flags, &["sh", "-ec", script]).output()?,
-            code,
-            texts,
-        )
+        check(self.exec_command(flags, &["sh", "-ec", script]).output()?, code, texts)
     }
 
     /// Starts a script, and returns once the tenant's command is in `pg_sleep`.
@@ -49,10 +42,8 @@ impl Channel<'_> {
 
     async fn wait_sleepers(&self, slug: &str, count: &str) -> Result<()> {
         let asleep = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
-        until("sleeping sessions", TIMEOUT, async || {
-            self.expect_sql(slug, asleep, count).await.map(Some)
-        })
-        .await
+        until("sleeping sessions", TIMEOUT, async || self.expect_sql(slug, asleep, count).await.map(Some))
+            .await
     }
 }
 

@@ -17,8 +17,7 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     app.onboard("vn", &["a-vn"]).await?;
     app.onboard("eu", &["b-eu"]).await?;
     app.expect_versions("a-vn=1 b-eu=1")?;
-    app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy")
-        .await?;
+    app.expect_sql("b-eu", "SELECT name FROM app.ward", "Chợ Rẫy").await?;
     failed_canary(&app).await?;
     interruption(&app).await?;
 
@@ -30,8 +29,7 @@ pub async fn all(fleet: &Fleet) -> Result<()> {
     app.sql("a-vn", "ALTER TABLE app.ward DROP note").await?;
     app.expect("schema drift code", 10, &["missing column app.ward.note"])?;
     app.expect("tenant migrate a-vn", 2, &["reeve rollout exec code --name 1.2"])?;
-    app.expect("audit tail --shard fleet --limit 1000", 0, &["rollout.exec"])
-        .map(drop)
+    app.expect("audit tail --shard fleet --limit 1000", 0, &["rollout.exec"]).map(drop)
 }
 
 fn bad_first_versions(app: &Channel<'_>) -> Result<()> {
@@ -53,8 +51,7 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
         psql -Xq -v ON_ERROR_STOP=1 -c 'CREATE SCHEMA IF NOT EXISTS lab' -c 'CREATE TABLE IF NOT EXISTS lab.test (id int)' \
             -c 'CREATE UNIQUE INDEX one_name ON patient (name)'"
     );
-    app.sql("b-eu", "INSERT INTO patient (name) VALUES ('Lan'), ('Lan')")
-        .await?;
+    app.sql("b-eu", "INSERT INTO patient (name) VALUES ('Lan'), ('Lan')").await?;
     let failed = [
         "the canary failed",
         "b-eu | ERROR: could not create unique index",
@@ -67,22 +64,15 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     let status = app.expect("rollout status code", 0, &["paused"])?;
     ensure!(!status.contains("Lan"), "{status}");
     let pool = app.pool("b-eu").await?;
-    sqlx::raw_sql("INSERT INTO lab.test VALUES (1); DELETE FROM patient WHERE id = 2")
-        .execute(&pool)
-        .await?;
+    sqlx::raw_sql("INSERT INTO lab.test VALUES (1); DELETE FROM patient WHERE id = 2").execute(&pool).await?;
 
     app.exec_script("1.1 --canary b-eu", &script, 0, &["2 of 2 done"])?;
-    sqlx::raw_sql("INSERT INTO lab.test VALUES (1)")
-        .execute(&app.pool("a-vn").await?)
-        .await?;
+    sqlx::raw_sql("INSERT INTO lab.test VALUES (1)").execute(&app.pool("a-vn").await?).await?;
     let logins = "SELECT count(*) FROM pg_authid WHERE rolname LIKE '%mig' AND (rolcanlogin OR rolpassword IS NOT NULL)";
     app.expect_sql("a-vn", logins, "0").await?;
 
     let passwords = fs::read_to_string(passwords)?;
-    ensure!(
-        passwords.lines().count() == 4,
-        "the template, b-eu twice, and a-vn"
-    );
+    ensure!(passwords.lines().count() == 4, "the template, b-eu twice, and a-vn");
     let mut secrets = leak_scan::Secrets::default();
     for (index, password) in passwords.lines().enumerate() {
         ensure!(!output.contains(password));
@@ -94,24 +84,18 @@ async fn failed_canary(app: &Channel<'_>) -> Result<()> {
 }
 
 async fn interruption(app: &Channel<'_>) -> Result<()> {
-    app.sql("b-eu", "INSERT INTO patient (name) VALUES ('slow')")
-        .await?;
+    app.sql("b-eu", "INSERT INTO patient (name) VALUES ('slow')").await?;
     let (flags, script) = ("1.2 --canary a-vn", slow_change("note"));
     let running = app.exec_until_asleep(flags, &script, "b-eu").await?;
     kill_process(Pid::from_child(&running), Signal::TERM)?;
     check(running.wait_with_output()?, 130, &["is paused", "run this again"])?;
-    app.eventually("rollout status code", |status| {
-        status.to_string().contains("COMMAND_INTERRUPTED")
-    })
-    .await?;
+    app.eventually("rollout status code", |status| status.to_string().contains("COMMAND_INTERRUPTED"))
+        .await?;
     app.wait_sleepers("b-eu", "0").await?;
     app.expect_versions("a-vn=3 b-eu=2")?;
 
     app.sql("b-eu", "DELETE FROM patient WHERE name = 'slow'").await?;
     let resumed = app.exec_script(flags, &script, 0, &["2 of 2 done", "b-eu |"])?;
-    ensure!(
-        !resumed.contains("a-vn |") && !resumed.contains("template |"),
-        "{resumed}"
-    );
+    ensure!(!resumed.contains("a-vn |") && !resumed.contains("template |"), "{resumed}");
     Ok(())
 }

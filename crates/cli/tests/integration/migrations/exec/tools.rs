@@ -21,37 +21,16 @@ async fn django_and_typeorm_migrate_old_tenants_and_serve_new_ones() -> Result<(
 
 async fn django(fleet: &Fleet) -> Result<()> {
     let python = format!("{}/python/bin/python", libraries()?);
-    let migrate = [
-        python.as_str(),
-        "-B",
-        "-m",
-        "django",
-        "migrate",
-        "--settings=settings",
-    ];
+    let migrate = [python.as_str(), "-B", "-m", "django", "migrate", "--settings=settings"];
     let app = Channel::unpushed(fleet, "django").await?;
     let run = |name: &str, target: &[&str], texts: &[&str]| {
         let mut command = app.exec_command(name, &[&migrate[..], target].concat());
-        check(
-            command
-                .current_dir(format!("{ROOT}/tests/interop/migrations/django"))
-                .output()?,
-            0,
-            texts,
-        )
+        check(command.current_dir(format!("{ROOT}/tests/interop/migrations/django")).output()?, 0, texts)
     };
-    run(
-        "1.0",
-        &["shop", "0001"],
-        &["template | Applying shop.0001_initial... OK"],
-    )?;
+    run("1.0", &["shop", "0001"], &["template | Applying shop.0001_initial... OK"])?;
     app.onboard("vn", &["django-old"]).await?;
     sell(&app, "django-old", "shop_sale").await?;
-    let output = run(
-        "2.0",
-        &[],
-        &["django-old | Applying shop.0002_cents... OK", "1 of 1 done"],
-    )?;
+    let output = run("2.0", &[], &["django-old | Applying shop.0002_cents... OK", "1 of 1 done"])?;
     ensure!(!output.contains("shop.0001_initial"), "{output}");
     compare(&app, "shop_sale").await?;
     let history = "SELECT count(*) FROM django_migrations WHERE app = 'shop'";
@@ -67,26 +46,14 @@ async fn typeorm(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "typeorm").await?;
     let run = |name: &str, count: &str, texts: &[&str]| {
         let mut command = app.exec_command(name, &["node", &cli, "migration:run", "-d", &source]);
-        check(
-            command
-                .env("NODE_PATH", &modules)
-                .env("MIGRATIONS", count)
-                .output()?,
-            0,
-            texts,
-        )
+        check(command.env("NODE_PATH", &modules).env("MIGRATIONS", count).output()?, 0, texts)
     };
     run("1.0", "1", &["Initial1700000000000 has been executed"])?;
     app.onboard("vn", &["typeorm-old"]).await?;
     sell(&app, "typeorm-old", "sale").await?;
-    run(
-        "2.0",
-        "2",
-        &["Cents1700000000001 has been executed", "1 of 1 done"],
-    )?;
+    run("2.0", "2", &["Cents1700000000001 has been executed", "1 of 1 done"])?;
     compare(&app, "sale").await?;
-    app.expect_sql("typeorm-new", "SELECT count(*) FROM migrations", "2")
-        .await
+    app.expect_sql("typeorm-new", "SELECT count(*) FROM migrations", "2").await
 }
 
 /// Adds a sale of 5 with the tenant's own login.
@@ -105,14 +72,11 @@ async fn compare(app: &Channel<'_>, table: &str) -> Result<()> {
     let amounts = format!("SELECT sum(amount) || ' ' || count(note) FROM {table}");
     app.expect_sql(&old, &amounts, "500 0").await?;
     app.expect_sql(&new, &amounts, "5 0").await?;
-    app.expect(&format!("schema drift {}", app.name), 0, &[])
-        .map(drop)
+    app.expect(&format!("schema drift {}", app.name), 0, &[]).map(drop)
 }
 
 fn libraries() -> Result<String> {
-    let ran = Command::new(format!("{ROOT}/scripts/interop.sh"))
-        .stdin(Stdio::null())
-        .output()?;
+    let ran = Command::new(format!("{ROOT}/scripts/interop.sh")).stdin(Stdio::null()).output()?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     Ok(String::from_utf8(ran.stdout)?.trim().to_owned())
 }

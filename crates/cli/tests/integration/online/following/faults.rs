@@ -35,9 +35,7 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.sql(TENANT, "ALTER TABLE patient DROP note").await?;
     failpoints.release()?;
     app.undone(moving, "SCHEMA_CHANGED_DURING_MOVE", "column").await?;
-    expect_working(&app)
-        .await
-        .context("after DDL at the last moment")?;
+    expect_working(&app).await.context("after DDL at the last moment")?;
 
     failpoints.set("follow_changes forward before")?;
     let moving = start_move(&app, "hue --to eu").await?;
@@ -72,10 +70,7 @@ async fn ddl_a_wrong_copy_and_a_cancel_leave_the_tenant_where_it_was() -> Result
     app.undone(moving, "CANCELLED", "").await?;
     let left = "SELECT string_agg(substr(datname, 15, 5), ' ') FROM pg_database WHERE datname ~ '^t_'";
     let left = fleet.postgres(SOURCE)?.ask("postgres", left).await?;
-    ensure!(
-        left == "_old_",
-        "only the first move's database must stay: {left}"
-    );
+    ensure!(left == "_old_", "only the first move's database must stay: {left}");
     drop(app);
     fleet.shutdown().await
 }
@@ -119,10 +114,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     failpoints.set(BEFORE_REPORT)?;
     app.expect("tenant switch hue --force --no-wait", 0, &[])?;
     failpoints.reached().await?;
-    ensure!(
-        long.commit().await.is_err(),
-        "the transaction outlived the switch"
-    );
+    ensure!(long.commit().await.is_err(), "the transaction outlived the switch");
 
     // Enough rounds for a failing probe to become a finding, and for a failing login to count.
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -130,10 +122,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     let report = app.admin.json("isolation report --closed", 0)?;
     let mut findings = report["findings"].as_array().context("no findings")?.iter();
     let is_of_restart = |detail: &str| detail.contains("does not answer") || detail.contains("57P0");
-    ensure!(
-        findings.all(|finding| finding["detail"].as_str().is_some_and(is_of_restart)),
-        "{report}"
-    );
+    ensure!(findings.all(|finding| finding["detail"].as_str().is_some_and(is_of_restart)), "{report}");
     let status = app.admin.json("tenant status hue", 0)?;
     ensure!(!status["health"].to_string().contains("42501"), "{status}");
 
@@ -149,8 +138,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
     app.done(operation(&app, &moving.id).await?).await?;
     expect_group(&app, TENANT, TARGET)?;
     app.expect_digest(TENANT, &digest).await?;
-    app.expect_sql(TENANT, "SELECT count(*) FROM patient", "115")
-        .await?;
+    app.expect_sql(TENANT, "SELECT count(*) FROM patient", "115").await?;
     expect_no_leftovers(&app, TENANT).await?;
 
     app.expect("tenant move-back hue --confirm hue", 0, &[])?;
@@ -163,12 +151,7 @@ async fn a_move_outlasts_restarts_and_a_closed_source_raises_no_finding() -> Res
 /// The name of the side database on the target.
 async fn copy_on(fleet: &Fleet) -> Result<String> {
     let name = "SELECT datname FROM pg_database WHERE datname ~ '_new_'";
-    fleet
-        .primary(TARGET)
-        .await?
-        .postgres()
-        .ask("postgres", name)
-        .await
+    fleet.primary(TARGET).await?.postgres().ask("postgres", name).await
 }
 
 async fn expect_working(app: &Hospitals<'_>) -> Result<()> {
@@ -178,8 +161,5 @@ async fn expect_working(app: &Hospitals<'_>) -> Result<()> {
     let identities = "SELECT count(*) FROM pg_class WHERE relreplident = 'f'";
     app.expect_sql(TENANT, identities, "0").await?;
     // A failed move does not wait for its target.
-    until("no leftovers", TIMEOUT, async || {
-        expect_no_leftovers(app, TENANT).await.map(Some)
-    })
-    .await
+    until("no leftovers", TIMEOUT, async || expect_no_leftovers(app, TENANT).await.map(Some)).await
 }

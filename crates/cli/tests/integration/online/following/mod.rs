@@ -86,15 +86,9 @@ async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_o
 
     let load = Load::default();
     let moving = async {
-        let id = start(
-            &app,
-            &failpoints,
-            "--to eu-1 --switch manual --transaction-wait 1s",
-        )
-        .await?;
+        let id = start(&app, &failpoints, "--to eu-1 --switch manual --transaction-wait 1s").await?;
         wait_for(&app, &id, "a copy that is ready", is_ready).await?;
-        app.as_application("hue", "SELECT lo_put(104, 0, 'E'), lo_create(105)")
-            .await?;
+        app.as_application("hue", "SELECT lo_put(104, 0, 'E'), lo_create(105)").await?;
 
         failpoints.set(BEFORE_HOLD)?;
         app.expect("tenant switch hue --no-wait", 0, &[])?;
@@ -108,13 +102,9 @@ async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_o
         })
         .await?;
         let before = load.count();
-        until("writes after the attempt", TIMEOUT, async || {
-            Ok((load.count() > before).then_some(()))
-        })
-        .await?;
-        sqlx::query("SELECT nextval('ticket')")
-            .execute(&mut *long)
+        until("writes after the attempt", TIMEOUT, async || Ok((load.count() > before).then_some(())))
             .await?;
+        sqlx::query("SELECT nextval('ticket')").execute(&mut *long).await?;
         failpoints.set(BEFORE_HOLD)?;
         long.commit().await?;
 
@@ -139,8 +129,7 @@ async fn everything_arrives_under_load_and_a_long_transaction_calls_an_attempt_o
     ensure!(app.admin.json("tenant get hue", 0)?["group"] == "eu-1");
     app.expect_sql("hue", DIGEST, &digest).await?;
     app.expect_sql("hue", views, &rows_of_views).await?;
-    app.as_application("hue", &format!("{views}; REFRESH MATERIALIZED VIEW filled"))
-        .await?;
+    app.as_application("hue", &format!("{views}; REFRESH MATERIALIZED VIEW filled")).await?;
     app.expect_sql("hue", &load.missing(), "0").await?;
     let identities = "SELECT count(*) FROM pg_class WHERE relreplident = 'f'";
     app.expect_sql("hue", identities, "0").await?;
@@ -169,10 +158,7 @@ async fn a_tenant_moves_from_an_external_group_and_back_under_load() -> Result<(
         external::GROUP => external.sql("hue", sql).await,
         _ => app.sql("hue", sql).await,
     };
-    for (from, to) in [
-        (external::GROUP, external::OWN_GROUP),
-        (external::OWN_GROUP, external::GROUP),
-    ] {
+    for (from, to) in [(external::GROUP, external::OWN_GROUP), (external::OWN_GROUP, external::GROUP)] {
         let load = Load::default();
         let moving = async {
             let id = start(&app, &failpoints, &format!("--to {to} --switch manual")).await?;
@@ -234,20 +220,11 @@ async fn wait_for(
     holds: impl Fn(&v1::MoveProgress) -> bool,
 ) -> Result<()> {
     let found = until(what, TIMEOUT, async || {
-        let request = v1::GetOperationRequest {
-            operation: id.to_owned(),
-            ..Default::default()
-        };
+        let request = v1::GetOperationRequest { operation: id.to_owned(), ..Default::default() };
         let response = app.fleet.api().operations().get_operation(request).await?;
         let found = response.into_inner().operation.context("no operation")?;
-        let progress = found
-            .move_status
-            .as_ref()
-            .and_then(|status| status.progress.as_ref());
-        ensure!(
-            progress.is_some_and(&holds) || tenants::has_ended(&found),
-            "{progress:?}"
-        );
+        let progress = found.move_status.as_ref().and_then(|status| status.progress.as_ref());
+        ensure!(progress.is_some_and(&holds) || tenants::has_ended(&found), "{progress:?}");
         Ok(Some(found))
     })
     .await?;
@@ -307,10 +284,7 @@ impl Load {
     fn missing(&self) -> String {
         let ids = self.0.lock();
         assert!(ids.len() > 10, "only {} writes succeeded", ids.len());
-        format!(
-            "SELECT count(*) FROM unnest(ARRAY{:?}) AS id WHERE id NOT IN (SELECT id FROM patient)",
-            *ids
-        )
+        format!("SELECT count(*) FROM unnest(ARRAY{:?}) AS id WHERE id NOT IN (SELECT id FROM patient)", *ids)
     }
 }
 

@@ -39,24 +39,14 @@ async fn an_import_that_is_stopped_before_the_switch_leaves_nothing() -> Result<
 
     let wal = "SELECT pg_logical_emit_message(true, 'x', repeat('x', 25000000))";
     for (sql, flags, reason) in [
-        (
-            "ALTER TABLE invoice ADD late int",
-            "",
-            "SCHEMA_CHANGED_DURING_MOVE",
-        ),
-        (
-            "INSERT INTO flyway_schema_history VALUES (2)",
-            "",
-            "migration history",
-        ),
+        ("ALTER TABLE invoice ADD late int", "", "SCHEMA_CHANGED_DURING_MOVE"),
+        ("INSERT INTO flyway_schema_history VALUES (2)", "", "migration history"),
         (wal, "--max-retained-wal 20MB", "--max-retained-wal"),
     ] {
         // A slot cannot release the WAL of an open transaction.
         let (running, _) = follow(&app, &old, flags).await?;
         let mut open = PgConnection::connect(&old.url()).await?;
-        sqlx::raw_sql("BEGIN; INSERT INTO event VALUES (0, '')")
-            .execute(&mut open)
-            .await?;
+        sqlx::raw_sql("BEGIN; INSERT INTO event VALUES (0, '')").execute(&mut open).await?;
         old.sql(DATABASE, sql)?;
         running.prints("stopping the import").await?;
         open.close().await?;
@@ -79,14 +69,9 @@ async fn leftovers_are_removed_only_after_a_kill(app: &Channel<'_>, old: &OldSer
 
         running.signal(Signal::KILL)?;
         let ended = tenants::ended(app.fleet.api(), &id, TIMEOUT).await?;
-        ensure!(
-            ended.state() == State::Undone && ended.reason == "IMPORT_INTERRUPTED",
-            "{ended:?}"
-        );
-        until("the end of the slot", TIMEOUT, async || {
-            Ok((old.leftovers()? == "1|1|0").then_some(()))
-        })
-        .await?;
+        ensure!(ended.state() == State::Undone && ended.reason == "IMPORT_INTERRUPTED", "{ended:?}");
+        until("the end of the slot", TIMEOUT, async || Ok((old.leftovers()? == "1|1|0").then_some(())))
+            .await?;
         if is_next_run {
             let next = Running::start(&mut import(app, "acme", &old.url(), ""))?;
             next.expect(0, &["removed the publication"]).await?;
@@ -115,11 +100,8 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
 
     // The importing role cannot end a superuser's session, so the source is not closed while there is one.
     let (running, id) = follow(&app, &old, "").await?;
-    let url = format!(
-        "postgresql:///{DATABASE}?host={}&port={}&user=postgres",
-        old.folder().display(),
-        old.port
-    );
+    let url =
+        format!("postgresql:///{DATABASE}?host={}&port={}&user=postgres", old.folder().display(), old.port);
     let superuser = PgConnection::connect(&url).await?;
     failpoints.set("finish_copy forward before")?;
     app.expect("tenant switch acme --no-wait", 0, &[])?;
@@ -139,10 +121,7 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
     let running = Running::start(&mut import(&app, "acme", &old.url(), "--max-pause 5s"))?;
     failpoints.reached().await?;
     running.prints("not active within --max-pause").await?;
-    until("an open source", TIMEOUT, async || {
-        Ok((old.state()? == "t|").then_some(()))
-    })
-    .await?;
+    until("an open source", TIMEOUT, async || Ok((old.state()? == "t|").then_some(()))).await?;
     failpoints.release()?;
     running.expect(8, &["PAUSE_TOO_LONG", "reopened"]).await?;
     expect_undone(&app, &old)?;
@@ -153,22 +132,13 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
     let node = fleet.node(1)?;
     node.pause();
     running.signal(Signal::TERM)?;
-    let ended = running
-        .expect(9, &["stays closed", "reeve op get", "ALLOW_CONNECTIONS true"])
-        .await;
+    let ended = running.expect(9, &["stays closed", "reeve op get", "ALLOW_CONNECTIONS true"]).await;
     node.resume();
     ended?;
     ensure!(old.state()? == CLOSED);
-    app.expect(
-        &format!("tenant import --from {} --clean-up", old.url()),
-        4,
-        &["is closed"],
-    )?;
+    app.expect(&format!("tenant import --from {} --clean-up", old.url()), 4, &["is closed"])?;
     failpoints.release()?;
-    old.sql(
-        "postgres",
-        &format!("ALTER DATABASE \"{DATABASE}\" ALLOW_CONNECTIONS true"),
-    )?;
+    old.sql("postgres", &format!("ALTER DATABASE \"{DATABASE}\" ALLOW_CONNECTIONS true"))?;
     ensure!(old.leftovers()? == "0|0|0");
     drop(app);
     fleet.shutdown().await
@@ -176,12 +146,8 @@ async fn a_closed_source_is_reopened_only_if_the_import_is_undone() -> Result<()
 
 /// Starts an import, and waits until it could switch.
 async fn follow(app: &Channel<'_>, old: &OldServer, flags: &str) -> Result<(Running, String)> {
-    let mut running = Running::start(&mut import(
-        app,
-        "acme",
-        &old.url(),
-        &format!("--switch manual {flags}"),
-    ))?;
+    let mut running =
+        Running::start(&mut import(app, "acme", &old.url(), &format!("--switch manual {flags}")))?;
     let id = running.ready(app).await?;
     Ok((running, id))
 }

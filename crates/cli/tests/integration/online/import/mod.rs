@@ -28,9 +28,7 @@ async fn a_database_is_imported_while_it_takes_writes() -> Result<()> {
     let app = channel(&fleet).await?;
     let old = OldServer::start("")?;
     old.create_customer("")?;
-    needs_are_listed_with_their_remedies(&app, &old)
-        .await
-        .context("needs")?;
+    needs_are_listed_with_their_remedies(&app, &old).await.context("needs")?;
     no_write_is_lost(&app, &old, import(&app, "acme", &old.url(), "--switch manual")).await?;
     app.expect("isolation scan --all", 0, &[])?;
     app.expect("schema drift app --tenant acme", 0, &[])?;
@@ -54,11 +52,8 @@ async fn needs_are_listed_with_their_remedies(app: &Channel<'_>, old: &OldServer
     let obstacles = "ALTER ROLE app NOREPLICATION; CREATE ROLE billing LOGIN; ALTER TABLE event OWNER TO billing; \
         ALTER TABLE invoice ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY";
     old.sql(DATABASE, obstacles)?;
-    let other_url = format!(
-        "postgresql:///{DATABASE}?host={}&port={}&user=billing",
-        old.folder().display(),
-        old.port
-    );
+    let other_url =
+        format!("postgresql:///{DATABASE}?host={}&port={}&user=billing", old.folder().display(), old.port);
     let other = PgConnection::connect(&other_url).await?;
     let remedies = [
         "ALTER ROLE app REPLICATION",
@@ -102,10 +97,7 @@ async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Comma
             unlogged AS (INSERT INTO cache VALUES ('k')) SELECT id FROM new";
         let mut acknowledged = 0;
         loop {
-            match sqlx::query_scalar::<_, i32>(statement)
-                .fetch_one(&mut session)
-                .await
-            {
+            match sqlx::query_scalar::<_, i32>(statement).fetch_one(&mut session).await {
                 Ok(id) => acknowledged = id,
                 Err(_) if is_switching.load(Ordering::Relaxed) => return Ok(acknowledged),
                 Err(error) => return Err(error).context("a write failed before the switch"),
@@ -121,11 +113,7 @@ async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Comma
             Ok(status.progress.filter(|progress| progress.applied_rows > 0))
         })
         .await?;
-        ensure!(
-            old.state()? == "t|" && old.leftovers()? == "1|1|1",
-            "{}",
-            old.leftovers()?
-        );
+        ensure!(old.state()? == "t|" && old.leftovers()? == "1|1|1", "{}", old.leftovers()?);
         old.sql(DATABASE, "REFRESH MATERIALIZED VIEW total")?;
         is_switching.store(true, Ordering::Relaxed);
         app.expect("tenant switch acme --no-wait", 0, &[])?;
@@ -134,16 +122,10 @@ async fn no_write_is_lost(app: &Channel<'_>, old: &OldServer, mut command: Comma
     let (acknowledged, output) = tokio::try_join!(write, follow)?;
 
     ensure!(old.state()? == CLOSED, "{}", old.state()?);
-    let reopen = output
-        .lines()
-        .find(|line| line.contains("ALLOW_CONNECTIONS true"));
-    old.sql(
-        "postgres",
-        reopen.context("no statement that reopens the source")?,
-    )?;
+    let reopen = output.lines().find(|line| line.contains("ALLOW_CONNECTIONS true"));
+    old.sql("postgres", reopen.context("no statement that reopens the source")?)?;
     old.expect_untouched()?;
-    app.expect_sql("acme", CONTENTS, &old.sql(DATABASE, CONTENTS)?)
-        .await?;
+    app.expect_sql("acme", CONTENTS, &old.sql(DATABASE, CONTENTS)?).await?;
     let found = format!("SELECT count(*) FROM invoice WHERE id <= {acknowledged}");
     app.expect_sql("acme", &found, &acknowledged.to_string()).await?;
     let changed = "SELECT count(*) FROM pg_class WHERE relreplident = 'f'";

@@ -40,18 +40,11 @@ pub struct OldServer {
 impl OldServer {
     /// Of the version that the fleet's servers have.
     pub fn start(settings: &str) -> Result<OldServer> {
-        let installed = (15..=18)
-            .rev()
-            .map(|major| PathBuf::from(format!("/usr/lib/postgresql/{major}/bin")));
+        let installed =
+            (15..=18).rev().map(|major| PathBuf::from(format!("/usr/lib/postgresql/{major}/bin")));
         let named = std::env::var_os("REEVE_TEST_PG_BIN").map(PathBuf::from);
-        let bin = named
-            .into_iter()
-            .chain(installed)
-            .find(|bin| bin.join("initdb").is_file());
-        OldServer::start_from(
-            &bin.context("install PostgreSQL, or set REEVE_TEST_PG_BIN")?,
-            settings,
-        )
+        let bin = named.into_iter().chain(installed).find(|bin| bin.join("initdb").is_file());
+        OldServer::start_from(&bin.context("install PostgreSQL, or set REEVE_TEST_PG_BIN")?, settings)
     }
 
     /// TCP needs a password, and the socket none.
@@ -68,12 +61,7 @@ impl OldServer {
         let standby = OldServer::new(&self.bin)?;
         succeed(
             self.command("pg_basebackup")
-                .args([
-                    "--no-sync",
-                    "--checkpoint=fast",
-                    "--write-recovery-conf",
-                    "--pgdata",
-                ])
+                .args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf", "--pgdata"])
                 .arg(standby.folder().join("data")),
         )?;
         standby.run("")?;
@@ -88,12 +76,7 @@ impl OldServer {
             _ => None,
         };
         chown(folder.path(), run_as.map(|ids| ids.0), run_as.map(|ids| ids.1))?;
-        Ok(OldServer {
-            folder,
-            bin: bin.to_owned(),
-            run_as,
-            port: reeve_local::free_ports(1)?[0],
-        })
+        Ok(OldServer { folder, bin: bin.to_owned(), run_as, port: reeve_local::free_ports(1)?[0] })
     }
 
     /// Starts or restarts it with these lines of configuration.
@@ -137,22 +120,15 @@ impl OldServer {
 
     /// Creates [`DATABASE`] with [`SCHEMA`]. Its owner `app` is no superuser.
     pub fn create_customer(&self, options: &str) -> Result<()> {
-        self.sql(
-            "postgres",
-            &format!("CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'"),
-        )?;
+        self.sql("postgres", &format!("CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'"))?;
         let create = format!("CREATE DATABASE \"{DATABASE}\" OWNER app TEMPLATE template0 {options}");
         self.sql("postgres", &create)?;
         let rows = "INSERT INTO invoice (name) SELECT 'Jürgen' FROM generate_series(1, 100); INSERT INTO event VALUES (1, 'a')";
-        self.sql(DATABASE, &format!("SET ROLE app; {SCHEMA} {rows}"))
-            .map(drop)
+        self.sql(DATABASE, &format!("SET ROLE app; {SCHEMA} {rows}")).map(drop)
     }
 
     pub fn url(&self) -> String {
-        format!(
-            "postgresql://app:{ENCODED_PASSWORD}@127.0.0.1:{}/{DATABASE}",
-            self.port
-        )
+        format!("postgresql://app:{ENCODED_PASSWORD}@127.0.0.1:{}/{DATABASE}", self.port)
     }
 
     /// Whether the database admits sessions, and its settings.
@@ -200,11 +176,7 @@ impl Running {
     pub fn start(command: &mut Command) -> Result<Running> {
         let output = NamedTempFile::new()?;
         let file = File::options().append(true).open(output.path())?;
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file)
-            .spawn()?;
+        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
         Ok(Running { child, output })
     }
 
@@ -216,9 +188,7 @@ impl Running {
     pub async fn ready(&mut self, app: &Channel<'_>) -> Result<String> {
         let id = until("the import's operation", TIMEOUT, async || {
             let (has_ended, output) = (self.child.try_wait()?.is_some(), self.output()?);
-            let id = output
-                .split_once("reeve op watch ")
-                .and_then(|(_, rest)| rest.split_once(')'));
+            let id = output.split_once("reeve op watch ").and_then(|(_, rest)| rest.split_once(')'));
             let id = id.map(|(id, _)| id.to_owned());
             Ok((has_ended || id.is_some()).then_some(id))
         });
@@ -231,10 +201,7 @@ impl Running {
     }
 
     pub async fn prints(&self, text: &str) -> Result<()> {
-        until(text, TIMEOUT, async || {
-            Ok(self.output()?.contains(text).then_some(()))
-        })
-        .await
+        until(text, TIMEOUT, async || Ok(self.output()?.contains(text).then_some(()))).await
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
@@ -243,22 +210,13 @@ impl Running {
 
     /// Waits for its end, and checks the exit code and parts of the output.
     pub async fn expect(mut self, code: i32, texts: &[&str]) -> Result<String> {
-        let status = until("the end of the import", TIMEOUT, async || {
-            Ok(self.child.try_wait()?)
-        })
-        .await;
+        let status = until("the end of the import", TIMEOUT, async || Ok(self.child.try_wait()?)).await;
         let output = self.output()?;
         println!("{output}");
         let found = status?.code();
         let is_expected = found == Some(code) && texts.iter().all(|text| output.contains(text));
-        ensure!(
-            is_expected,
-            "exited with {found:?}; expected {code} and {texts:?}:\n{output}"
-        );
-        ensure!(
-            !output.contains(PASSWORD) && !output.contains(ENCODED_PASSWORD),
-            "{output}"
-        );
+        ensure!(is_expected, "exited with {found:?}; expected {code} and {texts:?}:\n{output}");
+        ensure!(!output.contains(PASSWORD) && !output.contains(ENCODED_PASSWORD), "{output}");
         Ok(output)
     }
 }

@@ -34,10 +34,7 @@ async fn postgresql_13_in_latin1_with_md5_and_a_password_file() -> Result<()> {
     let refused = Running::start(&mut import(&app, "acme", &url, ""))?;
     refused.expect(1, &["PGPASSWORD"]).await?;
     let file = old.folder().join("pgpass");
-    fs::write(
-        &file,
-        format!("127.0.0.1:*:{DATABASE}:app:{}\n", PASSWORD.replace(':', "\\:")),
-    )?;
+    fs::write(&file, format!("127.0.0.1:*:{DATABASE}:app:{}\n", PASSWORD.replace(':', "\\:")))?;
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?;
     let mut command = import(&app, "acme", &url, "--switch manual");
     command.env("PGPASSFILE", file);
@@ -66,22 +63,12 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_returns() -> Res
     app.expect(&format!("tenant export left {}", dump.display()), 0, &[])?;
     fs::set_permissions(&dump, fs::Permissions::from_mode(0o644))?;
     old.sql("postgres", "CREATE DATABASE returned")?;
-    succeed(
-        old.command("pg_restore")
-            .args(["--no-owner", "--dbname=returned"])
-            .arg(dump),
-    )?;
+    succeed(old.command("pg_restore").args(["--no-owner", "--dbname=returned"]).arg(dump))?;
     old.sql("returned", "INSERT INTO invoice (name) VALUES ('away')")?;
-    let url = format!(
-        "postgresql:///returned?host={}&port={}&user=postgres",
-        old.folder().display(),
-        old.port
-    );
-    Running::start(&mut import(&app, "returned", &url, ""))?
-        .expect(0, &[])
-        .await?;
-    app.expect_sql("returned", "SELECT name FROM invoice", "away")
-        .await?;
+    let url =
+        format!("postgresql:///returned?host={}&port={}&user=postgres", old.folder().display(), old.port);
+    Running::start(&mut import(&app, "returned", &url, ""))?.expect(0, &[]).await?;
+    app.expect_sql("returned", "SELECT name FROM invoice", "away").await?;
     app.expect_versions("left=1 returned=1")?;
     drop(app);
     fleet.shutdown().await
@@ -113,9 +100,7 @@ exec pg_dump "$@"
     fs::set_permissions(wrapper, fs::Permissions::from_mode(0o755))?;
     let mut command = import(&app, "acme", &url(&root), "");
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH")?);
-    Running::start(command.env("PATH", path).env("OLD", url(&root)))?
-        .expect(0, &[])
-        .await?;
+    Running::start(command.env("PATH", path).env("OLD", url(&root)))?.expect(0, &[]).await?;
     let rows = "SELECT (SELECT count(*) FROM invoice), (SELECT count(*) FROM event)";
     app.expect_sql("acme", rows, "100|0").await?;
     drop(app);
@@ -128,18 +113,11 @@ fn require_tls(old: &OldServer) -> Result<PathBuf> {
     let root = ca::root("old", now)?;
     let issuing = ca::issuing(&root, "old", now)?;
     let issuer = Issuer::new(&issuing.cert_pem, &issuing.key_pem, &root.cert_pem)?;
-    let (request, id) = (
-        KeyRequest::generate()?,
-        SpiffeId::new("old", Kind::Agent("a".into()))?,
-    );
-    let usage = Usage::Postgres {
-        hosts: vec!["127.0.0.1".into()],
-    };
+    let (request, id) = (KeyRequest::generate()?, SpiffeId::new("old", Kind::Agent("a".into()))?);
+    let usage = Usage::Postgres { hosts: vec!["127.0.0.1".into()] };
     let issued = issuer.issue(&request.csr_pem, &id, &usage, ca::AGENT_TTL, now)?;
-    let (data, rules) = (
-        old.folder().join("data"),
-        "local all all trust\nhostssl all all 127.0.0.1/32 md5\n",
-    );
+    let (data, rules) =
+        (old.folder().join("data"), "local all all trust\nhostssl all all 127.0.0.1/32 md5\n");
     let owner = data.metadata()?;
     for (name, text) in [
         ("root.crt", root.cert_pem.as_bytes()),
@@ -169,10 +147,8 @@ async fn a_pooler_is_refused(app: &Channel<'_>, old: &OldServer) -> Result<()> {
         );
         fs::write(&file, settings)?;
         let _pooler = Running::start(old.command(PGBOUNCER).arg(file))?;
-        until("PgBouncer", TIMEOUT, async || {
-            Ok(std::net::TcpStream::connect(("127.0.0.1", port)).ok())
-        })
-        .await?;
+        until("PgBouncer", TIMEOUT, async || Ok(std::net::TcpStream::connect(("127.0.0.1", port)).ok()))
+            .await?;
         let url = format!("postgresql://app:{ENCODED_PASSWORD}@127.0.0.1:{port}/{DATABASE}");
         let refused = Running::start(&mut import(app, "acme", &url, ""))?;
         refused.expect(4, &["connection pooler"]).await?;

@@ -95,13 +95,7 @@ impl Disk {
     pub fn open(&self, owner: TaskOwner) -> MemoryLog {
         let mut state = self.0.lock();
         state.life = owner.life;
-        MemoryLog {
-            disk: self.clone(),
-            owner: TaskOwner {
-                is_disk: true,
-                ..owner
-            },
-        }
+        MemoryLog { disk: self.clone(), owner: TaskOwner { is_disk: true, ..owner } }
     }
 
     pub fn purged(&self) -> Option<u64> {
@@ -273,10 +267,7 @@ impl RaftLogStorage<C> for MemoryLog {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let state = self.disk.0.lock();
-        Ok(LogState {
-            last_log_id: state.view.last(),
-            last_purged_log_id: state.view.purged,
-        })
+        Ok(LogState { last_log_id: state.view.last(), last_purged_log_id: state.view.purged })
     }
 
     async fn get_log_reader(&mut self) -> MemoryLog {

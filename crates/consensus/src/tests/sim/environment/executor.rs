@@ -36,11 +36,7 @@ pub struct TaskOwner {
 }
 
 /// The network, the clients and the faults.
-pub const WORLD: TaskOwner = TaskOwner {
-    node: 0,
-    life: 0,
-    is_disk: false,
-};
+pub const WORLD: TaskOwner = TaskOwner { node: 0, life: 0, is_disk: false };
 
 thread_local! {
     static HERE: RefCell<Option<Arc<Executor>>> = const { RefCell::new(None) };
@@ -148,11 +144,8 @@ impl Executor {
     /// Takes every task of a node away, wherever it stands.
     pub fn kill(&self, node: u64) {
         let mut inner = self.inner.lock();
-        let doomed: Vec<u64> = inner
-            .tasks
-            .iter()
-            .filter_map(|(id, task)| (task.owner.node == node).then_some(*id))
-            .collect();
+        let doomed: Vec<u64> =
+            inner.tasks.iter().filter_map(|(id, task)| (task.owner.node == node).then_some(*id)).collect();
         let tasks: Vec<Task> = doomed.iter().filter_map(|id| inner.tasks.remove(id)).collect();
         inner.stopped.remove(&node);
         drop(inner);
@@ -253,8 +246,7 @@ pub fn run<T: Send + 'static>(
     let ran = catch_unwind(AssertUnwindSafe(|| run_here(&core, main)));
     let ran = ran.map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_default()
+        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
     });
     (ran, core)
 }

@@ -121,11 +121,7 @@ impl Net {
         let mut chance = core.chance.lock();
         let micros = chance.between(80..1_500);
         // Now and then one is overtaken by many.
-        let late = if chance.percent(2) {
-            chance.between(1..40)
-        } else {
-            0
-        };
+        let late = if chance.percent(2) { chance.between(1..40) } else { 0 };
         let slow = slow.map_or(0, |ms| chance.between(ms / 2..ms + 1));
         Duration::from_micros(micros + 1_000 * (late + slow))
     }
@@ -138,12 +134,7 @@ impl Net {
             Delivery::Lost => "lost",
             Delivery::Refused => "refused",
         };
-        note(Event::Message {
-            from,
-            to,
-            call,
-            fate: fate_name,
-        });
+        note(Event::Message { from, to, call, fate: fate_name });
         fate
     }
 

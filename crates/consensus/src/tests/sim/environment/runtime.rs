@@ -83,10 +83,7 @@ pub mod time {
     }
 
     pub fn timeout_at<F: Future>(at: Instant, future: F) -> Timeout<F> {
-        Timeout {
-            future: Box::pin(future),
-            sleep: sleep_until(at),
-        }
+        Timeout { future: Box::pin(future), sleep: sleep_until(at) }
     }
 
     pub struct Interval {

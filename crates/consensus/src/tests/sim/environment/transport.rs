@@ -135,10 +135,7 @@ impl MemoryChannel {
     ) {
         let (parts, body) = request.into_parts();
         let Ok(frames) = collect(body).await else { return };
-        let data: Vec<Bytes> = frames
-            .into_iter()
-            .filter_map(|frame| frame.into_data().ok())
-            .collect();
+        let data: Vec<Bytes> = frames.into_iter().filter_map(|frame| frame.into_data().ok()).collect();
         let copy = || http::Request::from_parts(parts.clone(), replay(data.clone()));
         match self.net.carry(self.from, self.to, call).await {
             Delivery::Lost => return,
@@ -314,15 +311,7 @@ fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (S
         ends_in_silence: life.ends_in_silence,
         _back: back,
     };
-    let there = StreamSender {
-        net: line.net.clone(),
-        from,
-        to,
-        is_back,
-        last: 0,
-        queue,
-        life: life.clone(),
-    };
+    let there = StreamSender { net: line.net.clone(), from, to, is_back, last: 0, queue, life: life.clone() };
     (there, Body::new(here))
 }
 

@@ -23,12 +23,8 @@ use crate::tests::sim::membership;
 use crate::tests::sim::run::scene;
 use crate::{Consensus, ReadConsistency};
 
-const THREE: ClusterSize = ClusterSize {
-    nodes: 3,
-    clients: 0,
-    snapshot_entries: 1_000,
-    trailing_entries: 100,
-};
+const THREE: ClusterSize =
+    ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 100 };
 /// A message on an open way has arrived after so long, and what it causes has happened.
 const STEP: Duration = Duration::from_millis(90);
 const NOT_RECEIVED: &str = "an answer that came in time was not heard";
@@ -51,10 +47,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
     let unheard_since = now();
 
     let read = at(&world, id, |leader| async move {
-        leader
-            .read(ReadConsistency::Linearizable, now() + 4 * STEP)
-            .await
-            .is_ok()
+        leader.read(ReadConsistency::Linearizable, now() + 4 * STEP).await.is_ok()
     });
     for other in others {
         sleep(STEP).await;
@@ -102,13 +95,7 @@ fn wrong(planted: Option<Mutant>) -> Vec<String> {
     let planted = planted.map(|mutant| (mutant, None));
     let play = |seed| {
         let idle = STEP * seed;
-        scene(
-            seed.into(),
-            planted,
-            || THREE,
-            move |world| answers_come_late(world, idle),
-        )
-        .wrong
+        scene(seed.into(), planted, || THREE, move |world| answers_come_late(world, idle)).wrong
     };
     (1..=6).filter_map(play).collect()
 }

@@ -13,18 +13,12 @@ use crate::tests::sim::membership;
 use crate::tests::sim::run::scene;
 use crate::types::{C, Entry, LogId, Vote, log_id};
 
-const THREE: ClusterSize = ClusterSize {
-    nodes: 3,
-    clients: 0,
-    snapshot_entries: 1_000,
-    trailing_entries: 100,
-};
+const THREE: ClusterSize =
+    ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 100 };
 
 async fn committed(world: &SimCluster, id: u64) -> LogId {
     let response = world.at(id, |node| async move {
-        let response = node
-            .raft()
-            .with_raft_state(|state| state.local_committed().copied());
+        let response = node.raft().with_raft_state(|state| state.local_committed().copied());
         response.await.expect("it runs")
     });
     response.await.flatten().expect("an entry")
@@ -41,17 +35,11 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
     let term = before.leader_id.term + 1;
     let own = log_id(term, from, before.index + 1);
     let next = log_id(term, from, own.index + 1);
-    for (previous, entry, reported) in [
-        (before, own, own),
-        (own, next, log_id(term + 2, from, next.index)),
-    ] {
+    for (previous, entry, reported) in [(before, own, own), (own, next, log_id(term + 2, from, next.index))] {
         let request = AppendEntriesRequest::<C> {
             vote: Vote::new_committed(term, from),
             prev_log_id: Some(previous),
-            entries: vec![Entry {
-                log_id: entry,
-                payload: EntryPayload::Blank,
-            }],
+            entries: vec![Entry { log_id: entry, payload: EntryPayload::Blank }],
             leader_commit: Some(reported),
         };
         let sent = world.at(from, move |node| async move {
@@ -67,8 +55,5 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
 
 #[test]
 fn a_follower_takes_the_entry_and_not_the_commit() {
-    assert_eq!(
-        scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong,
-        None
-    );
+    assert_eq!(scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong, None);
 }

@@ -9,12 +9,8 @@ use crate::tests::sim::environment::runtime::time::{now, sleep};
 use crate::tests::sim::membership;
 use crate::tests::sim::run::scene;
 
-const FIVE: ClusterSize = ClusterSize {
-    nodes: 5,
-    clients: 0,
-    snapshot_entries: 1_000,
-    trailing_entries: 100,
-};
+const FIVE: ClusterSize =
+    ClusterSize { nodes: 5, clients: 0, snapshot_entries: 1_000, trailing_entries: 100 };
 const SERVED: &str = "a minority served a linearizable read";
 
 async fn a_minority_reads(world: SimCluster) {
@@ -46,8 +42,6 @@ fn a_leader_and_one_follower_of_five_serve_no_linearizable_read() {
 #[test]
 fn a_leader_that_takes_any_witness_for_a_quorum_is_found() {
     let planted = Some((Mutant::BelieveWitness, None));
-    let wrong = scene(1, planted, || FIVE, a_minority_reads)
-        .wrong
-        .unwrap_or_default();
+    let wrong = scene(1, planted, || FIVE, a_minority_reads).wrong.unwrap_or_default();
     assert!(wrong.contains(SERVED), "{wrong:?}");
 }

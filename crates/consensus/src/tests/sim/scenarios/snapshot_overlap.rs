@@ -22,17 +22,9 @@ use crate::tests::sim::run::scene;
 use crate::tests::sim::{client, membership};
 use crate::types::{C, Entry, LogId, Vote, log_id};
 
-const THREE: ClusterSize = ClusterSize {
-    nodes: 3,
-    clients: 0,
-    snapshot_entries: 1_000,
-    trailing_entries: 0,
-};
+const THREE: ClusterSize = ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 0 };
 /// The leader keeps its log, and sends no snapshot by itself.
-const WITH_LOG: ClusterSize = ClusterSize {
-    trailing_entries: 100,
-    ..THREE
-};
+const WITH_LOG: ClusterSize = ClusterSize { trailing_entries: 100, ..THREE };
 const STALL: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_millis(90);
 
@@ -41,10 +33,7 @@ async fn snapshot_of(leader: Consensus) -> (Vote, SnapshotOf<C, SnapshotFile>) {
     leader.snapshot_now().await.expect("it is begun");
     sleep(STEP).await;
     let snapshot = leader.raft().get_snapshot().await.expect("it runs");
-    (
-        leader.vote().await.expect("a vote"),
-        snapshot.expect("it is made"),
-    )
+    (leader.vote().await.expect("a vote"), snapshot.expect("it is made"))
 }
 
 async fn write_three(leader: &Consensus) {
@@ -124,18 +113,14 @@ async fn a_log_ends_with_a_later_leader(world: SimCluster) {
     let later = move |terms| Vote::new_committed(vote.leader_id.term + terms, vote.leader_id.node_id);
     world.net().cut(id, vote.leader_id.node_id);
     let goes_on = world.at(id, move |follower| async move {
-        let own = follower
-            .raft()
-            .with_raft_state(|state| state.log_ids.last().copied());
+        let own = follower.raft().with_raft_state(|state| state.log_ids.last().copied());
         let own = own.await.expect("it runs").expect("an entry");
         assert!(append(&follower, later(1), own).await);
         let installed = workarounds::install(follower.raft(), later(2), snapshot).await;
         installed.is_ok() && append(&follower, later(2), last).await
     });
     if goes_on.await != Some(true) {
-        world
-            .oracle()
-            .fail(format!("node {id} takes nothing behind its snapshot"));
+        world.oracle().fail(format!("node {id} takes nothing behind its snapshot"));
     }
 }
 
@@ -144,10 +129,7 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
     let id = world.leader().expect("a leader");
     let slow = world.nodes().into_iter().find(|other| *other != id);
     let slow = slow.expect("a follower");
-    let (leader, disk) = (
-        world.consensus(id).expect("it runs"),
-        world.disk(slow).expect("a disk"),
-    );
+    let (leader, disk) = (world.consensus(id).expect("it runs"), world.disk(slow).expect("a disk"));
 
     disk.stall(STALL);
     let written = world.at(id, |leader| async move {
@@ -160,10 +142,7 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
     let last = written.await.expect("it runs");
 
     let matched = || leader.group().matched[&slow];
-    assert!(
-        world.until(3 * STALL, || matched() >= last).await,
-        "it catches up"
-    );
+    assert!(world.until(3 * STALL, || matched() >= last).await, "it catches up");
     let durable = disk.durable_end();
     if durable < last {
         let why = format!("node {slow} is said to hold entry {last}, and has flushed {durable}");
@@ -195,9 +174,7 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     let (vote, snapshot) = world.at(id, snapshot_of).await.expect("it runs");
     // It overtakes every heartbeat.
     let taken = world.at(unheard, |follower| async move {
-        workarounds::install(follower.raft(), vote, snapshot)
-            .await
-            .is_ok()
+        workarounds::install(follower.raft(), vote, snapshot).await.is_ok()
     });
     assert_eq!(taken.await, Some(true));
     net.heal();

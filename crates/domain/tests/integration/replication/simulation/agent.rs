@@ -105,10 +105,7 @@ impl Host {
         let report = self.report(is_frozen);
         let is_steady = (self.agent.topology.as_ref()).is_some_and(|known| known.stage == Stage::Steady);
         self.agent.next_call = self.now + if is_steady { RENEW_EVERY_MS } else { 150 };
-        self.agent.call = Some(Call {
-            sent: self.now,
-            role: report.role,
-        });
+        self.agent.call = Some(Call { sent: self.now, role: report.role });
         Some(report)
     }
 

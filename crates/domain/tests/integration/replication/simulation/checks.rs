@@ -41,10 +41,7 @@ impl World {
         let mut writers = (0..HOSTS).filter(|index| {
             self.hosts[*index].postgres.primary().is_some_and(|primary| {
                 let can_commit = self.now >= self.faults.guard_late_until[*index]
-                    || primary
-                        .quorums
-                        .iter()
-                        .any(|quorum| primary.has_flushed(quorum, 0));
+                    || primary.quorums.iter().any(|quorum| primary.has_flushed(quorum, 0));
                 primary.admits_tenants
                     && !primary.is_overruled
                     && can_commit
@@ -61,15 +58,8 @@ impl World {
     pub fn check_commits(&self, primary: usize) -> Result<(), Violation> {
         let postgres = &self.hosts[primary].postgres;
         let is_overruled = postgres.primary().is_some_and(|primary| primary.is_overruled);
-        match self
-            .acknowledged
-            .iter()
-            .find(|commit| !commit.is_in(&postgres.wal))
-        {
-            Some(commit) if !is_overruled => Err(Violation::LostCommit {
-                commit: *commit,
-                primary,
-            }),
+        match self.acknowledged.iter().find(|commit| !commit.is_in(&postgres.wal)) {
+            Some(commit) if !is_overruled => Err(Violation::LostCommit { commit: *commit, primary }),
             _ => Ok(()),
         }
     }
@@ -100,16 +90,10 @@ impl World {
         else {
             return false;
         };
-        let mut standbys = replication
-            .regions
-            .keys()
-            .filter(|name| **name != registry.group.primary);
+        let mut standbys = replication.regions.keys().filter(|name| **name != registry.group.primary);
         replication.phase == Phase::Steady
             && registry.decision == Decision::Healthy
-            && self
-                .acknowledged
-                .last()
-                .is_some_and(|commit| commit.at == self.now)
+            && self.acknowledged.last().is_some_and(|commit| commit.at == self.now)
             && primary.admits_tenants
             && replication.quorums.len() == 1
             && standbys.all(|name| {
@@ -123,16 +107,11 @@ impl World {
     pub fn check_outage(&mut self) -> Result<(), Violation> {
         let members = self.registry.members();
         if self.faults.has_lost_data
-            && !members
-                .iter()
-                .any(|index| self.hosts[*index].postgres.is_consistent())
+            && !members.iter().any(|index| self.hosts[*index].postgres.is_consistent())
         {
             return Ok(());
         }
-        self.log(format!(
-            "{:?}\n{:?}",
-            self.registry.replication, self.registry.seen
-        ));
+        self.log(format!("{:?}\n{:?}", self.registry.replication, self.registry.seen));
         Err(Violation::NoRecovery(self.registry.decision.clone()))
     }
 }

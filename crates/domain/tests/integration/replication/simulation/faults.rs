@@ -32,11 +32,7 @@ pub struct Faults {
 
 impl Faults {
     pub fn new(random: &mut Random) -> Faults {
-        Faults {
-            interval: 5 + random.below(30),
-            may_lose_data: random.one_in(3),
-            ..Faults::default()
-        }
+        Faults { interval: 5 + random.below(30), may_lose_data: random.one_in(3), ..Faults::default() }
     }
 }
 
@@ -45,14 +41,9 @@ impl World {
     pub fn inject_fault(&mut self) {
         self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;
-        let is_changing = matches!(
-            replication.phase,
-            Phase::Promoting { .. } | Phase::Switchover { .. }
-        ) || replication.quorums.len() > 1;
-        if !self
-            .random
-            .one_in(self.faults.interval / if is_changing { 3 } else { 1 } + 2)
-        {
+        let is_changing = matches!(replication.phase, Phase::Promoting { .. } | Phase::Switchover { .. })
+            || replication.quorums.len() > 1;
+        if !self.random.one_in(self.faults.interval / if is_changing { 3 } else { 1 } + 2) {
             return;
         }
         let members = self.registry.members();
@@ -109,15 +100,8 @@ impl World {
             4 => {
                 faults.host_stopped_until[victim] = until;
                 // Without synchronous standbys, a guard that is late is outside the guarantee.
-                let quorums = host
-                    .postgres
-                    .primary()
-                    .into_iter()
-                    .flat_map(|primary| &primary.quorums);
-                if quorums
-                    .chain([&host.saved.quorum])
-                    .all(|quorum| quorum.synchronous)
-                {
+                let quorums = host.postgres.primary().into_iter().flat_map(|primary| &primary.quorums);
+                if quorums.chain([&host.saved.quorum]).all(|quorum| quorum.synchronous) {
                     faults.guard_late_until[victim] = until + 500;
                     faults.agent_down_until[victim] = until + 500;
                 }
@@ -197,13 +181,8 @@ impl World {
                 Ok(target) => Action::Switchover { target },
                 Err(_) => return,
             },
-            4..=6 => Action::Failover {
-                target: named,
-                accept_data_loss: self.random.one_in(3),
-            },
-            7 => Action::Pause {
-                duration_ms: self.random.below(10_000),
-            },
+            4..=6 => Action::Failover { target: named, accept_data_loss: self.random.one_in(3) },
+            7 => Action::Pause { duration_ms: self.random.below(10_000) },
             8 => Action::Resume,
             9 => Action::SetDurability(self.random_durability()),
             10 => Action::RemoveMember(member_name(member)),
@@ -221,10 +200,7 @@ impl World {
 
     pub fn heal(&mut self) {
         self.log("all faults end".to_owned());
-        self.faults = Faults {
-            has_lost_data: self.faults.has_lost_data,
-            ..Faults::default()
-        };
+        self.faults = Faults { has_lost_data: self.faults.has_lost_data, ..Faults::default() };
         for host in &mut self.hosts {
             host.postgres.frozen_until = 0;
         }
@@ -244,17 +220,9 @@ impl World {
             )
         );
         let is_needed = is_unsafe && self.faults.has_lost_data && !has_data(&self.registry.primary());
-        let target = self
-            .registry
-            .members()
-            .into_iter()
-            .find(has_data)
-            .filter(|_| is_needed);
+        let target = self.registry.members().into_iter().find(has_data).filter(|_| is_needed);
         if let Some(target) = target {
-            self.command(Action::Failover {
-                target: Some(member_name(target)),
-                accept_data_loss: true,
-            });
+            self.command(Action::Failover { target: Some(member_name(target)), accept_data_loss: true });
         }
         target.is_some()
     }

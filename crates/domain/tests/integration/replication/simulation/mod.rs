@@ -73,16 +73,10 @@ fn is_caught(bug: Bug, is_expected: fn(Violation) -> bool) -> bool {
 
 #[test]
 fn an_agent_that_ignores_its_lease_is_caught_as_a_second_writer() {
-    assert!(is_caught(Bug::IgnoresLease, |found| matches!(
-        found,
-        Violation::TwoWriters(..)
-    )));
+    assert!(is_caught(Bug::IgnoresLease, |found| matches!(found, Violation::TwoWriters(..))));
 }
 
 #[test]
 fn an_agent_that_reports_only_replayed_wal_is_caught_losing_a_commit() {
-    assert!(is_caught(Bug::ReportsBeforeReplayEnds, |found| matches!(
-        found,
-        Violation::LostCommit { .. }
-    )));
+    assert!(is_caught(Bug::ReportsBeforeReplayEnds, |found| matches!(found, Violation::LostCommit { .. })));
 }

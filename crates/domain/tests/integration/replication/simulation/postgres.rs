@@ -121,10 +121,7 @@ impl Postgres {
     }
 
     pub fn start_primary(&mut self, quorum: Quorum) {
-        self.process = Process::Primary(Primary {
-            quorums: vec![quorum],
-            ..Primary::default()
-        });
+        self.process = Process::Primary(Primary { quorums: vec![quorum], ..Primary::default() });
     }
 
     pub fn promote(&mut self, quorum: Quorum, id: u64) {
@@ -148,9 +145,6 @@ impl Postgres {
     }
 
     pub fn erase(&mut self) {
-        *self = Postgres {
-            standby_signal: true,
-            ..Postgres::default()
-        };
+        *self = Postgres { standby_signal: true, ..Postgres::default() };
     }
 }

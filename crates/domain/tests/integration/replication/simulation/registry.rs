@@ -97,14 +97,7 @@ impl Registry {
     pub fn manage(&mut self, action: Action) -> bool {
         let (mut group, mut replication) = (self.group.clone(), self.replication.clone());
         self.revision = self.revision.next();
-        let is_done = manage(
-            &mut group,
-            &mut replication,
-            action,
-            Stamp(self.now),
-            self.revision,
-        )
-        .is_ok();
+        let is_done = manage(&mut group, &mut replication, action, Stamp(self.now), self.revision).is_ok();
         if is_done {
             (self.group, self.replication) = (group, replication);
         }

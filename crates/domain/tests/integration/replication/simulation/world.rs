@@ -49,11 +49,7 @@ impl World {
         let mut random = Random(seed);
         let mut world = World {
             now: 0,
-            hosts: std::array::from_fn(|index| Host {
-                index,
-                bug,
-                ..Host::default()
-            }),
+            hosts: std::array::from_fn(|index| Host { index, bug, ..Host::default() }),
             registry: Registry::new(),
             faults: Faults::new(&mut random),
             acknowledged: Vec::new(),
@@ -84,12 +80,7 @@ impl World {
         self.log(format!("{index} joins in {region}"));
         self.registry.add_member(index, region);
         let host = &mut self.hosts[index];
-        *host = Host {
-            index,
-            bug: host.bug,
-            now: host.now,
-            ..Host::default()
-        };
+        *host = Host { index, bug: host.bug, now: host.now, ..Host::default() };
         host.postgres.erase();
     }
 
@@ -201,11 +192,7 @@ impl World {
         if is_cut || (is_unreliable && self.random.one_in(5)) {
             return;
         }
-        let delay_max = if is_unreliable && self.random.one_in(3) {
-            5_000
-        } else {
-            TICK_MS + 20
-        };
+        let delay_max = if is_unreliable && self.random.one_in(3) { 5_000 } else { TICK_MS + 20 };
         self.in_flight.push(Message {
             arrives: self.now + self.random.below(delay_max) / TICK_MS * TICK_MS,
             member,
@@ -215,14 +202,8 @@ impl World {
     }
 
     fn deliver(&mut self) {
-        while let Some(at) = self
-            .in_flight
-            .iter()
-            .position(|message| message.arrives <= self.now)
-        {
-            let Message {
-                member, sent, body, ..
-            } = self.in_flight.swap_remove(at);
+        while let Some(at) = self.in_flight.iter().position(|message| message.arrives <= self.now) {
+            let Message { member, sent, body, .. } = self.in_flight.swap_remove(at);
             match body {
                 Body::Answer(topology) if self.is_host_running(member) => {
                     self.hosts[member].receive(sent, topology)
@@ -245,10 +226,7 @@ impl World {
             let Some(transition) = self.registry.advance() else {
                 return;
             };
-            self.log(format!(
-                "epoch {}: {transition:?}",
-                self.registry.replication.epoch
-            ));
+            self.log(format!("epoch {}: {transition:?}", self.registry.replication.epoch));
             self.excuse_accepted_loss(&transition);
         }
         panic!("the planner does not come to rest:\n{}", self.events.join("\n"));
@@ -256,11 +234,7 @@ impl World {
 
     /// Standbys stream from whatever runs at their upstream's address, even another standby.
     fn stream(&mut self) {
-        for primary in self
-            .hosts
-            .iter_mut()
-            .filter_map(|host| host.postgres.primary_mut())
-        {
+        for primary in self.hosts.iter_mut().filter_map(|host| host.postgres.primary_mut()) {
             primary.flushed = [None; HOSTS];
         }
         for index in 0..HOSTS {
@@ -278,11 +252,7 @@ impl World {
             let [host, source] = self.hosts.get_disjoint_mut([index, upstream]).unwrap();
             let (wal, sent) = (&mut host.postgres.wal, &source.postgres.wal);
             if lineage(wal, sent) == Lineage::Prefix {
-                let batch = if self.random.one_in(2) {
-                    0
-                } else {
-                    self.random.index(200)
-                };
+                let batch = if self.random.one_in(2) { 0 } else { self.random.index(200) };
                 wal.extend_from_slice(&sent[wal.len()..sent.len().min(wal.len() + batch)]);
                 if let Some(primary) = source.postgres.primary_mut() {
                     primary.flushed[index] = can_reply.then_some(wal.len());

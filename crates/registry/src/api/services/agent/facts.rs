@@ -23,9 +23,7 @@ impl SessionFacts {
             None => self.ca.clone(),
             Some(pem) => {
                 let ca = ProviderCa::parse(&pem);
-                Some(Arc::new(ca.map_err(|why| {
-                    BadField::new("facts.external.server_ca_pem", why)
-                })?))
+                Some(Arc::new(ca.map_err(|why| BadField::new("facts.external.server_ca_pem", why))?))
             }
         };
         Ok(SessionFacts { facts, ca })

@@ -18,16 +18,11 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     let is_odd = |host: &String| {
         let fits = (1..=HOST_BYTES_MAX).contains(&host.len());
         !fits
-            || !host
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':'))
+            || !host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':'))
             || ca::check_host(host).is_err()
     };
     match wire.iter().position(is_odd) {
-        Some(i) => Err(BadField::new(
-            format!("postgres_hosts[{i}]"),
-            "must be a DNS name or an IP address",
-        )),
+        Some(i) => Err(BadField::new(format!("postgres_hosts[{i}]"), "must be a DNS name or an IP address")),
         None => Ok(wire),
     }
 }
@@ -41,16 +36,8 @@ pub(super) fn check_free(
     own_group: Option<&Name>,
     hosts: &[String],
 ) -> Result<(), BadField> {
-    let of = |address: &str| {
-        address
-            .rsplit_once(':')
-            .map_or(address, |(host, _)| host)
-            .to_owned()
-    };
-    let nodes = state
-        .nodes
-        .values()
-        .flat_map(|node| [of(&node.api), of(&node.peer)]);
+    let of = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
+    let nodes = state.nodes.values().flat_map(|node| [of(&node.api), of(&node.peer)]);
     let others = state
         .groups
         .values()
@@ -59,27 +46,16 @@ pub(super) fn check_free(
         .filter(|m| m.name.as_str() != agent);
     let instances = others.flat_map(|member| {
         let readers = member.facts.external.iter().flat_map(|server| &server.readers);
-        member
-            .facts
-            .endpoints
-            .iter()
-            .chain(readers)
-            .map(|e| e.host.clone())
+        member.facts.endpoints.iter().chain(readers).map(|e| e.host.clone())
     });
-    let taken: Vec<String> = nodes
-        .chain(instances)
-        .filter(|host| !is_own_machine(host))
-        .collect();
+    let taken: Vec<String> = nodes.chain(instances).filter(|host| !is_own_machine(host)).collect();
     // An address has many spellings, and a certificate stores its parsed value.
     let trim = |host: &str| {
         let bare = host.trim_matches(['[', ']']);
         let address = bare.parse::<IpAddr>();
         address.map_or_else(|_| bare.to_ascii_lowercase(), |address| address.to_string())
     };
-    match hosts
-        .iter()
-        .position(|host| taken.iter().any(|taken| trim(taken) == trim(host)))
-    {
+    match hosts.iter().position(|host| taken.iter().any(|taken| trim(taken) == trim(host))) {
         Some(i) => Err(BadField::new(
             format!("postgres_hosts[{i}]"),
             "is the name of a registry node or of another agent's PostgreSQL",
@@ -89,11 +65,7 @@ pub(super) fn check_free(
 }
 
 fn is_own_machine(host: &str) -> bool {
-    host == "localhost"
-        || host
-            .trim_matches(['[', ']'])
-            .parse::<IpAddr>()
-            .is_ok_and(|ip| ip.is_loopback())
+    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]

@@ -32,18 +32,10 @@ impl AgentService for AgentHandler {
         parse::csr("postgres_csr_pem", &wire.postgres_csr_pem)?;
         let hosts = hostnames::parse(wire.postgres_hosts)?;
         let named = hosts.join(",");
-        let request_parts = [
-            wire.csr_pem.as_bytes(),
-            wire.postgres_csr_pem.as_bytes(),
-            named.as_bytes(),
-        ];
-        let shown = PresentedToken::parse(
-            &wire.token_id,
-            &wire.token_secret,
-            &request_parts,
-            JoinKind::Agent,
-        )?
-        .external(wire.external);
+        let request_parts = [wire.csr_pem.as_bytes(), wire.postgres_csr_pem.as_bytes(), named.as_bytes()];
+        let shown =
+            PresentedToken::parse(&wire.token_id, &wire.token_secret, &request_parts, JoinKind::Agent)?
+                .external(wire.external);
         // Check the names first, so that the token is not spent on names that the agent cannot have.
         let state = self.ctx.state();
         if let Some((name, group)) = shown.is_for(&state) {
@@ -83,9 +75,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncReplicationRequest>,
     ) -> Result<Response<v1::SyncReplicationResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        replication::sync(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        replication::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_audit_log(
@@ -93,9 +83,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncAuditLogRequest>,
     ) -> Result<Response<v1::SyncAuditLogResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        super::audit_search::sync(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        super::audit_search::sync(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn get_admission(
@@ -103,9 +91,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::GetAdmissionRequest>,
     ) -> Result<Response<v1::GetAdmissionResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        replication::admission(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        replication::admission(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn get_backup_store(
@@ -113,9 +99,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::GetBackupStoreRequest>,
     ) -> Result<Response<v1::GetBackupStoreResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::access::store(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        backup::access::store(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn get_backup_key(
@@ -123,9 +107,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::GetBackupKeyRequest>,
     ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::access::key(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        backup::access::key(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn sync_stores(
@@ -133,9 +115,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncStoresRequest>,
     ) -> Result<Response<v1::SyncStoresResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::stores::sync(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        backup::stores::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_streams(
@@ -143,9 +123,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncStreamsRequest>,
     ) -> Result<Response<v1::SyncStreamsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        super::cdc::sync::sync(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        super::cdc::sync::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_wal_archive(
@@ -153,9 +131,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncWalArchiveRequest>,
     ) -> Result<Response<v1::SyncWalArchiveResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::wal_archive::sync(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        backup::wal_archive::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_move(
@@ -163,9 +139,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::SyncMoveRequest>,
     ) -> Result<Response<v1::SyncMoveResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::moves::sync(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        backup::moves::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn get_wal_repository(
@@ -173,9 +147,7 @@ impl AgentService for AgentHandler {
         request: Request<v1::GetWalRepositoryRequest>,
     ) -> Result<Response<v1::GetWalRepositoryResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        backup::wal_archive::get(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        backup::wal_archive::get(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
@@ -185,11 +157,7 @@ impl AgentService for AgentHandler {
         let hosts = hostnames::parse(wire.postgres_hosts)?;
         policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
-            return Err(error::status(
-                Reason::PermissionDenied,
-                "only an agent can make this call",
-                &[],
-            ));
+            return Err(error::status(Reason::PermissionDenied, "only an agent can make this call", &[]));
         };
         let state = self.ctx.state();
         let group = state.group_of_agent(&agent).map(|group| &group.name);

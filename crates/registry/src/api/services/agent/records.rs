@@ -44,11 +44,7 @@ impl DeliveredRecords {
         if held.len() > HELD_MAX {
             return Err(BadField::new("held_records", "must name at most 50000 records"));
         }
-        let mut delivered = DeliveredRecords {
-            group: Revision(0),
-            tenants: BTreeMap::new(),
-            seen: None,
-        };
+        let mut delivered = DeliveredRecords { group: Revision(0), tenants: BTreeMap::new(), seen: None };
         for (at, record) in held.iter().enumerate().filter(|(_, record)| !record.gone) {
             let revision = Revision(record.revision);
             match record.subject.split_once('/') {

@@ -76,11 +76,7 @@ impl Session {
     pub(super) fn begin(ctx: HandlerContext, call: AdmittedCall) -> Result<Session, Status> {
         policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
-            return Err(error::status(
-                Reason::PermissionDenied,
-                "only an agent can open a session",
-                &[],
-            ));
+            return Err(error::status(Reason::PermissionDenied, "only an agent can open a session", &[]));
         };
         Ok(Session { ctx, call, agent })
     }
@@ -121,12 +117,7 @@ impl Session {
         let (rounds, all_rounds) = lane();
         let (reports, all_reports) = mpsc::channel(REPORTS_MAX);
         let (facts, latest_facts) = watch::channel(hello_facts);
-        let queues = Queues {
-            healths,
-            rounds,
-            reports,
-            facts,
-        };
+        let queues = Queues { healths, rounds, reports, facts };
         tokio::select! {
             ended = orders => ended,
             ended = records => ended,
@@ -140,10 +131,7 @@ impl Session {
     async fn welcome(&self, hello: Hello, outbox: &Outbox) -> Result<(), Status> {
         let call = self.call_now();
         // The agent may have joined through another node a moment ago.
-        let state = self
-            .ctx
-            .state_with(&call, |state| state.group_of_agent(&self.agent).is_some())
-            .await?;
+        let state = self.ctx.state_with(&call, |state| state.group_of_agent(&self.agent).is_some()).await?;
         let reading = self.ctx.stale();
         let group = self.group(&state)?;
         // An agent of the wrong kind must get no order.
@@ -174,13 +162,8 @@ impl Session {
                 let Some(operation) = state.operations.get(&order.operation) else {
                     continue;
                 };
-                let key = (
-                    order.operation.clone(),
-                    order.step,
-                    order.attempt,
-                    order.direction,
-                    order.epoch.0,
-                );
+                let key =
+                    (order.operation.clone(), order.step, order.attempt, order.direction, order.epoch.0);
                 open.insert(key.clone());
                 if !sent.contains(&key) {
                     put(outbox, Down::Order(convert::order(&state, &order, operation))).await?;
@@ -225,9 +208,7 @@ impl Session {
             let (_guard, began) = (guard, Instant::now());
             Ok((records::sign(&state, &agent, batch, &signer)?, began.elapsed()))
         });
-        signed
-            .await
-            .map_err(|error| status::internal("signing records", &error))?
+        signed.await.map_err(|error| status::internal("signing records", &error))?
     }
 
     /// Receives the agent's messages. Those for the log wait in side queues, so that no heartbeat waits behind them.
@@ -359,12 +340,8 @@ impl Session {
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
         // Every heartbeat carries the facts, so the first one after the version has risen reports this.
-        facts
-            .software
-            .take_if(|_| state.cluster.version < version::RELEASE_0_2);
-        facts
-            .encryption
-            .take_if(|_| state.cluster.version < version::RELEASE_0_2);
+        facts.software.take_if(|_| state.cluster.version < version::RELEASE_0_2);
+        facts.encryption.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         if state.cluster.version < version::RELEASE_0_1 {
             facts.remove_version_9_fields();
         }
@@ -388,15 +365,8 @@ impl Session {
         }
         let call = self.call_now();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        let order = ReportMember {
-            agent: self.agent.clone(),
-            facts,
-        };
-        match self
-            .ctx
-            .propose(&call, permit, Intent::new(Command::ReportMember(order)))
-            .await
-        {
+        let order = ReportMember { agent: self.agent.clone(), facts };
+        match self.ctx.propose(&call, permit, Intent::new(Command::ReportMember(order))).await {
             // Without a leader, keep the session open: the next heartbeat carries the same facts.
             Err(status) if status.code() == Code::Unavailable => Ok(()),
             proposed => proposed.map(drop),
@@ -505,10 +475,7 @@ impl Session {
 
     /// The same caller, with time for one more proposal: a session outlives any one deadline.
     fn call_now(&self) -> AdmittedCall {
-        AdmittedCall {
-            deadline: Instant::now() + PROPOSE_TIMEOUT,
-            ..self.call.clone()
-        }
+        AdmittedCall { deadline: Instant::now() + PROPOSE_TIMEOUT, ..self.call.clone() }
     }
 }
 
@@ -539,12 +506,7 @@ async fn next(inbound: &mut Streaming<SessionRequest>, timeout: Duration) -> Res
 }
 
 async fn put(outbox: &Outbox, message: Down) -> Result<(), Status> {
-    let response = SessionResponse {
-        message: Some(message),
-    };
+    let response = SessionResponse { message: Some(message) };
     // A closed outbox means that the session is already ending.
-    outbox
-        .send(Ok(response))
-        .await
-        .map_err(|_| Status::cancelled("the agent disconnected"))
+    outbox.send(Ok(response)).await.map_err(|_| Status::cancelled("the agent disconnected"))
 }

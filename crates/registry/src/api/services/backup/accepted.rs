@@ -40,11 +40,7 @@ fn describe<'a>(proof: impl Iterator<Item = &'a String>, operation: &str) -> Str
         if listed.len() > LISTED_BYTES_MAX {
             return format!("{listed}; `reeve op get {operation}` lists more");
         }
-        listed += if listed.is_empty() {
-            "accepted differences: "
-        } else {
-            "; "
-        };
+        listed += if listed.is_empty() { "accepted differences: " } else { "; " };
         listed += difference;
     }
     listed
@@ -56,21 +52,10 @@ mod tests {
 
     #[test]
     fn only_differences_are_listed_and_a_long_list_points_to_the_operation() {
-        let proof = [
-            "accepted: a is missing",
-            "loaded 5 rows",
-            "accepted: b is missing",
-        ]
-        .map(str::to_owned);
+        let proof = ["accepted: a is missing", "loaded 5 rows", "accepted: b is missing"].map(str::to_owned);
         assert_eq!(describe(proof[1..2].iter(), "op_1"), "");
-        assert_eq!(
-            describe(proof.iter(), "op_1"),
-            "accepted differences: a is missing; b is missing"
-        );
+        assert_eq!(describe(proof.iter(), "op_1"), "accepted differences: a is missing; b is missing");
         let long = describe(proof.iter().cycle().take(900), "op_1");
-        assert!(
-            long.len() < 1_300 && long.ends_with("`reeve op get op_1` lists more"),
-            "{long}"
-        );
+        assert!(long.len() < 1_300 && long.ends_with("`reeve op get op_1` lists more"), "{long}");
     }
 }

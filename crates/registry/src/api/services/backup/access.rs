@@ -29,10 +29,9 @@ pub(crate) async fn store(
     wire: &v1::GetBackupStoreRequest,
 ) -> Result<v1::GetBackupStoreResponse, Status> {
     let name = parse::name("store", &wire.store)?;
-    let state = authorize(ctx, call, |state, agent| {
-        backup::open_to(state, agent).any(|backup| backup.store == name)
-    })
-    .await?;
+    let state =
+        authorize(ctx, call, |state, agent| backup::open_to(state, agent).any(|backup| backup.store == name))
+            .await?;
     let store = backup::store::get(&state, &name).map_err(|refusal| convert::refusal(&refusal))?;
     Ok(v1::GetBackupStoreResponse {
         store: Some(store_message(&ctx.node.authority, store)?),
@@ -65,14 +64,9 @@ pub(crate) async fn key(
     let later = |why: String| convert::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
-    let opened = opened
-        .await?
-        .map_err(later)?
-        .ok_or_else(|| error::field("wrapped_key", why))?;
+    let opened = opened.await?.map_err(later)?.ok_or_else(|| error::field("wrapped_key", why))?;
     if !opened.others.is_empty() && !wire.uses_other_keys {
-        return Err(later(
-            "the tenant's backup key was replaced; upgrade this agent".to_owned(),
-        ));
+        return Err(later("the tenant's backup key was replaced; upgrade this agent".to_owned()));
     }
     Ok(v1::GetBackupKeyResponse {
         secret_key: opened.current.to_vec(),
@@ -105,21 +99,13 @@ pub(crate) fn store_message(authority: &Authority, store: &Store) -> Result<v1::
         let plain = plain.map_err(|error| status::internal("decrypting a store's keys", &error))?;
         let text = String::from_utf8_lossy(&plain);
         let (access_key, secret_key) = text.split_once('\n').unwrap_or_default();
-        Ok::<_, Status>(v1::S3Keys {
-            access_key: access_key.to_owned(),
-            secret_key: secret_key.to_owned(),
-        })
+        Ok::<_, Status>(v1::S3Keys { access_key: access_key.to_owned(), secret_key: secret_key.to_owned() })
     };
     Ok(v1::StoreAccess {
         name: store.name.to_string(),
         url: store.url.clone(),
         s3: store.s3.as_ref().map(convert::backup::s3_options),
-        keys: store
-            .s3
-            .as_ref()
-            .and_then(|s3| s3.keys.as_ref())
-            .map(decrypt)
-            .transpose()?,
+        keys: store.s3.as_ref().and_then(|s3| s3.keys.as_ref()).map(decrypt).transpose()?,
     })
 }
 

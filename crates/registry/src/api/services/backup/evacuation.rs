@@ -28,9 +28,7 @@ pub(super) async fn drain(
 ) -> Result<v1::DrainGroupResponse, Status> {
     let key = ctx.key(call, wire)?;
     let group = parse::name("group", &wire.group)?;
-    let to = (!wire.to.is_empty())
-        .then(|| parse::name("to", &wire.to))
-        .transpose()?;
+    let to = (!wire.to.is_empty()).then(|| parse::name("to", &wire.to)).transpose()?;
     let state = ctx.state();
     let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
     let command = Command::Evacuate(Start {
@@ -82,11 +80,7 @@ pub(super) async fn upgrade(
     let group = parse::name("group", &wire.group)?;
     let plan = Plan::Upgrade(Upgrade {
         to: parse::name("to", &wire.to)?,
-        wave_size: if wire.wave_size == 0 {
-            WAVE_SIZE_DEFAULT
-        } else {
-            wire.wave_size
-        },
+        wave_size: if wire.wave_size == 0 { WAVE_SIZE_DEFAULT } else { wire.wave_size },
         trial_only: wire.trial_only,
     });
     check_names(&wire.tenants)?;

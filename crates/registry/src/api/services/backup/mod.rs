@@ -53,10 +53,8 @@ impl BackupService for BackupHandler {
             false => Command::AddStore(order),
         };
         let intent = intent(command, key);
-        let ProposalOutcome { state, .. } = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let ProposalOutcome { state, .. } =
+            self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let check = state.store_checks.get(&name).filter(|_| wire.check_only);
         let store = check.map(|check| &check.store).or(state.backup_stores.get(&name));
         Ok(Response::new(v1::AddStoreResponse {
@@ -70,9 +68,7 @@ impl BackupService for BackupHandler {
         request: Request<v1::GetStoreCheckRequest>,
     ) -> Result<Response<v1::GetStoreCheckResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        stores::get_check(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        stores::get_check(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn list_stores(
@@ -105,9 +101,7 @@ impl BackupService for BackupHandler {
             force: wire.force,
         });
         let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))
     }
 
@@ -124,17 +118,13 @@ impl BackupService for BackupHandler {
         let tenant = order.tenant.clone();
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), tenant.as_ref())?;
         let intent = intent(Command::UpdatePolicy(order), key);
-        let ProposalOutcome { state, .. } = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let ProposalOutcome { state, .. } =
+            self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let policy = match &tenant {
             Some(tenant) => backup::policy::of(&state, tenant),
             None => state.backup_policy.unwrap_or_default(),
         };
-        Ok(Response::new(v1::UpdatePolicyResponse {
-            policy: Some(convert::backup::policy(policy)),
-        }))
+        Ok(Response::new(v1::UpdatePolicyResponse { policy: Some(convert::backup::policy(policy)) }))
     }
 
     async fn set_legal_hold(
@@ -146,21 +136,12 @@ impl BackupService for BackupHandler {
         let reason = parse::reason(wire.reason)?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
-        let command = Command::SetHold(backup::policy::Hold {
-            tenant: tenant.clone(),
-            hold: wire.hold,
-        });
+        let command = Command::SetHold(backup::policy::Hold { tenant: tenant.clone(), hold: wire.hold });
         let intent = intent(command, key).because(reason);
-        let ProposalOutcome { state, .. } = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let ProposalOutcome { state, .. } =
+            self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::SetLegalHoldResponse {
-            summary: Some(convert::backup::summary(
-                &state,
-                &tenant,
-                controllers::now(&state),
-            )),
+            summary: Some(convert::backup::summary(&state, &tenant, controllers::now(&state))),
         }))
     }
 
@@ -188,9 +169,7 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         if wire.overdue_only {
-            return overdue::list(&self.ctx, &call, &wire, level)
-                .await
-                .map(Response::new);
+            return overdue::list(&self.ctx, &call, &wire, level).await.map(Response::new);
         }
         let page = Page::parse(wire.page_size, &wire.page_token, "backup summaries".to_owned())?;
         let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
@@ -203,10 +182,7 @@ impl BackupService for BackupHandler {
         ids.extend(with_backups.filter(|id| grant.sees_id(id)).take(page.size + 1));
         let (shown, next_page_token) = page.cut(ids.into_iter(), ToString::to_string);
         Ok(Response::new(v1::ListSummariesResponse {
-            summaries: shown
-                .into_iter()
-                .map(|id| convert::backup::summary(state, id, now))
-                .collect(),
+            summaries: shown.into_iter().map(|id| convert::backup::summary(state, id, now)).collect(),
             next_page_token,
             freshness: Some(reading.freshness),
         }))
@@ -219,14 +195,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Create(take::Create {
-            tenant,
-            operation: new_operation(),
-            scheduled: false,
-        });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let command = Command::Create(take::Create { tenant, operation: new_operation(), scheduled: false });
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::CreateBackupResponse { operation }))
     }
 
@@ -248,9 +218,7 @@ impl BackupService for BackupHandler {
             drill: wire.drill,
             scheduled: false,
         });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::VerifyBackupResponse { operation }))
     }
 
@@ -271,9 +239,7 @@ impl BackupService for BackupHandler {
             confirm: wire.confirm,
             force: wire.force,
         });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveBackupResponse { operation }))
     }
 
@@ -294,9 +260,7 @@ impl BackupService for BackupHandler {
             turn: scheduling,
             accept_differences: wire.accept_differences,
         });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RestoreTenantResponse { operation }))
     }
 
@@ -314,9 +278,7 @@ impl BackupService for BackupHandler {
             confirm: wire.confirm,
             turn: scheduling,
         });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::UndoRestoreResponse { operation }))
     }
 
@@ -327,14 +289,9 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Discard(expire::Discard {
-            tenant,
-            operation: new_operation(),
-            confirm: wire.confirm,
-        });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let command =
+            Command::Discard(expire::Discard { tenant, operation: new_operation(), confirm: wire.confirm });
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::DiscardReplacedResponse { operation }))
     }
 
@@ -357,15 +314,9 @@ impl BackupService for BackupHandler {
         };
         let command = match lifetime_ms {
             None => Command::Clone(Box::new(clone)),
-            Some(_) => Command::MakeCopy(Box::new(MakeCopy {
-                clone,
-                mask: None,
-                lifetime_ms,
-            })),
+            Some(_) => Command::MakeCopy(Box::new(MakeCopy { clone, mask: None, lifetime_ms })),
         };
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::CloneTenantResponse { operation }))
     }
 
@@ -380,20 +331,14 @@ impl BackupService for BackupHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         // An existing tenant is passed on too: a repeated request then gets its first answer, and any other a refusal.
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
-        let missing = || {
-            status::no_tenant(&format!(
-                "{} that was deleted and still has a backup",
-                wire.tenant
-            ))
-        };
+        let missing =
+            || status::no_tenant(&format!("{} that was deleted and still has a backup", wire.tenant));
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
             identity: generate::identity(&self.ctx.node.authority)?,
             accept_differences: wire.accept_differences,
         }));
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::UndeleteTenantResponse { operation }))
     }
 
@@ -414,9 +359,7 @@ impl BackupService for BackupHandler {
             from_backup: wire.from_backup,
             accept_differences: wire.accept_differences,
         });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RecoverTenantResponse { operation }))
     }
 
@@ -435,13 +378,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Switch(switch::Request {
-            tenant,
-            force: wire.force,
-        });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let command = Command::Switch(switch::Request { tenant, force: wire.force });
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::SwitchTenantResponse { operation }))
     }
 
@@ -460,10 +398,7 @@ impl BackupService for BackupHandler {
             accept_differences: wire.accept_differences,
         });
         let intent = intent(command, key);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let mut response = v1::MoveTenantBackResponse::default();
         if let Some(operation) = self.ctx.find_operation(&outcome.state, &id).await? {
@@ -481,9 +416,7 @@ impl BackupService for BackupHandler {
         request: Request<v1::UpgradeGroupRequest>,
     ) -> Result<Response<v1::UpgradeGroupResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        evacuation::upgrade(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        evacuation::upgrade(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn drain_group(
@@ -491,9 +424,7 @@ impl BackupService for BackupHandler {
         request: Request<v1::DrainGroupRequest>,
     ) -> Result<Response<v1::DrainGroupResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        evacuation::drain(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        evacuation::drain(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn recover_group(
@@ -501,9 +432,7 @@ impl BackupService for BackupHandler {
         request: Request<v1::RecoverGroupRequest>,
     ) -> Result<Response<v1::RecoverGroupResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        evacuation::recover(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        evacuation::recover(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn get_evacuation(
@@ -519,9 +448,7 @@ impl BackupService for BackupHandler {
         request: Request<v1::CancelEvacuationRequest>,
     ) -> Result<Response<v1::CancelEvacuationResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        evacuation::cancel(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        evacuation::cancel(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn export_tenant(
@@ -531,13 +458,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Export(export::Start {
-            tenant,
-            operation: new_operation(),
-        });
-        let operation = self
-            .start(&call, permit, key, command, wire.validate_only)
-            .await?;
+        let command = Command::Export(export::Start { tenant, operation: new_operation() });
+        let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::ExportTenantResponse { operation }))
     }
 }
@@ -552,10 +474,7 @@ impl BackupHandler {
         command: Command,
         validate_only: bool,
     ) -> Result<Option<v1::Operation>, Status> {
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(call, permit, intent(command, key), validate_only)
-            .await?;
+        let outcome = self.ctx.propose_or_dry_run(call, permit, intent(command, key), validate_only).await?;
         let (id, _) = operation_of(&outcome)?;
         let operation = self.ctx.find_operation(&outcome.state, &id).await?;
         let liveness = self.ctx.liveness().await;
@@ -563,21 +482,13 @@ impl BackupHandler {
     }
 
     pub(super) fn fleet_permit(&self, call: &AdmittedCall) -> Result<Permit, Status> {
-        Ok(policy::decide(
-            &self.ctx.state(),
-            &call.caller,
-            call.action(),
-            None,
-        )?)
+        Ok(policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?)
     }
 
     /// The tenant, existing or deleted, that an id or a slug names.
     pub(super) async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
         lookup::check_short_text("tenant", text)?;
-        let state = self
-            .ctx
-            .state_with(call, |state| state.find_tenant(text).is_ok())
-            .await?;
+        let state = self.ctx.state_with(call, |state| state.find_tenant(text).is_ok()).await?;
         visible(&state, call, find(&state, text), text)
     }
 }
@@ -595,9 +506,7 @@ fn visible(
     text: &str,
 ) -> Result<TenantId, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
-    id.filter(|id| grant.sees_id(id))
-        .cloned()
-        .ok_or_else(|| status::no_tenant(text))
+    id.filter(|id| grant.sees_id(id)).cloned().ok_or_else(|| status::no_tenant(text))
 }
 
 pub(super) fn intent(command: Command, key: Key) -> Intent {

@@ -33,9 +33,7 @@ pub(super) async fn start(
     wire: &v1::MoveTenantRequest,
 ) -> Result<v1::MoveTenantResponse, Status> {
     let key = ctx.key(call, wire)?;
-    let to = (!wire.to.is_empty())
-        .then(|| parse::name("to", &wire.to))
-        .transpose()?;
+    let to = (!wire.to.is_empty()).then(|| parse::name("to", &wire.to)).transpose()?;
     let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
     let options = convert::online::options_from_wire(&ctx.state(), wire.options.as_ref())?;
     if wire.plan && !wire.validate_only {
@@ -53,9 +51,7 @@ pub(super) async fn start(
         measured_bytes: options.and(measured_bytes),
     };
     let command = intent(Command::Move(order.clone()), key);
-    let outcome = ctx
-        .propose_or_dry_run(call, permit.clone(), command, wire.validate_only)
-        .await?;
+    let outcome = ctx.propose_or_dry_run(call, permit.clone(), command, wire.validate_only).await?;
     let (id, _) = operation_of(&outcome)?;
     let Some(operation) = ctx.find_operation(&outcome.state, &id).await? else {
         return Ok(v1::MoveTenantResponse::default());
@@ -107,11 +103,7 @@ pub(crate) async fn sync(
     wire: &v1::SyncMoveRequest,
 ) -> Result<v1::SyncMoveResponse, Status> {
     let Some(agent) = call.caller.agent() else {
-        return Err(error::status(
-            Reason::PermissionDenied,
-            "only an agent makes this call",
-            &[],
-        ));
+        return Err(error::status(Reason::PermissionDenied, "only an agent makes this call", &[]));
     };
     let order = convert::online::hold_from_wire(agent, wire)?;
     // An older State may show a hold that has ended.
@@ -123,9 +115,5 @@ pub(crate) async fn sync(
         state = ctx.propose(call, permit, Intent::new(command)).await?.state;
     }
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;
-    Ok(convert::online::sync_response(
-        &state,
-        operation,
-        controllers::now(&state),
-    ))
+    Ok(convert::online::sync_response(&state, operation, controllers::now(&state)))
 }

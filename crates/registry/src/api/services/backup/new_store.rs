@@ -23,9 +23,7 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
     let url = wire.url.trim_end_matches('/').to_owned();
     let s3 = match location {
         Location::Folder(path) if path.parent().is_none() => {
-            return Err(
-                BadField::new("url", "is the root folder; give the store a folder of its own").into(),
-            );
+            return Err(BadField::new("url", "is the root folder; give the store a folder of its own").into());
         }
         Location::Folder(_) if wire.s3.is_some() || wire.keys.is_some() => {
             return Err(BadField::new("url", "is a folder, which takes no S3 options or keys").into());
@@ -35,10 +33,7 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
             let options = wire.s3.clone().unwrap_or_default();
             let keys = checked_keys(wire.keys.as_ref(), options.instance_role)?;
             let seal = |keys| access::seal_keys(authority, &name, &url, keys);
-            Some(S3 {
-                keys: keys.map(seal).transpose()?,
-                ..bucket(options)?
-            })
+            Some(S3 { keys: keys.map(seal).transpose()?, ..bucket(options)? })
         }
     };
     Ok(Add {
@@ -53,23 +48,12 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
 
 fn checked_keys(keys: Option<&v1::S3Keys>, instance_role: bool) -> Result<Option<&v1::S3Keys>, BadField> {
     if keys.is_some() == instance_role {
-        return Err(BadField::new(
-            "keys",
-            "a bucket needs either keys or the instance role, and not both",
-        ));
+        return Err(BadField::new("keys", "a bucket needs either keys or the instance role, and not both"));
     }
-    let fields = keys.map(|k| {
-        [
-            ("keys.access_key", &k.access_key),
-            ("keys.secret_key", &k.secret_key),
-        ]
-    });
+    let fields = keys.map(|k| [("keys.access_key", &k.access_key), ("keys.secret_key", &k.secret_key)]);
     for (field, key) in fields.into_iter().flatten() {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) || !key.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(BadField::new(
-                field,
-                format!("has 1 to {KEY_BYTES_MAX} visible ASCII characters"),
-            ));
+            return Err(BadField::new(field, format!("has 1 to {KEY_BYTES_MAX} visible ASCII characters")));
         }
     }
     Ok(keys)
@@ -78,10 +62,7 @@ fn checked_keys(keys: Option<&v1::S3Keys>, instance_role: bool) -> Result<Option
 fn bucket(options: v1::S3Options) -> Result<S3, BadField> {
     let is_region = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     if options.region.len() > REGION_BYTES_MAX || !options.region.bytes().all(is_region) {
-        return Err(BadField::new(
-            "s3.region",
-            "has at most 64 letters, digits, '-', '_' and '.'",
-        ));
+        return Err(BadField::new("s3.region", "has at most 64 letters, digits, '-', '_' and '.'"));
     }
     convert::line("s3.endpoint", &options.endpoint, URL_BYTES_MAX)?;
     let mut settings = S3Settings {
@@ -97,10 +78,7 @@ fn bucket(options: v1::S3Options) -> Result<S3, BadField> {
     let ca = &options.ca_pem;
     let is_certificates = ca.contains("-----BEGIN CERTIFICATE-----") && !ca.contains("PRIVATE KEY");
     if !ca.is_empty() && (ca.len() > CA_BYTES_MAX || !is_certificates) {
-        return Err(BadField::new(
-            "s3.ca_pem",
-            "holds only CA certificates in PEM, of at most 32 KiB",
-        ));
+        return Err(BadField::new("s3.ca_pem", "holds only CA certificates in PEM, of at most 32 KiB"));
     }
     Ok(S3 {
         endpoint: settings.endpoint,

@@ -31,9 +31,7 @@ pub(super) async fn list(
             .filter(|(_, tenant)| schedule::is_overdue(state, tenant, now) && grant.sees(state, tenant))
             .map(|(id, _)| id);
         let (shown, next_page_token) = page.cut(overdue, ToString::to_string);
-        let summaries = shown
-            .into_iter()
-            .map(|id| convert::backup::summary(state, id, now));
+        let summaries = shown.into_iter().map(|id| convert::backup::summary(state, id, now));
         Ok(v1::ListSummariesResponse {
             summaries: summaries.collect(),
             next_page_token,

@@ -36,9 +36,7 @@ pub(super) async fn get_check(
     let verdicts = check.verdicts(&state, &seen.liveness, seen.now).into_iter();
     Ok(v1::GetStoreCheckResponse {
         check_id: check.id.clone(),
-        members: verdicts
-            .map(|(member, verdict)| backup_store::verdict(member, verdict))
-            .collect(),
+        members: verdicts.map(|(member, verdict)| backup_store::verdict(member, verdict)).collect(),
     })
 }
 
@@ -54,33 +52,20 @@ pub(crate) async fn sync(
             return Err(BadField::new(field, format!("has more than {} items", store::STORES_MAX)).into());
         }
     }
-    let checks = wire
-        .checks
-        .iter()
-        .map(|report| backup_store::check_report_from_wire(&agent, report));
+    let checks = wire.checks.iter().map(|report| backup_store::check_report_from_wire(&agent, report));
     let checks = checks.collect::<Result<Vec<_>, _>>()?;
-    let copies = wire
-        .copies
-        .iter()
-        .map(|report| backup_store::copy_report_from_wire(&agent, report));
+    let copies = wire.copies.iter().map(|report| backup_store::copy_report_from_wire(&agent, report));
     let copies = copies.collect::<Result<Vec<_>, _>>()?;
     // With an older State, a member would remove its marker before the others have looked for it.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
-    let checks = checks
-        .into_iter()
-        .filter(|r| state.store_checks.values().any(|c| c.id == r.check));
-    let copies = copies
-        .into_iter()
-        .filter(|report| store_copy::is_news(&state, report));
+    let checks = checks.into_iter().filter(|r| state.store_checks.values().any(|c| c.id == r.check));
+    let copies = copies.into_iter().filter(|report| store_copy::is_news(&state, report));
     let mut commands: Vec<_> = checks.map(backup::Command::ReportStoreCheck).collect();
     commands.extend(copies.map(backup::Command::ReportStoreCopy));
     for command in commands {
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
-        state = ctx
-            .propose(call, permit, Intent::new(Command::Backup(command)))
-            .await?
-            .state;
+        state = ctx.propose(call, permit, Intent::new(Command::Backup(command))).await?.state;
     }
 
     let (authority, now) = (&ctx.node.authority, controllers::now(&state));
@@ -102,18 +87,13 @@ fn check_order(
     check: &Check,
     now: Stamp,
 ) -> Result<v1::StoreCheckOrder, Status> {
-    let original = check
-        .copy_of
-        .as_ref()
-        .and_then(|name| state.backup_stores.get(name));
+    let original = check.copy_of.as_ref().and_then(|name| state.backup_stores.get(name));
     Ok(v1::StoreCheckOrder {
         check_id: check.id.clone(),
         store: Some(store_message(authority, &check.store)?),
         pitr_days: check.store.pitr_days,
         has_backups: convert::backup::store(state, &check.store, now).backups > 0,
-        original: original
-            .map(|store| store_message(authority, store))
-            .transpose()?,
+        original: original.map(|store| store_message(authority, store)).transpose()?,
     })
 }
 
@@ -123,10 +103,7 @@ fn copy_order(
     order: &store_copy::Order<'_>,
     now: Stamp,
 ) -> Result<v1::StoreCopyOrder, Status> {
-    let archives = order
-        .archives
-        .iter()
-        .map(|archive| repository(authority, state, &archive.at));
+    let archives = order.archives.iter().map(|archive| repository(authority, state, &archive.at));
     Ok(v1::StoreCopyOrder {
         original: Some(store_message(authority, order.original)?),
         copy: Some(store_message(authority, order.copy)?),

@@ -25,17 +25,12 @@ pub(crate) async fn sync(
     call: &AdmittedCall,
     wire: &v1::SyncWalArchiveRequest,
 ) -> Result<v1::SyncWalArchiveResponse, Status> {
-    let agent = call
-        .caller
-        .agent()
-        .ok_or_else(|| denied("only an agent makes this call"))?;
+    let agent = call.caller.agent().ok_or_else(|| denied("only an agent makes this call"))?;
     let news = convert::news_from_wire(wire)?;
     // An older State may lack the store, and the agent would then discard WAL.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
-    let group = state
-        .group_of_agent(&agent)
-        .filter(|group| state.is_primary(group, &agent));
+    let group = state.group_of_agent(&agent).filter(|group| state.is_primary(group, &agent));
     let not_primary = || reeve_convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary")));
     let group = group.ok_or_else(not_primary)?.clone();
     for (archive, news) in news {
@@ -50,9 +45,7 @@ pub(crate) async fn sync(
     let open = |archive: &ArchiveRef| repository(&ctx.node.authority, &state, archive);
     let wanted = wal_archive::wanted(&state, &group, wire.system_identifier);
     let expired = wal_archive::expired(&state, &group, controllers::now(&state));
-    let expired = expired
-        .map(|archive| &archive.at)
-        .filter(|at| Some(*at) != wanted.as_ref());
+    let expired = expired.map(|archive| &archive.at).filter(|at| Some(*at) != wanted.as_ref());
     Ok(v1::SyncWalArchiveResponse {
         repository: wanted.as_ref().map(open).transpose()?,
         expired: expired.map(open).transpose()?,
@@ -72,21 +65,14 @@ pub(crate) async fn get(
         matches!(source, Source::Archive { archive, .. } | Source::Server(ServerRestore { archive, .. }) if *archive == wanted)
     };
     let agent = call.caller.agent();
-    let has_step = |state: &State| {
-        agent
-            .iter()
-            .any(|agent| operation::assigned_to(state, agent).any(reads_it))
-    };
+    let has_step =
+        |state: &State| agent.iter().any(|agent| operation::assigned_to(state, agent).any(reads_it));
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
-        return Err(denied(
-            "no open step of this agent needs it; its operation may have ended",
-        ));
+        return Err(denied("no open step of this agent needs it; its operation may have ended"));
     }
-    Ok(v1::GetWalRepositoryResponse {
-        repository: Some(repository(&ctx.node.authority, &state, &wanted)?),
-    })
+    Ok(v1::GetWalRepositoryResponse { repository: Some(repository(&ctx.node.authority, &state, &wanted)?) })
 }
 
 /// The passphrase is derived, so that the store and the key ring are enough to read the archive.

@@ -106,15 +106,9 @@ pub(crate) async fn manage(
     }
     let tenant = state.cdc.tenant_of(&id).cloned();
     let permit = grant.permit(&state, tenant.as_ref())?;
-    let order = Order::Manage(Manage {
-        stream: id.clone(),
-        tenant,
-        action,
-    });
+    let order = Order::Manage(Manage { stream: id.clone(), tenant, action });
     let intent = Intent::new(Command::Cdc(order)).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let state = outcome.await?.state;
-    Ok(v1::PauseStreamResponse {
-        stream: read::one(ctx, &state, &id),
-    })
+    Ok(v1::PauseStreamResponse { stream: read::one(ctx, &state, &id) })
 }

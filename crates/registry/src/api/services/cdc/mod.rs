@@ -120,12 +120,8 @@ fn is_for_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<bool, Stat
 }
 
 fn stream_id(field: &str, text: &str) -> Result<StreamId, BadField> {
-    StreamId::parse(text).map_err(|_| {
-        BadField::new(
-            field,
-            "must be an id such as cdc_0123456789ab from `reeve cdc ls`",
-        )
-    })
+    StreamId::parse(text)
+        .map_err(|_| BadField::new(field, "must be an id such as cdc_0123456789ab from `reeve cdc ls`"))
 }
 
 /// Also for a stream that the caller may not see.

@@ -47,11 +47,7 @@ pub(super) fn of_group(
         }
         // Release 0.2's limits leave space for all such streams, and its agents cannot wait for their rules.
         let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
-        let limit = if has_rules && !is_of_0_2 {
-            RULES_BYTES_MAX
-        } else {
-            ORDERS_BYTES_MAX
-        };
+        let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);
         if !can_omit || bytes + size <= limit {
             add_rules(view, order)?;
@@ -101,9 +97,7 @@ fn rules_bytes(view: &View<'_>) -> usize {
     let specs = specs.chain([&view.definition.spec]);
     let earlier = edits.earlier_of(view.stream);
     let sizes = specs.map(|spec| size(&spec.tables, spec.mask.as_deref()));
-    sizes
-        .chain(earlier.map(|old| size(&old.tables, old.mask.as_deref())))
-        .sum()
+    sizes.chain(earlier.map(|old| size(&old.tables, old.mask.as_deref()))).sum()
 }
 
 fn add_rules(view: &View<'_>, order: &mut v1::StreamOrder) -> Result<(), Status> {
@@ -116,10 +110,7 @@ fn add_rules(view: &View<'_>, order: &mut v1::StreamOrder) -> Result<(), Status>
     let (edits, present) = (&view.definition.edits, of_spec(&view.definition.spec)?);
     let proposed = edits.proposal.as_ref().map(|proposal| of_spec(&proposal.spec));
     (order.tables, order.mask) = (present.tables, present.mask);
-    order.earlier_rules = edits
-        .earlier_of(view.stream)
-        .map(of_earlier)
-        .collect::<Result<_, _>>()?;
+    order.earlier_rules = edits.earlier_of(view.stream).map(of_earlier).collect::<Result<_, _>>()?;
     order.proposed_rules = proposed.transpose()?;
     order.rules_omitted = false;
     Ok(())

@@ -34,9 +34,7 @@ pub(crate) async fn get(
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let is_refused = refused(&state, &id).is_some_and(|refused| grant.sees_id(&refused.tenant));
     let stream = one(ctx, &state, &id).filter(|_| is_refused || may_see(&state, &grant, &id));
-    Ok(v1::GetStreamResponse {
-        stream: Some(stream.ok_or_else(|| not_found(&id))?),
-    })
+    Ok(v1::GetStreamResponse { stream: Some(stream.ok_or_else(|| not_found(&id))?) })
 }
 
 pub(crate) async fn list(
@@ -65,10 +63,7 @@ pub(crate) async fn list(
         .filter(|(_, stream)| wire.parent.is_empty() || wire.parent == stream.parent_id)
         .filter(|(id, _)| may_see(&state, &grant, id));
     let (streams, next_page_token) = page.cut(streams.map(|(_, stream)| stream), |stream| stream.id.clone());
-    Ok(v1::ListStreamsResponse {
-        streams,
-        next_page_token,
-    })
+    Ok(v1::ListStreamsResponse { streams, next_page_token })
 }
 
 /// Whether the stream exists, and the caller may see every tenant that it sends.
@@ -88,10 +83,9 @@ pub(super) fn one(ctx: &HandlerContext, state: &State, id: &StreamId) -> Option<
     let found = all(ctx, state).into_iter().find(|(known, _)| known == id);
     let of_tenant = state.cdc.streams.get(id).map(|stream| &stream.definition);
     let definition = state.cdc.definitions.get(of_tenant.unwrap_or(id));
-    let whole = found.zip(definition).map(|((_, stream), definition)| v1::Stream {
-        tables: definition.spec.tables.clone(),
-        ..stream
-    });
+    let whole = found
+        .zip(definition)
+        .map(|((_, stream), definition)| v1::Stream { tables: definition.spec.tables.clone(), ..stream });
     whole.or_else(|| {
         let refused = refused(state, id)?;
         Some(v1::Stream {
@@ -115,23 +109,13 @@ fn all(ctx: &HandlerContext, state: &State) -> Vec<(StreamId, v1::Stream)> {
     let observations = ctx.node.streams.lock().clone();
     let statuses: Vec<_> = views
         .iter()
-        .map(|view| {
-            (
-                view,
-                super::readiness::amend(ctx, view, view.status(&observations, now)),
-            )
-        })
+        .map(|view| (view, super::readiness::amend(ctx, view, view.status(&observations, now))))
         .collect();
-    let mut all: Vec<_> = statuses
-        .iter()
-        .map(|(view, status)| (view.stream.id.clone(), of_tenant(view, status)))
-        .collect();
+    let mut all: Vec<_> =
+        statuses.iter().map(|(view, status)| (view.stream.id.clone(), of_tenant(view, status))).collect();
     let definitions = state.cdc.definitions.iter();
     for (id, definition) in definitions.filter(|(_, known)| known.spec.source.channel().is_some()) {
-        let members: Vec<_> = statuses
-            .iter()
-            .filter(|(view, _)| view.stream.definition == *id)
-            .collect();
+        let members: Vec<_> = statuses.iter().filter(|(view, _)| view.stream.definition == *id).collect();
         all.push((id.clone(), of_channel(definition, &members)));
     }
     all.sort_by(|a, b| a.0.cmp(&b.0));
@@ -152,9 +136,7 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
         state: wire_state(status.phase).into(),
         detail: status.detail.clone(),
         generation: stream.generation,
-        position: position
-            .map(|position| lsn_text(position.lsn))
-            .unwrap_or_default(),
+        position: position.map(|position| lsn_text(position.lsn)).unwrap_or_default(),
         lag_bytes: status.with_lag().map(|seen| seen.lag_bytes),
         lag_seconds: status.with_lag().map(|seen| seen.lag_seconds),
         gap: stream.gap.clone(),
@@ -177,10 +159,7 @@ fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_
         None if definition.paused => (Phase::Paused, String::new()),
         None => (Phase::Pending, "the channel has no tenants yet".to_owned()),
         Some((_, status)) if status.detail.is_empty() => (status.phase, String::new()),
-        Some((view, status)) => (
-            status.phase,
-            format!("tenant {}: {}", view.tenant.slug, status.detail),
-        ),
+        Some((view, status)) => (status.phase, format!("tenant {}: {}", view.tenant.slug, status.detail)),
     };
     v1::Stream {
         state: wire_state(phase).into(),
@@ -197,9 +176,7 @@ fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_
 fn of_definition(definition: &Definition) -> v1::Stream {
     let (spec, edits) = (&definition.spec, &definition.edits);
     let (refused_edit, edit_error) = edits.refused.clone().unwrap_or_default();
-    let overlap_end = spec
-        .former_secret_until
-        .filter(|until| *until > controllers::wall());
+    let overlap_end = spec.former_secret_until.filter(|until| *until > controllers::wall());
     v1::Stream {
         id: spec.id.to_string(),
         channel: spec.source.channel().map(ToString::to_string).unwrap_or_default(),

@@ -43,8 +43,7 @@ pub(super) fn encode(
         let keeps_all =
             tables.is_empty() || cdc::rules_bytes(tables, None) + rules.encoded_len() <= bytes_max;
         let mut used = rules.clone();
-        used.tables
-            .retain(|rule| keeps_all || tables.binary_search(&rule.table).is_ok());
+        used.tables.retain(|rule| keeps_all || tables.binary_search(&rule.table).is_ok());
         encoded = Some(used.encode_to_vec());
     }
     if cdc::rules_bytes(tables, encoded.as_deref()) > RULES_BYTES_MAX {
@@ -74,9 +73,7 @@ mod tests {
                 empty: true,
                 columns: Vec::new(),
             };
-            let rules = v1::MaskRules {
-                tables: (0..count).map(table).collect(),
-            };
+            let rules = v1::MaskRules { tables: (0..count).map(table).collect() };
             let stored = encode(Some(&rules), &[table(1).table], cluster_version).unwrap();
             assert_eq!(decode(stored.as_deref()).unwrap().unwrap().tables.len(), expected);
         }

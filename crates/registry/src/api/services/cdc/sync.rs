@@ -85,10 +85,7 @@ fn observed(agent: &Name, epoch: Epoch, wire: &v1::StreamReport) -> Observed {
             StreamState::Refused => Phase::Refused,
             StreamState::Unspecified | StreamState::Stopped | StreamState::Unknown => Phase::Unknown,
         },
-        position: (wire.position != 0).then_some(Position {
-            lsn: wire.position,
-            epoch,
-        }),
+        position: (wire.position != 0).then_some(Position { lsn: wire.position, epoch }),
         accepted: wire.accepted,
         lag_bytes: wire.lag_bytes,
         lag_seconds: wire.lag_seconds,

@@ -65,10 +65,8 @@ pub(crate) async fn update(
     if let Some(first) = first.filter(|first| first.outcome.is_ok()) {
         return request.response(ctx, &state, &id, first.revision);
     }
-    let order = Edit {
-        spec: request.spec(&ctx.node.authority, &state, &known.spec)?,
-        base: known.edits.changed,
-    };
+    let order =
+        Edit { spec: request.spec(&ctx.node.authority, &state, &known.spec)?, base: known.edits.changed };
     let intent = Intent::new(Command::Cdc(Order::Edit(Box::new(order)))).once(key);
     let outcome = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only);
     let outcome = outcome.await?;
@@ -210,10 +208,7 @@ impl<'a> Request<'a> {
         }
         // No names would mean all tables.
         if tables.is_empty() {
-            return Err(BadField::new(
-                "remove_tables",
-                "no table would be left; remove the stream instead",
-            ));
+            return Err(BadField::new("remove_tables", "no table would be left; remove the stream instead"));
         }
         rules::tables(field, &Vec::from_iter(tables.into_iter().cloned()))
     }
@@ -229,11 +224,7 @@ impl<'a> Request<'a> {
                        tables; give the rules of all its tables again";
             return Err(BadField::new("mask", why).into());
         }
-        Ok(rules::encode(
-            rules::decode(old.mask.as_deref())?.as_ref(),
-            tables,
-            cluster_version,
-        )?)
+        Ok(rules::encode(rules::decode(old.mask.as_deref())?.as_ref(), tables, cluster_version)?)
     }
 
     fn response(
@@ -267,18 +258,12 @@ fn overlap_ms(wire: &v1::UpdateStreamRequest) -> Result<u64, BadField> {
     };
     match time::length(overlap).filter(|length| *length <= OVERLAP_MAX) {
         Some(length) if wire.rotate_secret => Ok(length.as_millis() as u64),
-        Some(_) => Err(BadField::new(
-            "overlap",
-            "applies only when the secret is rotated",
-        )),
+        Some(_) => Err(BadField::new("overlap", "applies only when the secret is rotated")),
         None => Err(BadField::new("overlap", "must be from 0 to 30 days")),
     }
 }
 
 /// A sink's scheme and servers, without a NATS subject.
 fn origin(shown: &str) -> &str {
-    shown
-        .match_indices('/')
-        .nth(2)
-        .map_or(shown, |(at, _)| &shown[..at])
+    shown.match_indices('/').nth(2).map_or(shown, |(at, _)| &shown[..at])
 }

@@ -81,10 +81,7 @@ impl ClusterService for ClusterHandler {
         let addresses = NodeAddresses {
             api: api.clone(),
             peer: peer.clone(),
-            known: Versions {
-                min: wire.version_min,
-                max: wire.version_max,
-            },
+            known: Versions { min: wire.version_min, max: wire.version_max },
         };
         let joined = join::redeem(&self.ctx, &call, shown.at(addresses)).await?;
         let principal = &joined.redeemed.principal;
@@ -144,9 +141,7 @@ impl ClusterService for ClusterHandler {
         let intent = Intent::new(Command::RemoveNode { node }).once(key);
         match removal_permit {
             Some(removal_permit) => {
-                self.ctx
-                    .propose_with_permit(&call, permit, intent, &removal_permit)
-                    .await?
+                self.ctx.propose_with_permit(&call, permit, intent, &removal_permit).await?
             }
             None => drop(self.ctx.propose_or_dry_run(&call, permit, intent, true).await?),
         }
@@ -170,9 +165,7 @@ impl ClusterService for ClusterHandler {
             return Ok(Response::new(handed));
         }
         if wire.to_node_id == consensus.node_id() {
-            return Ok(Response::new(v1::TransferLeaderResponse {
-                to_node_id: wire.to_node_id,
-            }));
+            return Ok(Response::new(v1::TransferLeaderResponse { to_node_id: wire.to_node_id }));
         }
         let transfer_target = match wire.to_node_id {
             0 => consensus.transfer_target().ok_or_else(no_transfer_target)?,
@@ -191,16 +184,12 @@ impl ClusterService for ClusterHandler {
             validity: None,
         };
         let intent = Intent::new(Command::Witness(witness));
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         if !wire.validate_only {
             let handed = consensus.transfer_leader(transfer_target).await;
             handed.map_err(|error| status::internal("transferring leadership", &error))?;
         }
-        Ok(Response::new(v1::TransferLeaderResponse {
-            to_node_id: transfer_target,
-        }))
+        Ok(Response::new(v1::TransferLeaderResponse { to_node_id: transfer_target }))
     }
 
     type SaveSnapshotStream = save_snapshot::Stream;
@@ -222,20 +211,14 @@ impl ClusterService for ClusterHandler {
         let state = self.ctx.state();
         policy::authorize_role(&state, &call.caller, call.action())?;
         let Some(id) = call.caller.node() else {
-            return Err(error::status(
-                Reason::PermissionDenied,
-                "only a node can make this call",
-                &[],
-            ));
+            return Err(error::status(Reason::PermissionDenied, "only a node can make this call", &[]));
         };
         let known = state.nodes.get(&NodeId(id));
         let known = known.ok_or_else(|| convert::refusal(&Refusal::NodeNotFound(id)))?;
         let who = call.caller.id();
         let hosts = [known.api.as_str(), known.peer.as_str()];
         let chain = certificate::node(&self.ctx, &call, who, &wire.csr_pem, hosts).await?;
-        Ok(Response::new(v1::RenewNodeResponse {
-            certificate_chain_pem: chain,
-        }))
+        Ok(Response::new(v1::RenewNodeResponse { certificate_chain_pem: chain }))
     }
 }
 
@@ -249,10 +232,7 @@ impl ClusterHandler {
             confirm: format!("{}/{former}", self.ctx.state().cluster.name),
             ..Default::default()
         };
-        let call = AdmittedCall {
-            rpc: Rpc::ClusterRemoveNode,
-            ..call.clone()
-        };
+        let call = AdmittedCall { rpc: Rpc::ClusterRemoveNode, ..call.clone() };
         if let Err(refused) = self.remove_node(forward::request(call, order)).await {
             let why = refused.message();
             warn!(old_id = %former, new_id = %is, why, "a node rejoined, but its old id could not be removed; use `reeve cluster remove-node`");

@@ -12,14 +12,7 @@ use reeve_consensus::RaftStatus;
 pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
     let metrics = &node.metrics;
     let health = node.consensus.disk_health();
-    let part = |name: &str| {
-        positive(
-            metrics
-                .store_bytes
-                .value(&[("part", name.to_owned())])
-                .unwrap_or(0),
-        )
-    };
+    let part = |name: &str| positive(metrics.store_bytes.value(&[("part", name.to_owned())]).unwrap_or(0));
     let staleness = node.consensus.staleness();
     let ends = metrics.certificate_not_after.rows();
     let damages = metrics.data_damage_last.rows();
@@ -48,10 +41,7 @@ pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
         },
         backup_time: second(metrics.backup_last_success.get()),
         backup_time_unknown,
-        certificates: ends
-            .into_iter()
-            .map(|([(_, role)], end)| end_of(role, end))
-            .collect(),
+        certificates: ends.into_iter().map(|([(_, role)], end)| end_of(role, end)).collect(),
         backup_trouble: metrics.backup_trouble().map(|trouble| v1::vitals::BackupTrouble {
             reason: trouble.reason.to_owned(),
             what: trouble.what,

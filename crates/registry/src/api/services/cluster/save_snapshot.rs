@@ -36,9 +36,7 @@ pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<
         detail: format!("through node {}", ctx.node_id()),
         validity: None,
     };
-    let witnessed = ctx
-        .propose(call, permit, Intent::new(Command::Witness(witness)))
-        .await?;
+    let witnessed = ctx.propose(call, permit, Intent::new(Command::Witness(witness))).await?;
     let (send, receive) = mpsc::channel(QUEUE_MAX);
     let ctx = ctx.clone();
     tokio::task::spawn_blocking(move || {
@@ -54,18 +52,11 @@ fn write(ctx: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupE
     let node = &ctx.node;
     let header = header(state, node.node_id.0, SystemTime::now());
     let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected");
-    let first = v1::SaveSnapshotResponse {
-        about: Some(about(&header)),
-        ..Default::default()
-    };
+    let first = v1::SaveSnapshotResponse { about: Some(about(&header)), ..Default::default() };
     to.blocking_send(Ok(first)).map_err(|_| gone())?;
     let saved = std::cell::Cell::new(0);
     let pieces = ChunkWriter::new(|data| {
-        let message = v1::SaveSnapshotResponse {
-            data,
-            saved_changes: saved.get(),
-            ..Default::default()
-        };
+        let message = v1::SaveSnapshotResponse { data, saved_changes: saved.get(), ..Default::default() };
         to.blocking_send(Ok(message)).map_err(|_| gone())
     });
     let copy = BackupSource {
@@ -74,11 +65,8 @@ fn write(ctx: &HandlerContext, state: &State, to: &Sender) -> Result<(), BackupE
         on_progress: &mut |changes| saved.set(changes),
     };
     let sum = save(pieces, node.authority.root().as_ref(), &header, copy)?;
-    let last = v1::SaveSnapshotResponse {
-        saved_changes: saved.get(),
-        sha256: sum.to_vec(),
-        ..Default::default()
-    };
+    let last =
+        v1::SaveSnapshotResponse { saved_changes: saved.get(), sha256: sum.to_vec(), ..Default::default() };
     Ok(to.blocking_send(Ok(last)).map_err(|_| gone())?)
 }
 
@@ -96,11 +84,9 @@ fn about(header: &Header) -> v1::save_snapshot_response::About {
 
 fn to_status(error: BackupError) -> Status {
     match error {
-        BackupError::Archive(error) if error.passes() => error::retry(
-            Reason::ArchiveIncomplete,
-            error.to_string(),
-            crate::api::context::ARCHIVE_PAUSE,
-        ),
+        BackupError::Archive(error) if error.passes() => {
+            error::retry(Reason::ArchiveIncomplete, error.to_string(), crate::api::context::ARCHIVE_PAUSE)
+        }
         other => status::internal("saving a snapshot", &other),
     }
 }

@@ -50,10 +50,7 @@ impl Faults {
         };
         let members = stream::iter(reads).buffer_unordered(PARALLEL).collect::<Vec<_>>();
         let (checkpoints, members) = tokio::join!(fault_by(deadline, checkpoints), members);
-        Faults {
-            checkpoints,
-            members: members.into_iter().flatten().collect(),
-        }
+        Faults { checkpoints, members: members.into_iter().flatten().collect() }
     }
 
     pub(super) fn amend_fleet(&self, checks: &mut [Check]) {
@@ -78,10 +75,7 @@ fn late() -> Fault {
 }
 
 async fn fault_by(deadline: Instant, read: impl Future<Output = Result<(), Fault>>) -> Option<Fault> {
-    timeout_at(deadline, read)
-        .await
-        .unwrap_or_else(|_| Err(late()))
-        .err()
+    timeout_at(deadline, read).await.unwrap_or_else(|_| Err(late())).err()
 }
 
 /// The evidence names the worst observation first.

@@ -74,10 +74,7 @@ impl ComplianceHandler {
         let now = liveness.now;
         let since = Stamp(now.0.saturating_sub(u64::from(days) * 86_400_000));
         let (archive, all) = (self.ctx.node.archive.clone(), state.clone());
-        let origins = self
-            .ctx
-            .archived(move || history::origins(&archive, &all))
-            .await?;
+        let origins = self.ctx.archived(move || history::origins(&archive, &all)).await?;
 
         let faults = live_store::Faults::find(&self.ctx.node, state, &candidates).await;
 

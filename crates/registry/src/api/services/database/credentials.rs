@@ -38,10 +38,7 @@ pub(crate) async fn rotate(
     let etag = parse::etag("etag", wire.etag)?;
     let (tenant, permit) = lookup::permit_for(ctx, call, &key, "tenant", &wire.tenant).await?;
     let state = ctx.state();
-    let known = state
-        .tenants
-        .get(&tenant)
-        .ok_or_else(|| status::no_tenant(tenant.as_str()))?;
+    let known = state.tenants.get(&tenant).ok_or_else(|| status::no_tenant(tenant.as_str()))?;
     let next = ctx.node.authority.next_credential(&tenant, &known.credential);
     let order = Rotate {
         next: next.map_err(|error| status::internal("encrypting a credential", &error))?,
@@ -53,17 +50,13 @@ pub(crate) async fn rotate(
         turn: scheduling,
     };
     let intent = Intent::new(Command::RotateCredential(order)).once(key);
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
+    let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));
     };
     let found = ctx.find_operation(&answered.state, operation).await?;
     let liveness = ctx.liveness().await;
-    Ok(v1::RotateCredentialResponse {
-        operation: found.map(|operation| liveness.operation(&operation)),
-    })
+    Ok(v1::RotateCredentialResponse { operation: found.map(|operation| liveness.operation(&operation)) })
 }
 
 /// A page of credentials.
@@ -73,10 +66,7 @@ pub(crate) async fn list(
     wire: v1::ListCredentialsRequest,
 ) -> Result<v1::ListCredentialsResponse, Status> {
     let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
-    let query = format!(
-        "credentials tenant={} clients={}",
-        wire.tenant, wire.include_clients
-    );
+    let query = format!("credentials tenant={} clients={}", wire.tenant, wire.include_clients);
     let page = Page::parse(wire.page_size, &wire.page_token, query)?;
     let after = pagination::key(page.after.as_deref(), TenantId::parse)?;
 

@@ -44,10 +44,8 @@ impl DatabaseService for DatabaseHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let group = parse::name_or_none("group", &wire.group)?;
-        let query = format!(
-            "findings tenant={} group={} closed={}",
-            wire.tenant, wire.group, wire.include_closed
-        );
+        let query =
+            format!("findings tenant={} group={} closed={}", wire.tenant, wire.group, wire.include_closed);
         let page = Page::parse(wire.page_size, &wire.page_token, query)?;
         let after = pagination::key(page.after.as_deref(), FindingId::parse)?;
 
@@ -60,10 +58,7 @@ impl DatabaseService for DatabaseHandler {
             .filter(|finding| wanted.holds(finding) && sees(state, &grant, finding));
         let (shown, next_page_token) = page.cut(entries, |finding| finding.id.to_string());
         Ok(Response::new(v1::ListFindingsResponse {
-            findings: shown
-                .into_iter()
-                .map(|finding| convert::finding(state, finding))
-                .collect(),
+            findings: shown.into_iter().map(|finding| convert::finding(state, finding)).collect(),
             next_page_token,
             audited: self.audited(state, &grant, &wanted).await,
             freshness: Some(reading.freshness),
@@ -78,16 +73,9 @@ impl DatabaseService for DatabaseHandler {
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Scan {
-            tenant,
-            operation: OperationId::from_random(rand::random()),
-            turn: scheduling,
-        };
+        let order = Scan { tenant, operation: OperationId::from_random(rand::random()), turn: scheduling };
         let intent = Intent::new(Command::ScanTenant(order)).once(key);
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
@@ -176,13 +164,7 @@ impl DatabaseHandler {
         };
         let groups = state.groups.values().filter(|group| wanted.is_on(&group.name));
         let instances = groups.filter(seen).map(|group| {
-            convert::audited(
-                state,
-                &group.name,
-                &group.primary,
-                &liveness.liveness,
-                liveness.now,
-            )
+            convert::audited(state, &group.name, &group.primary, &liveness.liveness, liveness.now)
         });
         instances.collect()
     }

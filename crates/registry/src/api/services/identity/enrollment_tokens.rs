@@ -38,23 +38,13 @@ pub(super) async fn create(
     let oidc = wire.oidc.map(parse_rule).transpose()?;
     let tenants = super::tenants(ctx, call, &wire.tenants).await?;
     if let Some(rule) = &oidc {
-        let field = if rule.jwks.is_empty() {
-            "oidc.issuer"
-        } else {
-            "oidc.jwks"
-        };
-        workload::keys(rule)
-            .await
-            .map_err(|why| BadField::new(field, format!("cannot be used: {why}")))?;
+        let field = if rule.jwks.is_empty() { "oidc.issuer" } else { "oidc.jwks" };
+        workload::keys(rule).await.map_err(|why| BadField::new(field, format!("cannot be used: {why}")))?;
     }
     // A node that lags might miss the new root of a rotation that has just begun.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let root = ca::root_pem(&state);
-    let other_root = state
-        .ca
-        .rotation
-        .as_ref()
-        .map(|rotation| rotation.other.root_pem.as_str());
+    let other_root = state.ca.rotation.as_ref().map(|rotation| rotation.other.root_pem.as_str());
     let token = mint(root, other_root).map_err(|error| status::internal("creating a token", &error))?;
     let id = TokenId::parse(token.id()).map_err(|error| status::internal("creating a token", &error))?;
     let command = identity::Command::CreateEnrollmentToken(Box::new(enrollment::Create {
@@ -64,11 +54,7 @@ pub(super) async fn create(
         name,
         tenants,
         oidc,
-        roots: other_root
-            .into_iter()
-            .chain([root])
-            .map(enrollment::root_hash)
-            .collect(),
+        roots: other_root.into_iter().chain([root]).map(enrollment::root_hash).collect(),
     }));
     let answered = super::propose(ctx, call, command, wire.validate_only).await?;
     Ok(v1::CreateEnrollmentTokenResponse {
@@ -115,8 +101,7 @@ pub(super) async fn revoke(
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let command = Command::Identity(identity::Command::RevokeEnrollmentToken(id));
     let intent = Intent::new(command).once(key).because(reason);
-    ctx.propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
+    ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::RevokeEnrollmentTokenResponse {})
 }
 
@@ -131,41 +116,26 @@ fn mint(root: &str, other_root: Option<&str>) -> Result<JoinToken, token::Error>
 fn parse_rule(wire: v1::OidcRule) -> Result<OidcRule, BadField> {
     convert::line("oidc.issuer", &wire.issuer, CLAIM_BYTES_MAX)?;
     if wire.issuer.is_empty() || (wire.jwks.is_empty() && !issuer::is_valid_url(&wire.issuer)) {
-        return Err(BadField::new(
-            "oidc.issuer",
-            "must be an https URL, exactly as in the claim iss",
-        ));
+        return Err(BadField::new("oidc.issuer", "must be an https URL, exactly as in the claim iss"));
     }
     convert::line("oidc.audience", &wire.audience, CLAIM_BYTES_MAX)?;
     if !(1..=SUBJECTS_MAX).contains(&wire.subjects.len()) {
-        return Err(BadField::new(
-            "oidc.subjects",
-            format!("must list 1 to {SUBJECTS_MAX} subjects"),
-        ));
+        return Err(BadField::new("oidc.subjects", format!("must list 1 to {SUBJECTS_MAX} subjects")));
     }
     for (i, subject) in wire.subjects.iter().enumerate() {
         let field = format!("oidc.subjects[{i}]");
         convert::line(&field, subject, CLAIM_BYTES_MAX)?;
         if subject.is_empty() || subject.contains('*') {
-            return Err(BadField::new(
-                &field,
-                "must be a whole subject, without wildcards",
-            ));
+            return Err(BadField::new(&field, "must be a whole subject, without wildcards"));
         }
     }
     for (field, text) in [("oidc.jwks", &wire.jwks), ("oidc.ca_pem", &wire.ca_pem)] {
         if text.len() > DOCUMENT_BYTES_MAX || text.contains("PRIVATE KEY") {
-            return Err(BadField::new(
-                field,
-                "must be at most 32 KiB, and hold no private key",
-            ));
+            return Err(BadField::new(field, "must be at most 32 KiB, and hold no private key"));
         }
     }
     if !wire.jwks.is_empty() && !wire.ca_pem.is_empty() {
-        return Err(BadField::new(
-            "oidc.ca_pem",
-            "has no use with oidc.jwks, since nothing is fetched",
-        ));
+        return Err(BadField::new("oidc.ca_pem", "has no use with oidc.jwks, since nothing is fetched"));
     }
     Ok(OidcRule {
         issuer: wire.issuer,

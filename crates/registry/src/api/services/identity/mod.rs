@@ -83,8 +83,7 @@ async fn propose(
     let command = Command::Identity(command);
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     check_escalation(call, &command)?;
-    ctx.propose_or_dry_run(call, permit, Intent::new(command), validate_only)
-        .await
+    ctx.propose_or_dry_run(call, permit, Intent::new(command), validate_only).await
 }
 
 /// Checks the caller's role, and finds the tenants that a new token is limited to.

@@ -32,11 +32,7 @@ pub(super) async fn list(
         email: known.email.clone(),
     });
     let (people, next_page_token) = page.cut(entries, |person| person.principal_id.clone());
-    Ok(v1::ListPeopleResponse {
-        people,
-        next_page_token,
-        freshness: Some(reading.freshness),
-    })
+    Ok(v1::ListPeopleResponse { people, next_page_token, freshness: Some(reading.freshness) })
 }
 
 pub(super) async fn update(
@@ -49,30 +45,18 @@ pub(super) async fn update(
     convert::line("display_name", &wire.display_name, profile::TEXT_BYTES_MAX)?;
     convert::line("email", &wire.email, profile::TEXT_BYTES_MAX)?;
     if !wire.email.is_empty() && !profile::is_email(wire.email.trim()) {
-        return Err(error::field(
-            "email",
-            "must be an address such as name@example.org",
-        ));
+        return Err(error::field("email", "must be an address such as name@example.org"));
     }
     let profile = Profile {
         display_name: wire.display_name.trim().nfc().collect(),
         email: wire.email.trim().to_lowercase().nfc().collect(),
     };
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let command = identity::Command::UpdateProfile(profile::Update {
-        principal: id.clone(),
-        profile,
-    });
+    let command = identity::Command::UpdateProfile(profile::Update { principal: id.clone(), profile });
     let intent = Intent::new(Command::Identity(command)).once(key);
-    let state = ctx
-        .propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?
-        .state;
+    let state = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?.state;
     Ok(v1::UpdatePersonResponse {
-        principal: state
-            .principals
-            .get(&id)
-            .map(|known| convert::principal(&state, known)),
+        principal: state.principals.get(&id).map(|known| convert::principal(&state, known)),
     })
 }
 
@@ -80,13 +64,7 @@ pub(super) async fn update(
 /// tokens, so an admin decides about each.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
-    let role_of = |id: &str| {
-        state
-            .principals
-            .get(id)
-            .filter(|known| !known.revoked)
-            .map(|known| known.role)
-    };
+    let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);
     let mut found = Vec::new();
     let mut add = |kind: &str, id: &str, role, expires: Option<Stamp>, noun: Option<&str>| {
         found.push(v1::RemainingAccess {
@@ -94,9 +72,7 @@ pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::Remainin
             id: id.to_owned(),
             role: convert::role(role).into(),
             expire_time: expires.map(time::timestamp),
-            revoke_command: noun
-                .map(|noun| format!("reeve {noun} revoke {id}"))
-                .unwrap_or_default(),
+            revoke_command: noun.map(|noun| format!("reeve {noun} revoke {id}")).unwrap_or_default(),
         });
     };
     for (id, known) in &state.identities.tokens {
@@ -104,26 +80,14 @@ pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::Remainin
             && token::active(state, id, now).is_some()
             && let Some(role) = role_of(id)
         {
-            add(
-                "api_token",
-                known.name.as_str(),
-                role,
-                Some(known.expires),
-                Some("token"),
-            );
+            add("api_token", known.name.as_str(), role, Some(known.expires), Some("token"));
         }
     }
     for (id, known) in &state.identities.enrollment_tokens {
         if known.creator == revoked
             && let Some(role) = role_of(&known.principal)
         {
-            add(
-                "enrollment_token",
-                id.as_str(),
-                role,
-                None,
-                Some("enrollment-token"),
-            );
+            add("enrollment_token", id.as_str(), role, None, Some("enrollment-token"));
         }
     }
     for (id, creator) in &state.identities.invitations {

@@ -38,11 +38,7 @@ pub(super) async fn list(
         .filter(|(_, known)| session::is_open(state, known, now) && !known.is_idle_everywhere(now))
         .map(|(_, known)| view(state, known));
     let (sessions, next_page_token) = page.cut(entries, |session| session.id.clone());
-    Ok(v1::ListSessionsResponse {
-        sessions,
-        next_page_token,
-        freshness: Some(reading.freshness),
-    })
+    Ok(v1::ListSessionsResponse { sessions, next_page_token, freshness: Some(reading.freshness) })
 }
 
 pub(super) async fn end(
@@ -64,8 +60,7 @@ pub(super) async fn end(
     }
     let command = Command::Identity(identity::Command::EndSession(id));
     let intent = Intent::new(command).once(key).because(reason);
-    ctx.propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
+    ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::EndSessionResponse {})
 }
 
@@ -80,15 +75,9 @@ pub(super) async fn reinstate(
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let command = Command::Identity(identity::Command::Reinstate(id.clone()));
     let intent = Intent::new(command).once(key).because(reason);
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
+    let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
     Ok(v1::ReinstatePersonResponse {
-        principal: answered
-            .state
-            .principals
-            .get(&id)
-            .map(|known| convert::principal(&answered.state, known)),
+        principal: answered.state.principals.get(&id).map(|known| convert::principal(&answered.state, known)),
     })
 }
 
@@ -127,9 +116,7 @@ pub(super) async fn check(
             tokio::spawn(touch(ctx.clone(), call.clone(), id));
         }
     }
-    Ok(v1::CheckSessionResponse {
-        session: own.map(|own| view(&state, own)),
-    })
+    Ok(v1::CheckSessionResponse { session: own.map(|own| view(&state, own)) })
 }
 
 async fn touch(ctx: HandlerContext, mut call: AdmittedCall, id: SessionId) {
@@ -141,16 +128,11 @@ async fn touch(ctx: HandlerContext, mut call: AdmittedCall, id: SessionId) {
 
 /// The id of the session that makes this call.
 pub(super) fn own_id(state: &State, call: &AdmittedCall) -> Option<SessionId> {
-    call.caller
-        .session(state)
-        .map(|own| session::id_of(&own.secret_hash))
+    call.caller.session(state).map(|own| session::id_of(&own.secret_hash))
 }
 
 pub(super) fn view(state: &State, session: &Session) -> v1::Session {
-    let role = state
-        .principals
-        .get(&session.principal)
-        .map(|known| convert::role(known.role));
+    let role = state.principals.get(&session.principal).map(|known| convert::role(known.role));
     let person = state.identities.people.get(&session.principal);
     let kind = match session.kind {
         Kind::Link => v1::session::Kind::Link,
@@ -158,16 +140,8 @@ pub(super) fn view(state: &State, session: &Session) -> v1::Session {
         Kind::Certificate => v1::session::Kind::Cli,
     };
     let id = session::id_of(&session.secret_hash);
-    let profile = state
-        .identities
-        .profiles
-        .get(&session.principal)
-        .cloned()
-        .unwrap_or_default();
-    let remote = state
-        .identities
-        .provider_sessions
-        .get(session.parent.as_ref().unwrap_or(&id));
+    let profile = state.identities.profiles.get(&session.principal).cloned().unwrap_or_default();
+    let remote = state.identities.provider_sessions.get(session.parent.as_ref().unwrap_or(&id));
     let checked = remote.filter(|remote| remote.refresh_token.is_some());
     v1::Session {
         id: id.to_string(),

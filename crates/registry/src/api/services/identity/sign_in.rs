@@ -41,11 +41,7 @@ pub(super) async fn create_link(
     });
     let url = format!("{}{LINK_PATH}?code=", web_url(ctx)?);
     let answered = super::propose(ctx, call, command, false).await?;
-    let link = answered
-        .state
-        .identities
-        .sessions
-        .get(&session::id_of(&secret_hash));
+    let link = answered.state.identities.sessions.get(&session::id_of(&secret_hash));
     Ok(v1::CreateSignInLinkResponse {
         url,
         token: secret.to_string(),
@@ -73,15 +69,11 @@ pub(super) async fn redeem_link(
         secret_hash,
         limits: ctx.node.sign_ins.limits,
     });
-    propose(ctx, call, command)
-        .await
-        .map_err(|status| match error::info(&status).reason {
-            Reason::TokenInvalid => bad_link(),
-            _ => status,
-        })?;
-    Ok(v1::RedeemSignInLinkResponse {
-        token: secret.to_string(),
-    })
+    propose(ctx, call, command).await.map_err(|status| match error::info(&status).reason {
+        Reason::TokenInvalid => bad_link(),
+        _ => status,
+    })?;
+    Ok(v1::RedeemSignInLinkResponse { token: secret.to_string() })
 }
 
 pub(super) async fn start_device(
@@ -155,20 +147,12 @@ pub(super) async fn finish_browser(
     let flow = code_flow(ctx, &wire.token)?;
     // The state of an empty secret is known to everyone, and a browser without the cookie would match it.
     if wire.token.is_empty() || flow.state() != wire.state {
-        return Err(failed(
-            "the provider's answer belongs to another browser or to an earlier sign-in",
-        ));
+        return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }
     if wire.code.is_empty() {
         let error = issuer::describe(&wire.error, &wire.error_description);
-        let error = if error.is_empty() {
-            "it sent no code"
-        } else {
-            &error
-        };
-        return Err(failed(&format!(
-            "the sign-in was declined at the provider ({error})"
-        )));
+        let error = if error.is_empty() { "it sent no code" } else { &error };
+        return Err(failed(&format!("the sign-in was declined at the provider ({error})")));
     }
     check_code("code", &wire.code)?;
     let confirmed = provider(ctx).await?.exchange_code(&flow, &wire.code).await?;
@@ -176,9 +160,7 @@ pub(super) async fn finish_browser(
     let (principal, role) = admit(ctx, call, &state, &confirmed.account).await?;
     let (secret, hash) = super::new_secret(ctx, "")?;
     sign_in(ctx, call, principal, role, confirmed, Kind::Browser, hash).await?;
-    Ok(v1::FinishBrowserSignInResponse {
-        token: secret.to_string(),
-    })
+    Ok(v1::FinishBrowserSignInResponse { token: secret.to_string() })
 }
 
 pub(super) async fn log_out(
@@ -207,10 +189,7 @@ fn check_code(field: &str, code: &str) -> Result<(), Status> {
 }
 
 fn code_flow<'a>(ctx: &HandlerContext, secret: &'a str) -> Result<CodeFlow<'a>, Status> {
-    Ok(CodeFlow {
-        secret,
-        redirect_uri: format!("{}{CALLBACK_PATH}", web_url(ctx)?),
-    })
+    Ok(CodeFlow { secret, redirect_uri: format!("{}{CALLBACK_PATH}", web_url(ctx)?) })
 }
 
 fn web_url(ctx: &HandlerContext) -> Result<&str, Status> {
@@ -240,10 +219,9 @@ async fn admit(
 ) -> Result<(String, Role), Status> {
     let id = sso::principal(state, &account.person.subject, &account.user_name);
     let (why, remedy) = match &account.role {
-        _ if state.principals.get(&id).is_some_and(|known| known.revoked) => (
-            format!("{id} was revoked"),
-            "an admin can run `reeve principal reinstate`",
-        ),
+        _ if state.principals.get(&id).is_some_and(|known| known.revoked) => {
+            (format!("{id} was revoked"), "an admin can run `reeve principal reinstate`")
+        }
         Err(why) => (why.clone(), "ask an admin for access"),
         Ok(role) => return Ok((id, *role)),
     };
@@ -256,11 +234,7 @@ async fn admit(
             propose(ctx, call, identity::Command::Withdraw(withdrawal)).await?;
         }
     }
-    Err(error::status(
-        Reason::SignInFailed,
-        format!("{why}; {remedy}"),
-        &[],
-    ))
+    Err(error::status(Reason::SignInFailed, format!("{why}; {remedy}"), &[]))
 }
 
 async fn sign_in(
@@ -281,9 +255,7 @@ async fn sign_in(
     }
     let aad = provider_session::aad(&session::id_of(&secret_hash));
     let token = confirmed.refresh_token.filter(|_| is_rechecked);
-    let sealed = token
-        .map(|token| ctx.node.authority.seal(&aad, token.as_bytes()))
-        .transpose();
+    let sealed = token.map(|token| ctx.node.authority.seal(&aad, token.as_bytes())).transpose();
     let details = sso::Details {
         profile: confirmed.account.profile,
         session: ProviderSession {
@@ -314,18 +286,12 @@ async fn propose(
     command: identity::Command,
 ) -> Result<StateView, Status> {
     let permit = policy::for_joiner(&ctx.state(), &call.caller);
-    let answered = ctx
-        .propose(call, permit, Intent::new(Command::Identity(command)))
-        .await?;
+    let answered = ctx.propose(call, permit, Intent::new(Command::Identity(command))).await?;
     Ok(answered.state)
 }
 
 fn failed(why: &str) -> Status {
-    error::status(
-        Reason::SignInFailed,
-        format!("{why}; start the sign-in again"),
-        &[],
-    )
+    error::status(Reason::SignInFailed, format!("{why}; start the sign-in again"), &[])
 }
 
 impl From<Error> for Status {

@@ -29,13 +29,7 @@ pub(super) async fn create(
     let tenants = super::tenants(ctx, call, &wire.tenants).await?;
     let id = token::principal(&ctx.state(), &name);
     let (secret, secret_hash) = super::new_secret(ctx, &format!("{TOKEN_PREFIX}{name}_"))?;
-    let command = identity::Command::CreateToken(token::Create {
-        name,
-        secret_hash,
-        role,
-        tenants,
-        ttl_ms,
-    });
+    let command = identity::Command::CreateToken(token::Create { name, secret_hash, role, tenants, ttl_ms });
     let answered = super::propose(ctx, call, command, wire.validate_only).await?;
     Ok(v1::CreateApiTokenResponse {
         // A dry run's secret is not stored and cannot be used.
@@ -60,11 +54,7 @@ pub(super) async fn list(
     let entries = pagination::behind(&state.identities.tokens, page.after.as_ref());
     let entries = entries.filter_map(|(id, _)| view(state, id));
     let (api_tokens, next_page_token) = page.cut(entries, |token| token.principal_id.clone());
-    Ok(v1::ListApiTokensResponse {
-        api_tokens,
-        next_page_token,
-        freshness: Some(reading.freshness),
-    })
+    Ok(v1::ListApiTokensResponse { api_tokens, next_page_token, freshness: Some(reading.freshness) })
 }
 
 pub(super) async fn revoke(
@@ -76,23 +66,15 @@ pub(super) async fn revoke(
     let name = parse::name("name", &wire.name)?;
     let reason = parse::reason(wire.reason)?;
     let id = token::principal(&ctx.state(), &name);
-    let state = ctx
-        .state_with(call, |state| state.principals.contains_key(&id))
-        .await?;
+    let state = ctx.state_with(call, |state| state.principals.contains_key(&id)).await?;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     if !state.principals.contains_key(&id) {
         return Err(convert::refusal(&Refusal::PrincipalNotFound(id)));
     }
-    let command = Command::RevokePrincipal {
-        principal: id.clone(),
-    };
+    let command = Command::RevokePrincipal { principal: id.clone() };
     let intent = Intent::new(command).once(key).because(reason);
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent, wire.validate_only)
-        .await?;
-    Ok(v1::RevokeApiTokenResponse {
-        api_token: view(&answered.state, &id),
-    })
+    let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
+    Ok(v1::RevokeApiTokenResponse { api_token: view(&answered.state, &id) })
 }
 
 fn view(state: &State, id: &str) -> Option<v1::ApiToken> {

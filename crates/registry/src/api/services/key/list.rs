@@ -19,9 +19,7 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         retire_time: None,
     });
     let retired = state.keys.retired.iter().map(|(id, at)| {
-        let kind = [Kind::Wal, Kind::Backup]
-            .into_iter()
-            .find(|kind| id.starts_with(kind.as_str()));
+        let kind = [Kind::Wal, Kind::Backup].into_iter().find(|kind| id.starts_with(kind.as_str()));
         v1::RingKey {
             id: id.clone(),
             kind: kind.unwrap_or(Kind::Root).as_str().to_owned(),
@@ -29,21 +27,12 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
             ..Default::default()
         }
     });
-    let unknown = secrets
-        .iter()
-        .filter(|(id, _)| all.iter().all(|(key, _)| key.id != **id));
+    let unknown = secrets.iter().filter(|(id, _)| all.iter().all(|(key, _)| key.id != **id));
     let unknown = unknown
         .map(|(id, count)| format!("{count} secrets are encrypted with key {id}, which is not in the ring"));
     let unreadable = state.backup_stores.values().filter_map(|store| {
-        let count = state
-            .keys
-            .report_of(store)
-            .map(|report| report.unreadable)
-            .filter(|count| *count > 0)?;
-        Some(format!(
-            "store {} has {count} tenants' keys that are damaged or another cluster's",
-            store.name
-        ))
+        let count = state.keys.report_of(store).map(|report| report.unreadable).filter(|count| *count > 0)?;
+        Some(format!("store {} has {count} tenants' keys that are damaged or another cluster's", store.name))
     });
     let restored = state.was_restored().then(|| {
         "the registry was restored: WAL archives and keys from after its backup are not checked, and the provider \
@@ -63,11 +52,7 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
         waiting_for: needs::waiting_for(state, &secrets),
         provider_failures: keys::provider_check::failures(state),
         key_files: needs::key_files(state),
-        warnings: unknown
-            .chain(unreadable)
-            .chain(needs::needed_files(state))
-            .chain(restored)
-            .collect(),
+        warnings: unknown.chain(unreadable).chain(needs::needed_files(state)).chain(restored).collect(),
         rotate_every: state
             .keys
             .schedule

@@ -59,9 +59,7 @@ impl KeyService for KeyHandler {
         let (call, _) = self.ctx.admit(request)?;
         let state = self.read(&call).await?;
         policy::decide(&state, &call.caller, call.action(), None)?.check_read(&state, call.rpc)?;
-        let current = needs::keys(&state)
-            .into_iter()
-            .rfind(|key| key.kind == Kind::Root);
+        let current = needs::keys(&state).into_iter().rfind(|key| key.kind == Kind::Root);
         Ok(Response::new(v1::ExportKeyRingResponse {
             ring_json: state.keys.ring.as_deref().map(saved::json).unwrap_or_default(),
             root_key_id: current.map(|key| key.id).unwrap_or_default(),
@@ -74,17 +72,9 @@ impl KeyService for KeyHandler {
     ) -> Result<Response<v1::RotateKeyResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
-        let kinds = [
-            (wire.root, Kind::Root),
-            (wire.wal, Kind::Wal),
-            (wire.backups, Kind::Backup),
-        ];
+        let kinds = [(wire.root, Kind::Root), (wire.wal, Kind::Wal), (wire.backups, Kind::Backup)];
         let edit = Edit {
-            add: kinds
-                .iter()
-                .filter(|(is_set, _)| *is_set)
-                .map(|(_, kind)| *kind)
-                .collect(),
+            add: kinds.iter().filter(|(is_set, _)| *is_set).map(|(_, kind)| *kind).collect(),
             ..Edit::default()
         };
         if edit.add.is_empty() {
@@ -106,10 +96,7 @@ impl KeyService for KeyHandler {
         let generation = if state.keys.retired.contains_key(&id) {
             state.keys.ring.as_ref().map_or(0, |ring| ring.generation)
         } else if needs::keys(&state).iter().any(|key| key.id == id) {
-            let edit = Edit {
-                retire: Some(id),
-                ..Edit::default()
-            };
+            let edit = Edit { retire: Some(id), ..Edit::default() };
             self.stage(&call, common, &state, Purpose::Retire, edit).await?
         } else {
             return Err(error::field("key_id", "names no key; `reeve key ls` lists them"));
@@ -125,11 +112,8 @@ impl KeyService for KeyHandler {
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
         let subject = wire.provider.as_ref().map(provider_subject).unwrap_or_default();
         // The former provider can still open the old copies of the ring, and so every key in them.
-        let edit = Edit {
-            add: vec![Kind::Root],
-            provider: Some(provider(wire.provider)?),
-            ..Edit::default()
-        };
+        let edit =
+            Edit { add: vec![Kind::Root], provider: Some(provider(wire.provider)?), ..Edit::default() };
         let state = self.read(&call).await?;
         self.check_proof(&state, &subject, &wire.proof)?;
         let generation = self.stage(&call, common, &state, Purpose::Provider, edit).await?;
@@ -142,9 +126,7 @@ impl KeyService for KeyHandler {
     ) -> Result<Response<v1::SetRecoveryKeyResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let common = Common::new(self.ctx.key(&call, &wire)?, wire.reason, wire.validate_only)?;
-        let public = <[u8; 32]>::try_from(wire.public_key)
-            .ok()
-            .filter(RecoveryKey::is_usable);
+        let public = <[u8; 32]>::try_from(wire.public_key).ok().filter(RecoveryKey::is_usable);
         let public =
             public.ok_or_else(|| error::field("public_key", "must be an X25519 public key of 32 bytes"))?;
         let state = self.read(&call).await?;
@@ -179,8 +161,7 @@ impl KeyService for KeyHandler {
                 .ok_or_else(|| error::field("rotate_every", "must be between one minute and ten years"))?,
         };
         let every_ms = seconds * 1_000;
-        self.propose(&call, common, Order::SetSchedule { every_ms })
-            .await?;
+        self.propose(&call, common, Order::SetSchedule { every_ms }).await?;
         Ok(Response::new(v1::SetKeyScheduleResponse {}))
     }
 
@@ -213,11 +194,7 @@ impl KeyService for KeyHandler {
 
 impl Common {
     fn new(key: Key, reason: String, validate_only: bool) -> Result<Common, BadField> {
-        Ok(Common {
-            key,
-            reason: parse::reason(reason)?,
-            validate_only,
-        })
+        Ok(Common { key, reason: parse::reason(reason)?, validate_only })
     }
 }
 
@@ -263,12 +240,8 @@ impl KeyHandler {
 
     async fn propose(&self, call: &AdmittedCall, common: Common, order: Order) -> Result<StateView, Status> {
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        let intent = Intent::new(Command::Keys(order))
-            .once(common.key)
-            .because(common.reason);
-        let outcome = self
-            .ctx
-            .propose_or_dry_run(call, permit, intent, common.validate_only);
+        let intent = Intent::new(Command::Keys(order)).once(common.key).because(common.reason);
+        let outcome = self.ctx.propose_or_dry_run(call, permit, intent, common.validate_only);
         Ok(outcome.await?.state)
     }
 }
@@ -278,9 +251,7 @@ fn current_ring(ctx: &HandlerContext, state: &State) -> Result<Arc<KeyRing>, Sta
     let own = ctx.node.authority.ring();
     match own.ring() == state.keys.ring && !own.kid().is_empty() {
         true => Ok(own),
-        false => Err(status::behind(
-            "this node does not use the current key ring yet; try again",
-        )),
+        false => Err(status::behind("this node does not use the current key ring yet; try again")),
     }
 }
 
@@ -339,11 +310,7 @@ fn provider(wire: Option<v1::KeyProviderSettings>) -> Result<Provider, BadField>
         key: wire.key,
         secret_file: wire.secret_file,
         address: wire.address,
-        ca_pem: if wire.ca_file.is_empty() {
-            wire.ca_pem.clone()
-        } else {
-            wire.ca_file.clone()
-        },
+        ca_pem: if wire.ca_file.is_empty() { wire.ca_pem.clone() } else { wire.ca_file.clone() },
         namespace: wire.namespace,
         mount: wire.mount,
         auth_mount: wire.auth_mount,
@@ -352,10 +319,7 @@ fn provider(wire: Option<v1::KeyProviderSettings>) -> Result<Provider, BadField>
         access_key_file: wire.access_key_file,
     };
     if wire.ca_file.is_empty() && provider.ca_file().is_some() {
-        return Err(BadField::new(
-            "provider.ca_pem",
-            "must be PEM text; a path belongs in ca_file",
-        ));
+        return Err(BadField::new("provider.ca_pem", "must be PEM text; a path belongs in ca_file"));
     }
     if !wire.ca_file.is_empty() && (provider.ca_file().is_none() || !wire.ca_pem.is_empty()) {
         return Err(BadField::new(

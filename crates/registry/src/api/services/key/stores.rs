@@ -35,17 +35,9 @@ pub(super) async fn sync(
             store,
             generation: wire.generation,
             unreadable: wire.unreadable,
-            error: wire
-                .error
-                .chars()
-                .filter(|c| !c.is_control())
-                .take(ERROR_CHARS_MAX)
-                .collect(),
+            error: wire.error.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect(),
         };
-        state = ctx
-            .propose(call, permit, Intent::new(Command::Keys(order)))
-            .await?
-            .state;
+        state = ctx.propose(call, permit, Intent::new(Command::Keys(order))).await?.state;
     }
     let is_worker = |store: &&Store| keys::store_workers(&state, store).any(|group| group.primary == agent);
     let due: Vec<&Store> = state.backup_stores.values().filter(is_worker).collect();
@@ -76,9 +68,7 @@ fn order(
         generation: ring.generation,
         ring_json: saved::json(ring),
         wal_keys: ring.wal_keys().collect(),
-        retired_wal_keys: retired
-            .filter_map(|id| keys::wal_key_number(&ring.first, id))
-            .collect(),
+        retired_wal_keys: retired.filter_map(|id| keys::wal_key_number(&ring.first, id)).collect(),
         prefix: tenant_key::prefix(ring),
         has_backups: erase::has_backups(state, &store.name),
         has_archives: wal_archive::has_archives(state, &store.name),
@@ -96,16 +86,9 @@ pub(super) async fn rewrap(
     }
     let agent = call.caller.agent();
     let is_ordered = |state: &State| {
-        let mut workers = state
-            .backup_stores
-            .get(&name)
-            .into_iter()
-            .flat_map(|store| keys::store_workers(state, store));
-        state
-            .keys
-            .ring
-            .as_ref()
-            .is_some_and(|ring| ring.generation == wire.generation)
+        let mut workers =
+            state.backup_stores.get(&name).into_iter().flat_map(|store| keys::store_workers(state, store));
+        state.keys.ring.as_ref().is_some_and(|ring| ring.generation == wire.generation)
             && workers.any(|group| Some(&group.primary) == agent.as_ref())
     };
     let state = ctx.state_with(call, is_ordered).await?;
@@ -117,13 +100,9 @@ pub(super) async fn rewrap(
     let one = move |object: v1::TenantKeyObject| {
         let stored = &object.wrapped_key;
         let tenant = TenantId::parse(&object.tenant_id).ok();
-        let done = tenant
-            .filter(|tenant| !erase::is_erased(&state, tenant))
-            .map_or(Ok(None), |tenant| {
-                with_object(keys::first_id(&state), stored, || {
-                    tenant_key::rewrap(&own, &tenant, stored)
-                })
-            });
+        let done = tenant.filter(|tenant| !erase::is_erased(&state, tenant)).map_or(Ok(None), |tenant| {
+            with_object(keys::first_id(&state), stored, || tenant_key::rewrap(&own, &tenant, stored))
+        });
         v1::TenantKeyObject {
             tenant_id: object.tenant_id,
             error: done.as_ref().err().cloned().unwrap_or_default(),

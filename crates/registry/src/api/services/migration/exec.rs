@@ -46,22 +46,15 @@ pub(super) async fn build_template(
         regions: region.into_iter().collect(),
         ..scratch::tenant(ctx, "template-", channel)?
     };
-    let template = Template {
-        version: wire.version,
-        extensions: wire.extensions,
-    };
+    let template = Template { version: wire.version, extensions: wire.extensions };
     let order = Order::BuildTemplate(Box::new(Build { create, template }));
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent(order, key), wire.validate_only)
-        .await?;
+    let answered = ctx.propose_or_dry_run(call, permit, intent(order, key), wire.validate_only).await?;
     let Answer::Operation { operation, .. } = &answered.answer else {
         return Err(status::odd_answer("an operation"));
     };
     let found = ctx.find_operation(&answered.state, operation).await?;
     let liveness = ctx.liveness().await;
-    Ok(v1::BuildTemplateResponse {
-        operation: found.map(|operation| liveness.operation(&operation)),
-    })
+    Ok(v1::BuildTemplateResponse { operation: found.map(|operation| liveness.operation(&operation)) })
 }
 
 pub(super) async fn start(
@@ -76,11 +69,7 @@ pub(super) async fn start(
         given if rollout::JOBS.contains(&given) => given,
         _ => return Err(BadField::new("jobs", "must be 1 to 64").into()),
     };
-    let template = wire
-        .template
-        .as_ref()
-        .map(convert::template_from_wire)
-        .transpose()?;
+    let template = wire.template.as_ref().map(convert::template_from_wire).transpose()?;
     // A dry run comes before the template is built.
     let placeholder = wire.validate_only.then(|| File {
         path: String::new(),

@@ -43,10 +43,8 @@ impl MigrationService for MigrationHandler {
             repair,
             turn: scheduling,
         });
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
-            .await?;
+        let answered =
+            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
         let Answer::Operation { operation, .. } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
@@ -72,21 +70,12 @@ impl MigrationService for MigrationHandler {
             return Err(BadField::new("version", "must be empty when the pin is removed").into());
         }
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let order = Order::Pin(migrate::Pin {
-            tenant: tenant.clone(),
-            version,
-            unpin: wire.unpin,
-        });
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
-            .await?;
+        let order = Order::Pin(migrate::Pin { tenant: tenant.clone(), version, unpin: wire.unpin });
+        let answered =
+            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
         let state = &answered.state;
         Ok(Response::new(v1::PinTenantResponse {
-            tenant: state
-                .tenants
-                .get(&tenant)
-                .map(|tenant| convert::tenant(state, tenant)),
+            tenant: state.tenants.get(&tenant).map(|tenant| convert::tenant(state, tenant)),
         }))
     }
 
@@ -103,10 +92,8 @@ impl MigrationService for MigrationHandler {
             operation: OperationId::from_random(rand::random()),
             channel,
         });
-        let answered = self
-            .ctx
-            .propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only)
-            .await?;
+        let answered =
+            self.ctx.propose_or_dry_run(&call, permit, intent(order, key), wire.validate_only).await?;
         let Answer::Operation { operation, tenant } = &answered.answer else {
             return Err(status::odd_answer("an operation"));
         };
@@ -125,9 +112,7 @@ impl MigrationService for MigrationHandler {
         request: Request<v1::GetSchemaStatusRequest>,
     ) -> Result<Response<v1::GetSchemaStatusResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        schema_status::get(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        schema_status::get(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn check_drift(
@@ -148,9 +133,7 @@ impl MigrationService for MigrationHandler {
             (drift::Request::Tenant(id), permit)
         };
         let intent = intent(Order::RequestDriftChecks(request), key);
-        self.ctx
-            .propose_or_dry_run(&call, permit, intent, wire.validate_only)
-            .await?;
+        self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::CheckDriftResponse {}))
     }
 
@@ -160,9 +143,7 @@ impl MigrationService for MigrationHandler {
     ) -> Result<Response<v1::StartRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let rollout = rollouts::start(&self.ctx, &call, wire).await?;
-        Ok(Response::new(v1::StartRolloutResponse {
-            rollout: Some(rollout),
-        }))
+        Ok(Response::new(v1::StartRolloutResponse { rollout: Some(rollout) }))
     }
 
     async fn build_template(
@@ -170,9 +151,7 @@ impl MigrationService for MigrationHandler {
         request: Request<v1::BuildTemplateRequest>,
     ) -> Result<Response<v1::BuildTemplateResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        exec::build_template(&self.ctx, &call, wire)
-            .await
-            .map(Response::new)
+        exec::build_template(&self.ctx, &call, wire).await.map(Response::new)
     }
 
     async fn exec_rollout(
@@ -181,9 +160,7 @@ impl MigrationService for MigrationHandler {
     ) -> Result<Response<v1::ExecRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let rollout = exec::start(&self.ctx, &call, wire).await?;
-        Ok(Response::new(v1::ExecRolloutResponse {
-            rollout: Some(rollout),
-        }))
+        Ok(Response::new(v1::ExecRolloutResponse { rollout: Some(rollout) }))
     }
 
     async fn manage_rollout(
@@ -192,9 +169,7 @@ impl MigrationService for MigrationHandler {
     ) -> Result<Response<v1::ManageRolloutResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let rollout = rollouts::manage(&self.ctx, &call, wire).await?;
-        Ok(Response::new(v1::ManageRolloutResponse {
-            rollout: Some(rollout),
-        }))
+        Ok(Response::new(v1::ManageRolloutResponse { rollout: Some(rollout) }))
     }
 
     async fn get_rollout(

@@ -46,10 +46,7 @@ pub(super) async fn parse_start(
     call: &AdmittedCall,
     wire: &v1::StartRolloutRequest,
 ) -> Result<rollout::Start, Status> {
-    for (field, count) in [
-        ("regions", wire.regions.len()),
-        ("canary_tenants", wire.canary_tenants.len()),
-    ] {
+    for (field, count) in [("regions", wire.regions.len()), ("canary_tenants", wire.canary_tenants.len())] {
         if count > NAMED_MAX {
             return Err(BadField::new(field, format!("has {count}; at most {NAMED_MAX} are allowed")).into());
         }
@@ -59,18 +56,11 @@ pub(super) async fn parse_start(
         given if rollout::PER_INSTANCE.contains(&given) => given,
         _ => return Err(BadField::new("per_instance", "must be 1 to 64").into()),
     };
-    let soak = wire
-        .soak
-        .as_ref()
-        .map_or(Some(Duration::ZERO), convert::time::length);
-    let soak = soak
-        .filter(|soak| *soak <= SOAK_MAX)
-        .ok_or_else(|| BadField::new("soak", "must be 0 to 30 days"))?;
-    let regions = wire
-        .regions
-        .iter()
-        .enumerate()
-        .map(|(at, name)| parse::name(&format!("regions[{at}]"), name));
+    let soak = wire.soak.as_ref().map_or(Some(Duration::ZERO), convert::time::length);
+    let soak =
+        soak.filter(|soak| *soak <= SOAK_MAX).ok_or_else(|| BadField::new("soak", "must be 0 to 30 days"))?;
+    let regions =
+        wire.regions.iter().enumerate().map(|(at, name)| parse::name(&format!("regions[{at}]"), name));
     Ok(rollout::Start {
         id: RolloutId::from_random(rand::random()),
         channel: parse::name("channel", &wire.channel)?,
@@ -98,22 +88,14 @@ async fn canary(
         return Ok(Canary::Count(wire.canary_count.unwrap_or(1)));
     }
     if wire.canary_count.is_some() {
-        return Err(BadField::new(
-            "canary_count",
-            "must be unset when the canary's tenants are named",
-        )
-        .into());
+        return Err(BadField::new("canary_count", "must be unset when the canary's tenants are named").into());
     }
     let has_all = |state: &State| named.iter().all(|text| state.find_tenant(text).is_ok());
     let state = ctx.state_with(call, has_all).await?;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let mut ids = Vec::new();
     for (at, text) in named.iter().enumerate() {
-        ids.push(
-            lookup::tenant(&state, &grant, &format!("canary_tenants[{at}]"), text)?
-                .id
-                .clone(),
-        );
+        ids.push(lookup::tenant(&state, &grant, &format!("canary_tenants[{at}]"), text)?.id.clone());
     }
     Ok(Canary::Tenants(ids))
 }
@@ -130,10 +112,7 @@ pub(super) async fn manage(
         WireAction::Unspecified => {
             return Err(BadField::new("action", "is pause, resume, abort or rollback").into());
         }
-        WireAction::Resume => Action::Resume {
-            skip_failed,
-            max_failures,
-        },
+        WireAction::Resume => Action::Resume { skip_failed, max_failures },
         _ if skip_failed => return Err(BadField::new("skip_failed", "is only for a resume").into()),
         _ if max_failures.is_some() => {
             return Err(BadField::new("max_failures", "is only for a resume").into());
@@ -142,10 +121,7 @@ pub(super) async fn manage(
         WireAction::Abort => Action::Abort,
         WireAction::Rollback => Action::Rollback,
     };
-    let order = Order::ManageRollout(rollout::Manage {
-        rollout: wire.rollout,
-        action,
-    });
+    let order = Order::ManageRollout(rollout::Manage { rollout: wire.rollout, action });
     propose(ctx, call, order, key, wire.validate_only).await
 }
 
@@ -157,9 +133,7 @@ pub(super) async fn propose(
     validate_only: bool,
 ) -> Result<v1::Rollout, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
-    let answered = ctx
-        .propose_or_dry_run(call, permit, intent(order, key), validate_only)
-        .await?;
+    let answered = ctx.propose_or_dry_run(call, permit, intent(order, key), validate_only).await?;
     let Answer::Rollout(id) = &answered.answer else {
         return Err(status::odd_answer("a rollout"));
     };
@@ -203,9 +177,7 @@ pub(super) async fn list(
 
 fn marked(state: &State, rollout: &Rollout) -> v1::Rollout {
     v1::Rollout {
-        drops_data: policy::data_loss::of_rollout(state, rollout)
-            .into_iter()
-            .collect(),
+        drops_data: policy::data_loss::of_rollout(state, rollout).into_iter().collect(),
         ..migration::rollout(state, rollout)
     }
 }
@@ -238,11 +210,7 @@ async fn detailed(
 ) -> Result<v1::Rollout, Status> {
     policy::decide(state, &call.caller, call.action(), None)?;
     let found = rollout::find(state, name).map_err(|refusal| convert::refusal(&refusal))?;
-    check_visible(
-        state,
-        &policy::authorize_role(state, &call.caller, call.action())?,
-        found,
-    )?;
+    check_visible(state, &policy::authorize_role(state, &call.caller, call.action())?, found)?;
     let liveness = ctx.liveness().await.liveness;
     let mut shown = marked(state, found);
     if found.status == rollout::Status::Running
@@ -250,24 +218,15 @@ async fn detailed(
     {
         shown.detail = reason.to_string();
     }
-    let running = found
-        .tenants(state)
-        .filter(|(.., stage)| *stage == Stage::Running);
+    let running = found.tenants(state).filter(|(.., stage)| *stage == Stage::Running);
     let running = running.map(|(tenant, ..)| running_tenant(state, &liveness, tenant));
     let failed = found.failures.iter().filter_map(|(id, failure)| {
         let tenant = state.tenants.get(id)?;
         let is_current = !found.is_open() || found.stage(state, tenant) == Some(Stage::Failed);
-        let half_applied = state
-            .migrations
-            .half_applied(id)
-            .filter(|_| failure.operation.is_some());
+        let half_applied = state.migrations.half_applied(id).filter(|_| failure.operation.is_some());
         let advice = half_applied.map(|half| format!(". {}", half_applied_advice(tenant, half)));
         is_current.then(|| v1::RolloutTenant {
-            operation_id: failure
-                .operation
-                .as_ref()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            operation_id: failure.operation.as_ref().map(ToString::to_string).unwrap_or_default(),
             failed: true,
             code: failure.code.clone(),
             detail: format!("{}{}", failure.detail, advice.unwrap_or_default()),
@@ -288,16 +247,9 @@ fn running_tenant(state: &State, liveness: &AgentLiveness, tenant: &Tenant) -> v
     };
     let detail = match decide_next(state, operation, liveness, controllers::now(state)) {
         Some(OperationDecision::Wait(reason)) => format!("waiting for {reason}"),
-        _ => liveness
-            .progress_of(operation)
-            .map(|progress| progress.note.clone())
-            .unwrap_or_default(),
+        _ => liveness.progress_of(operation).map(|progress| progress.note.clone()).unwrap_or_default(),
     };
-    v1::RolloutTenant {
-        operation_id: operation.id.to_string(),
-        detail,
-        ..named(state, tenant)
-    }
+    v1::RolloutTenant { operation_id: operation.id.to_string(), detail, ..named(state, tenant) }
 }
 
 fn named(state: &State, tenant: &Tenant) -> v1::RolloutTenant {

@@ -40,12 +40,7 @@ pub(super) async fn get(
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let tenants: Vec<&Tenant> = if wire.tenant.is_empty() {
         let is_counted = |t: &&Tenant| t.schema.channel == channel && is_in_use(t) && grant.sees(state, t);
-        state
-            .tenants
-            .values()
-            .map(AsRef::as_ref)
-            .filter(is_counted)
-            .collect()
+        state.tenants.values().map(AsRef::as_ref).filter(is_counted).collect()
     } else {
         let tenant = lookup::tenant(state, &grant, "tenant", &wire.tenant)?;
         check_channel(tenant, &channel)?;
@@ -53,11 +48,7 @@ pub(super) async fn get(
     };
     if tenants.is_empty() && !schema::channel_names(state).contains(&channel) {
         let why = schema::unknown_channel(state, &channel);
-        return Err(error::status(
-            Reason::SchemaNotFound,
-            why,
-            &[("channel", channel.as_str())],
-        ));
+        return Err(error::status(Reason::SchemaNotFound, why, &[("channel", channel.as_str())]));
     }
 
     let is_listed = |tenant: &&&Tenant| match listed {
@@ -71,16 +62,10 @@ pub(super) async fn get(
             last.is_some_and(|last| last.has_drift() || !last.error.is_empty())
         }
     };
-    let later = tenants
-        .iter()
-        .filter(|tenant| after.as_ref().is_none_or(|after| tenant.id > *after));
+    let later = tenants.iter().filter(|tenant| after.as_ref().is_none_or(|after| tenant.id > *after));
     let (shown, next_page_token) = page.cut(later.filter(is_listed), |tenant| tenant.id.to_string());
     let shown = shown.into_iter().map(|tenant| v1::TenantSchema {
-        restore_points: if wire.tenant.is_empty() {
-            Vec::new()
-        } else {
-            restore_points(state, tenant)
-        },
+        restore_points: if wire.tenant.is_empty() { Vec::new() } else { restore_points(state, tenant) },
         ..migration::tenant_schema(state, tenant)
     });
     Ok(v1::GetSchemaStatusResponse {
@@ -95,9 +80,7 @@ fn count(state: &State, channel: &Name, tenants: &[&Tenant]) -> v1::GetSchemaSta
     let mut status = v1::GetSchemaStatusResponse {
         newest_version: versions::newest(state, channel),
         current_version: versions::current(state, channel),
-        rollout_id: rollout::open(state, channel)
-            .map(|open| open.id.to_string())
-            .unwrap_or_default(),
+        rollout_id: rollout::open(state, channel).map(|open| open.id.to_string()).unwrap_or_default(),
         ..Default::default()
     };
     let mut counts = BTreeMap::from([(status.current_version, v1::VersionCount::default())]);
@@ -122,12 +105,7 @@ fn count(state: &State, channel: &Name, tenants: &[&Tenant]) -> v1::GetSchemaSta
 }
 
 fn restore_points(state: &State, tenant: &Tenant) -> Vec<v1::RestorePoint> {
-    let points = state
-        .migrations
-        .tenants
-        .get(&tenant.id)
-        .into_iter()
-        .flat_map(|known| &known.restore_points);
+    let points = state.migrations.tenants.get(&tenant.id).into_iter().flat_map(|known| &known.restore_points);
     let point = |(version, before): (&u32, &_)| v1::RestorePoint {
         version: *version,
         time: Some(time::timestamp(*before)),
@@ -138,9 +116,6 @@ fn restore_points(state: &State, tenant: &Tenant) -> Vec<v1::RestorePoint> {
 pub(super) fn check_channel(tenant: &Tenant, channel: &Name) -> Result<(), BadField> {
     match &tenant.schema.channel {
         own if own == channel => Ok(()),
-        own => Err(BadField::new(
-            "tenant",
-            format!("{} is on channel {own}, not {channel}", tenant.slug),
-        )),
+        own => Err(BadField::new("tenant", format!("{} is on channel {own}, not {channel}", tenant.slug))),
     }
 }

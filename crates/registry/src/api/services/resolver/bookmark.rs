@@ -53,17 +53,10 @@ mod tests {
     fn what_was_delivered_is_never_called_younger_than_it_is() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let view = |revision, as_of| ViewPosition {
-            revision: Revision(revision),
-            as_of: Some(at(as_of)),
-        };
+        let view = |revision, as_of| ViewPosition { revision: Revision(revision), as_of: Some(at(as_of)) };
         let age = |ms| Some(Duration::from_millis(ms));
         let mut bookmarks = Bookmarks::default();
-        assert_eq!(
-            bookmarks.age(Revision(7), view(7, 100), at(150)),
-            age(50),
-            "all is delivered"
-        );
+        assert_eq!(bookmarks.age(Revision(7), view(7, 100), at(150)), age(50), "all is delivered");
 
         // The view holds 9, of which 8 and 9 are not delivered yet.
         assert_eq!(bookmarks.age(Revision(7), view(9, 200), at(200)), None);
@@ -83,10 +76,7 @@ mod tests {
     #[test]
     fn what_nobody_knows_is_not_told() {
         let now = Instant::now();
-        let view = ViewPosition {
-            revision: Revision(7),
-            as_of: None,
-        };
+        let view = ViewPosition { revision: Revision(7), as_of: None };
         assert_eq!(Bookmarks::default().age(Revision(7), view, now), None);
     }
 }

@@ -68,8 +68,7 @@ impl ResolutionCache {
         let mut kept = self.0.write();
         let is_over = !kept.is_of(state) || kept.answers.len() >= KEPT_MAX;
         let forgotten = is_over.then(|| std::mem::replace(&mut *kept, empty_contents()));
-        kept.answers
-            .insert(question, CachedResolution { id, tenant, bytes });
+        kept.answers.insert(question, CachedResolution { id, tenant, bytes });
         // Unlock first: freeing the old entries takes a while, and other calls wait for the lock.
         drop(kept);
         drop(forgotten);
@@ -106,10 +105,7 @@ mod tests {
         assert_eq!(after(&|state| state.revision.0 += 1), Some(BYTES));
         let group = state.tenants[&id].placement.group.clone();
         assert_eq!(after(&|state| state.groups[&group].fenced = true), None);
-        assert_eq!(
-            after(&|state| state.claims = state.claims.without(&question.0)),
-            None
-        );
+        assert_eq!(after(&|state| state.claims = state.claims.without(&question.0)), None);
         assert_eq!(after(&|state| drop(state.tenants.remove(&id))), None);
         let hold = |state: &mut State| Arc::make_mut(&mut state.tenants[&id]).legal_hold = true;
         assert_eq!(after(&hold), None);

@@ -67,12 +67,7 @@ pub(super) async fn give(
     let is_holder = grant.principal().role != Role::Agent;
     let permit = grant.permit(&reading.state, Some(&id))?;
     let command = match is_holder {
-        true => Command::ReadCredential(CredentialRead {
-            tenant: id.clone(),
-            slot,
-            version,
-            instance,
-        }),
+        true => Command::ReadCredential(CredentialRead { tenant: id.clone(), slot, version, instance }),
         false => Command::Witness(AuditOnly {
             action: CREDENTIAL_READ.to_owned(),
             resource: format!("tenant/{id}"),
@@ -99,17 +94,11 @@ pub(super) async fn acknowledge(
 ) -> Result<(), Status> {
     let id = parse::tenant_id(&wire.tenant_id)?;
     let instance = parse::instance(wire.instance)?;
-    let state = ctx
-        .state_with(call, |state| state.tenants.contains_key(&id))
-        .await?;
+    let state = ctx.state_with(call, |state| state.tenants.contains_key(&id)).await?;
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     lookup::tenant_by_id(&state, &grant, &id)?;
     let permit = grant.permit(&state, Some(&id))?;
-    let order = Acknowledge {
-        tenant: id,
-        version: wire.version,
-        instance,
-    };
+    let order = Acknowledge { tenant: id, version: wire.version, instance };
     let intent = Intent::new(Command::AcknowledgeCredential(order));
     ctx.propose(call, permit, intent).await.map(drop)
 }
@@ -140,10 +129,7 @@ fn which(
             return Err(error::status(Reason::TenantNotServing, message, &metadata));
         }
         if slot != active {
-            let denied = Denied::WrongRole {
-                role: grant.principal().role,
-                action: Action::ReadCredential,
-            };
+            let denied = Denied::WrongRole { role: grant.principal().role, action: Action::ReadCredential };
             return Err(denied.into());
         }
     }
@@ -190,11 +176,7 @@ fn open(
     };
     // The AAD names tenant, slot and version, so that a swapped envelope fails to decrypt.
     let aad = credential::aad(&tenant.id, slot, sealed_at);
-    let opened = ctx
-        .node
-        .authority
-        .open(sealed, &aad)
-        .map_err(|error| cannot_open(&error))?;
+    let opened = ctx.node.authority.open(sealed, &aad).map_err(|error| cannot_open(&error))?;
     let password = std::str::from_utf8(&opened).map_err(|error| cannot_open(&error))?;
     Ok(GetCredentialResponse {
         role: format!("{}_{}", tenant.id, slot.letter()),

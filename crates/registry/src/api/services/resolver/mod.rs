@@ -43,11 +43,7 @@ pub(crate) struct ResolverHandler {
 
 impl ResolverHandler {
     pub(crate) fn new(ctx: HandlerContext) -> ResolverHandler {
-        ResolverHandler {
-            ctx,
-            server_ca: ServerCaCache::default(),
-            encoded: ResolutionCache::default(),
-        }
+        ResolverHandler { ctx, server_ca: ServerCaCache::default(), encoded: ResolutionCache::default() }
     }
 
     /// Whether the CA that a caller has named is this one.
@@ -74,10 +70,8 @@ impl ResolverService for ResolverHandler {
         request: Request<v1::BatchResolveRequest>,
     ) -> Result<Response<v1::BatchResolveResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let level = read_level::level(
-            wire.read.as_ref(),
-            ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
-        )?;
+        let level =
+            read_level::level(wire.read.as_ref(), ReadConsistency::Bounded(read_level::BOUND_DEFAULT))?;
         if wire.claims.len() > BATCH_MAX {
             let why = format!("has {}; at most {BATCH_MAX} are allowed", wire.claims.len());
             return Err(BadField::new("claims", why).into());
@@ -130,10 +124,7 @@ impl ResolverService for ResolverHandler {
                 resolution: found.ok(),
             });
         }
-        Ok(Response::new(v1::BatchResolveResponse {
-            items,
-            freshness: Some(reading.freshness),
-        }))
+        Ok(Response::new(v1::BatchResolveResponse { items, freshness: Some(reading.freshness) }))
     }
 
     type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;

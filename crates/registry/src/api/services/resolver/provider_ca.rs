@@ -13,9 +13,7 @@ pub(super) struct SentCas {
 
 impl SentCas {
     pub(super) fn new(sends_once: bool) -> SentCas {
-        SentCas {
-            sent: sends_once.then(HashSet::new),
-        }
+        SentCas { sent: sends_once.then(HashSet::new) }
     }
 
     /// The CA to send with the next resolution. Empty if the caller has it.

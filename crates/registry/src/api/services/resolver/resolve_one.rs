@@ -42,10 +42,8 @@ impl UnaryHandler for ResolverHandler {
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<EncodedResponse>, Status> {
         let (call, mut wire) = self.ctx.admit(request)?;
-        let level = read_level::level(
-            wire.read.as_ref(),
-            ReadConsistency::Bounded(read_level::BOUND_DEFAULT),
-        )?;
+        let level =
+            read_level::level(wire.read.as_ref(), ReadConsistency::Bounded(read_level::BOUND_DEFAULT))?;
         let claim = convert::claim_from_wire("claim", wire.claim.as_ref())?;
         let question = (claim, parse::network(std::mem::take(&mut wire.network))?);
         let known_ca = parse::sha256(KNOWN_CA, &wire.known_ca_pem_sha256)?;
@@ -94,8 +92,7 @@ impl ResolverHandler {
         check_network(&resolution, network)?;
         let bytes = Bytes::from(shown(&resolution, network, "").encode_to_vec());
         if resolution.unready.is_none() {
-            self.encoded
-                .keep(state, question, resolution.tenant, bytes.clone());
+            self.encoded.keep(state, question, resolution.tenant, bytes.clone());
         }
         Ok((bytes, resolution.trust, explanation))
     }
@@ -106,10 +103,7 @@ fn with_ca(resolution: Bytes, server_ca_pem: &str) -> Bytes {
     if server_ca_pem.is_empty() {
         return resolution;
     }
-    let ca = v1::Resolution {
-        server_ca_pem: server_ca_pem.to_owned(),
-        ..Default::default()
-    };
+    let ca = v1::Resolution { server_ca_pem: server_ca_pem.to_owned(), ..Default::default() };
     [&resolution[..], &ca.encode_to_vec()].concat().into()
 }
 
@@ -134,11 +128,7 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
         ("tenant", resolution.tenant.as_str()),
         ("state", resolution.status.as_str()),
     ];
-    metadata.extend(
-        resolution
-            .is_changing_primary()
-            .then_some(("changing_primary", "true")),
-    );
+    metadata.extend(resolution.is_changing_primary().then_some(("changing_primary", "true")));
     metadata.extend(resolution.is_switching().then_some(("switching", "true")));
     metadata.extend(reading.freshness.stale.then_some(status::STALE));
     if !explanation.is_empty() {
@@ -157,10 +147,8 @@ fn check_ready(resolution: &Resolution, required: bool) -> Result<(), Status> {
         resolution.slug,
         unready.cause.as_str()
     );
-    let metadata = [
-        ("tenant", resolution.tenant.as_str()),
-        ("cause", convert::cause(unready.cause).as_str_name()),
-    ];
+    let metadata =
+        [("tenant", resolution.tenant.as_str()), ("cause", convert::cause(unready.cause).as_str_name())];
     Err(error::status(Reason::TenantNotReady, message, &metadata))
 }
 

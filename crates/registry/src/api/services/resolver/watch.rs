@@ -96,12 +96,12 @@ impl StreamEnd {
         let event = match self {
             StreamEnd::Left => return None,
             StreamEnd::Refused(status) => return Some(Err(status)),
-            StreamEnd::Lagged(after) => watch_response::Event::Lagged(watch_response::Lagged {
-                resume_after_revision: after.0,
-            }),
-            StreamEnd::Again(oldest) => watch_response::Event::Compacted(watch_response::Compacted {
-                oldest_revision: oldest.0,
-            }),
+            StreamEnd::Lagged(after) => {
+                watch_response::Event::Lagged(watch_response::Lagged { resume_after_revision: after.0 })
+            }
+            StreamEnd::Again(oldest) => {
+                watch_response::Event::Compacted(watch_response::Compacted { oldest_revision: oldest.0 })
+            }
         };
         Some(Ok(own(event)))
     }
@@ -234,17 +234,11 @@ impl Watcher {
     /// started replays old changes, which the watcher would mistake for new ones.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
-        let call = AdmittedCall {
-            deadline,
-            ..self.call.clone()
-        };
+        let call = AdmittedCall { deadline, ..self.call.clone() };
         self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let reached = tokio::time::timeout_at(deadline, self.ctx.reach(self.after)).await;
         reached.map_err(|_| {
-            let message = format!(
-                "this node has not reached revision {}; try another node",
-                self.after
-            );
+            let message = format!("this node has not reached revision {}; try another node", self.after);
             StreamEnd::Refused(status::behind(message))
         })
     }
@@ -283,11 +277,7 @@ impl Watcher {
     }
 
     fn subscribe(&self, after: Revision) -> Result<Subscription, StreamEnd> {
-        self.ctx
-            .node
-            .hub
-            .watch(after)
-            .map_err(|compacted| StreamEnd::Again(compacted.oldest))
+        self.ctx.node.hub.watch(after).map_err(|compacted| StreamEnd::Again(compacted.oldest))
     }
 
     /// The delta that this caller may see. `None` if the change concerns only other tenants.
@@ -313,10 +303,7 @@ impl Watcher {
         grant: &RoleGrant<'_>,
     ) -> Result<Option<WatchResponse>, StreamEnd> {
         let mut ca_bytes = 0;
-        let mut delta = watch_response::Delta {
-            revision: batch.revision.0,
-            ..Default::default()
-        };
+        let mut delta = watch_response::Delta { revision: batch.revision.0, ..Default::default() };
         for event in &*batch.events {
             match event {
                 Event::Resolves(resolution) if grant.sees_id(&resolution.tenant) => {
@@ -361,9 +348,7 @@ impl Watcher {
         if Mutant::BookmarkAhead.is_planted() {
             freshness.revision += 5;
         }
-        Ok(watch_response::Event::Bookmark(watch_response::Bookmark {
-            freshness: Some(freshness),
-        }))
+        Ok(watch_response::Event::Bookmark(watch_response::Bookmark { freshness: Some(freshness) }))
     }
 
     /// Checks the caller's current rights. Revoked rights end the stream; changed ones need a new listing.

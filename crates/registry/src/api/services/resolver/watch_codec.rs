@@ -80,9 +80,9 @@ impl Encoder for FrameCodec {
 
     fn encode(&mut self, frame: WatchFrame, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         match frame {
-            WatchFrame::Own(message) => message
-                .encode(buffer)
-                .map_err(|error| Status::internal(error.to_string())),
+            WatchFrame::Own(message) => {
+                message.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+            }
             WatchFrame::Shared(bytes) => {
                 buffer.put(bytes);
                 Ok(())

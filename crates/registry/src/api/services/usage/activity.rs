@@ -42,17 +42,12 @@ pub(super) async fn get(
     };
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
-    let group = state
-        .group(&tenant.placement.group)
-        .map_err(|refusal| convert::refusal(&refusal))?;
+    let group = state.group(&tenant.placement.group).map_err(|refusal| convert::refusal(&refusal))?;
     let liveness = ctx.node.liveness.own();
     let slow_statement_ms = state.slow_statement_ms(&group.name);
     let mut answers = Vec::new();
     for member in group.servers(&state) {
-        let question = v1::ActivityQuestion {
-            tenant_id: tenant.id.to_string(),
-            ..Default::default()
-        };
+        let question = v1::ActivityQuestion { tenant_id: tenant.id.to_string(), ..Default::default() };
         // A new leader has no heartbeats yet, so a missing one alone does not show that waiting is useless.
         let is_silent = !liveness.hears(&member.name, wall())
             && (liveness.agents.contains_key(&member.name) || state.is_silent(&member.name));
@@ -75,9 +70,7 @@ pub(super) async fn get(
             activity
         });
     }
-    Ok(v1::GetActivityResponse {
-        members: join_all(answers).await,
-    })
+    Ok(v1::GetActivityResponse { members: join_all(answers).await })
 }
 
 /// For a member that does not log slow statements although its group does.
@@ -95,10 +88,7 @@ fn tables_not_checked(primary: &Member) -> v1::LargestTables {
         true => "it does not run as the primary at the moment",
         false => TOO_OLD,
     };
-    v1::LargestTables {
-        not_checked: why.to_owned(),
-        ..Default::default()
-    }
+    v1::LargestTables { not_checked: why.to_owned(), ..Default::default() }
 }
 
 pub(super) async fn cancel(
@@ -127,9 +117,7 @@ pub(super) async fn cancel(
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let tenant = lookup::tenant(&state, &grant, "tenant", &wire.tenant)?;
     let permit = grant.permit(&state, Some(&tenant.id))?;
-    let group = state
-        .group(&tenant.placement.group)
-        .map_err(|refusal| convert::refusal(&refusal))?;
+    let group = state.group(&tenant.placement.group).map_err(|refusal| convert::refusal(&refusal))?;
     let name = named.as_ref().unwrap_or(&group.primary);
     let Some(member) = group.members.iter().find(|member| member.name == *name) else {
         return Err(BadField::new("member", format!("group {} has no member {name}", group.name)).into());
@@ -149,8 +137,7 @@ pub(super) async fn cancel(
         detail: format!("{verb} {} on {name}", wire.pid),
         validity: None,
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(record)))
-        .await?;
+    ctx.propose(call, permit, Intent::new(Command::Witness(record))).await?;
     let question = v1::ActivityQuestion {
         tenant_id: tenant.id.to_string(),
         cancel_pid: wire.pid,
@@ -180,9 +167,7 @@ pub(super) async fn cancel(
         );
         return Err(BadField::new("pid", why).into());
     }
-    Ok(v1::CancelSessionResponse {
-        member: answer.member,
-    })
+    Ok(v1::CancelSessionResponse { member: answer.member })
 }
 
 /// The errors pass through the leader's memory, and are stored nowhere.
@@ -206,11 +191,7 @@ pub(super) async fn read_errors(
     };
     let grant = policy::authorize_role(&state, &call.caller, call.action())?;
     let subject = match lookup::tenant(&state, &grant, "tenant", &wire.tenant) {
-        Ok(tenant) => Subject {
-            database: &tenant.id,
-            owner: &tenant.id,
-            group: &tenant.placement.group,
-        },
+        Ok(tenant) => Subject { database: &tenant.id, owner: &tenant.id, group: &tenant.placement.group },
         Err(unknown) => failed_load(&state, &wire.tenant).ok_or(unknown)?,
     };
     let hidden = |_| status::no_tenant(&wire.tenant);
@@ -224,17 +205,10 @@ pub(super) async fn read_errors(
         None => {
             let group = state.group(subject.group);
             let group = group.map_err(|refusal| convert::refusal(&refusal))?;
-            group
-                .primary_member()
-                .into_iter()
-                .chain(group.standbys())
-                .collect()
+            group.primary_member().into_iter().chain(group.standbys()).collect()
         }
     };
-    for group in members
-        .iter()
-        .filter_map(|member| state.group_of_agent(&member.name))
-    {
+    for group in members.iter().filter_map(|member| state.group_of_agent(&member.name)) {
         features::require(&state, &group.name, Feature::AuditLog, "tenant")
             .map_err(|refusal| convert::refusal(&refusal))?;
     }
@@ -245,35 +219,18 @@ pub(super) async fn read_errors(
         detail: reason,
         validity: None,
     };
-    ctx.propose(call, permit, Intent::new(Command::Witness(record)))
-        .await?;
-    let question = v1::ActivityQuestion {
-        tenant_id: subject.database.to_string(),
-        errors: true,
-        ..Default::default()
-    };
-    let answers = join_all(
-        members
-            .into_iter()
-            .map(|member| ask(ctx, call, member, question.clone())),
-    );
+    ctx.propose(call, permit, Intent::new(Command::Witness(record))).await?;
+    let question =
+        v1::ActivityQuestion { tenant_id: subject.database.to_string(), errors: true, ..Default::default() };
+    let answers = join_all(members.into_iter().map(|member| ask(ctx, call, member, question.clone())));
     let of_member = |answer: v1::MemberActivity| {
         let unanswered = || v1::MemberErrors {
-            not_checked: if answer.error.is_empty() {
-                TOO_OLD.to_owned()
-            } else {
-                answer.error
-            },
+            not_checked: if answer.error.is_empty() { TOO_OLD.to_owned() } else { answer.error },
             ..Default::default()
         };
-        v1::MemberErrors {
-            member: answer.member,
-            ..answer.logged_errors.unwrap_or_else(unanswered)
-        }
+        v1::MemberErrors { member: answer.member, ..answer.logged_errors.unwrap_or_else(unanswered) }
     };
-    Ok(v1::ReadErrorsResponse {
-        members: answers.await.into_iter().map(of_member).collect(),
-    })
+    Ok(v1::ReadErrorsResponse { members: answers.await.into_iter().map(of_member).collect() })
 }
 
 /// Whose errors are read.
@@ -298,20 +255,13 @@ fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
         Purpose::Undelete(former) => former,
         Purpose::Replace | Purpose::Recover { .. } => return None,
     };
-    let load = operation
-        .steps
-        .iter()
-        .find(|step| step.goal == Goal::LoadDatabase)?;
+    let load = operation.steps.iter().find(|step| step.goal == Goal::LoadDatabase)?;
     let StepAssignee::Agent(agent) = &load.addressee else {
         return None;
     };
     let group = &state.group_of_agent(agent)?.name;
     let is_erased = state.erasures.values().any(|erasure| erasure.ids.contains(owner));
-    (!is_erased).then_some(Subject {
-        database: &operation.tenant,
-        owner,
-        group,
-    })
+    (!is_erased).then_some(Subject { database: &operation.tenant, owner, group })
 }
 
 async fn ask(
@@ -320,10 +270,7 @@ async fn ask(
     member: &Member,
     question: v1::ActivityQuestion,
 ) -> v1::MemberActivity {
-    let failed = |error: &str| v1::MemberActivity {
-        error: error.to_owned(),
-        ..Default::default()
-    };
+    let failed = |error: &str| v1::MemberActivity { error: error.to_owned(), ..Default::default() };
     let mut activity = if member.facts.steps.contains(usage::CAPABILITY) {
         let until = (Instant::now() + ANSWER_TIMEOUT).min(call.deadline - MARGIN);
         match timeout_at(until, ctx.node.usage.ask(member.name.clone(), question)).await {

@@ -43,9 +43,7 @@ pub(super) async fn get(
     let window = history::window(wall());
     let (tenant, (marks, groups)) = match &group {
         Some(name) => {
-            state
-                .group(name)
-                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+            state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
             // The samples also include tenants that have left the group.
@@ -76,20 +74,15 @@ pub(super) async fn get(
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
             Ok(own) => points.extend_from_slice(&own),
-            Err(reason) => members_not_checked.push(v1::UncheckedMember {
-                member: member.name.to_string(),
-                reason: reason.to_owned(),
-            }),
+            Err(reason) => members_not_checked
+                .push(v1::UncheckedMember { member: member.name.to_string(), reason: reason.to_owned() }),
         }
     }
     Ok(v1::GetLoadHistoryResponse {
         start_time: Some(time::timestamp(window.start)),
         end_time: Some(time::timestamp(window.end)),
         interval: Some(time::duration(Duration::from_millis(history::INTERVAL_MS))),
-        points: history::merge(points, &window)
-            .iter()
-            .map(convert::point)
-            .collect(),
+        points: history::merge(points, &window).iter().map(convert::point).collect(),
         marks: marks.into_iter().map(convert::mark).collect(),
         members_not_checked,
     })
@@ -109,16 +102,14 @@ async fn ask(
         return Err("its agent is too old to keep a history, and must be upgraded");
     }
     let usage = &ctx.node.usage;
-    let answer = usage
-        .history
-        .get((member.name.clone(), tenant.cloned()), Instant::now(), || {
-            let question = v1::ActivityQuestion {
-                tenant_id: tenant.map(ToString::to_string).unwrap_or_default(),
-                history: true,
-                ..Default::default()
-            };
-            usage.ask(member.name.clone(), question)
-        });
+    let answer = usage.history.get((member.name.clone(), tenant.cloned()), Instant::now(), || {
+        let question = v1::ActivityQuestion {
+            tenant_id: tenant.map(ToString::to_string).unwrap_or_default(),
+            history: true,
+            ..Default::default()
+        };
+        usage.ask(member.name.clone(), question)
+    });
     let answer = timeout_at(call.deadline - MARGIN, answer).await;
     answer.ok().flatten().ok_or("its agent did not answer in time")
 }

@@ -35,24 +35,17 @@ impl UsageService for UsageHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let name = parse::name("group", &wire.group)?;
         let Some(state) = state_if_leader(&self.ctx, &call).await? else {
-            return self
-                .ctx
-                .at_leader(&call, &wire, |_| false)
-                .await
-                .map(Response::new);
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         };
-        let group = state
-            .group(&name)
-            .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+        let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
         let members = self.ctx.node.usage.with_reports(|reports| {
             let usage = group.members.iter().map(|member| {
                 let report = reports.of(&member.name, wall());
                 let report = report.filter(|_| !state.is_silent(&member.name));
                 v1::MemberUsage {
                     member: member.name.to_string(),
-                    disks: report.map_or_else(Vec::new, |report| {
-                        report.disks.iter().map(convert::disk).collect()
-                    }),
+                    disks: report
+                        .map_or_else(Vec::new, |report| report.disks.iter().map(convert::disk).collect()),
                     connections: report.map_or(0, |report| report.connections),
                     connection_limit: report.map_or(0, |report| report.connection_limit),
                 }
@@ -61,11 +54,7 @@ impl UsageService for UsageHandler {
         });
         Ok(Response::new(v1::GetGroupUsageResponse {
             members,
-            shortage: state
-                .shortages
-                .get(&name)
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            shortage: state.shortages.get(&name).map(ToString::to_string).unwrap_or_default(),
         }))
     }
 
@@ -82,23 +71,14 @@ impl UsageService for UsageHandler {
             limit => limit.min(LIMIT_MAX),
         };
         let Some(state) = state_if_leader(&self.ctx, &call).await? else {
-            return self
-                .ctx
-                .at_leader(&call, &wire, |_| false)
-                .await
-                .map(Response::new);
+            return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         };
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
-        if let Some(unknown) = region
-            .as_ref()
-            .filter(|region| !state.regions.contains_key(*region))
-        {
+        if let Some(unknown) = region.as_ref().filter(|region| !state.regions.contains_key(*region)) {
             return Err(reeve_convert::refusal(&Refusal::RegionUnknown(unknown.clone())));
         }
         if let Some(name) = &named {
-            state
-                .group(name)
-                .map_err(|refusal| reeve_convert::refusal(&refusal))?;
+            state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
         }
         let groups = state.groups.values().filter(|group| {
             region.as_ref().is_none_or(|region| group.region == *region)
@@ -160,9 +140,7 @@ impl UsageService for UsageHandler {
         request: Request<v1::ReadErrorsRequest>,
     ) -> Result<Response<v1::ReadErrorsResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        activity::read_errors(&self.ctx, &call, &wire)
-            .await
-            .map(Response::new)
+        activity::read_errors(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_usage(

@@ -48,16 +48,10 @@ pub(super) async fn plan(
             let why = "a rebalance concerns all tenants, and you are limited to some";
             return Err(error::status(Reason::PermissionDenied, why, &[]));
         }
-        if let Some(region) = request
-            .region
-            .as_ref()
-            .filter(|r| !state.regions.contains_key(*r))
-        {
+        if let Some(region) = request.region.as_ref().filter(|r| !state.regions.contains_key(*r)) {
             return Err(convert::refusal(&Refusal::RegionUnknown(region.clone())));
         }
-        let placed = request
-            .groups(&state)
-            .filter_map(|group| state.placed.get(&group.name));
+        let placed = request.groups(&state).filter_map(|group| state.placed.get(&group.name));
         grant.check_sees_all(placed.flatten())?;
         for (index, text) in wire.exclude.iter().enumerate() {
             let tenant = lookup::tenant(&state, &grant, &format!("exclude[{index}]"), text)?;
@@ -71,9 +65,7 @@ pub(super) async fn plan(
         let survey = usage.with_measurements(|measured| Survey::take(&state, &request, measured));
         response(survey.plan(), request.limits)
     });
-    search
-        .await
-        .map_err(|error| status::internal("planning a rebalance", &error))
+    search.await.map_err(|error| status::internal("planning a rebalance", &error))
 }
 
 /// The tenants whose move the caller has asked to have approved. No other caller can use that approval.
@@ -84,15 +76,12 @@ fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
             && approval.request.action == MOVE_ACTION
             && approval.status_at(state, now).is_open()
     });
-    open.filter_map(|approval| approval.request.tenant.clone())
-        .collect()
+    open.filter_map(|approval| approval.request.tenant.clone()).collect()
 }
 
 /// The tenants that `reeve tenant ls --health bad` lists, and what is wrong with each.
 fn unhealthy(state: &State, request: &Request, overviews: &Overviews) -> BTreeMap<TenantId, String> {
-    let placed = request
-        .groups(state)
-        .filter_map(|group| state.placed.get(&group.name));
+    let placed = request.groups(state).filter_map(|group| state.placed.get(&group.name));
     let bad = placed.flatten().filter_map(|id| {
         let overview = overviews.of(state, state.tenant(id).ok()?);
         let why = format!("{}: {}", overview.condition, overview.message);

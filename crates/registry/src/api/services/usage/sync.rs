@@ -50,10 +50,7 @@ pub(super) async fn sync(
 
 fn orders(state: &State, group: &Group) -> v1::UsageOrders {
     let stores = state.backup_stores.values().filter(|store| {
-        let original = state
-            .store_copies
-            .get(&store.name)
-            .and_then(|copy| state.backup_stores.get(&copy.of));
+        let original = state.store_copies.get(&store.name).and_then(|copy| state.backup_stores.get(&copy.of));
         original.unwrap_or(*store).region == group.region
     });
     let folders = stores.filter_map(|store| {

@@ -47,10 +47,7 @@ async fn begin(channel: Channel, request: v1::ResolveRequest) -> (PendingCall, m
         }
         ended
     });
-    let pending = PendingCall {
-        _task: task,
-        _body: body,
-    };
+    let pending = PendingCall { _task: task, _body: body };
     (pending, receiver)
 }
 
@@ -58,17 +55,13 @@ async fn begin(channel: Channel, request: v1::ResolveRequest) -> (PendingCall, m
 async fn calls(channels: Vec<Channel>, bytes: usize) -> Status {
     let mut held = Vec::new();
     for channel in channels {
-        let request = v1::ResolveRequest {
-            claim: slug("x"),
-            network: "n".repeat(bytes),
-            ..Default::default()
-        };
+        let request =
+            v1::ResolveRequest { claim: slug("x"), network: "n".repeat(bytes), ..Default::default() };
         held.push(begin(channel, request).await);
     }
     let refused = held.iter_mut().map(|(_, receiver)| Box::pin(receiver.recv()));
-    let (first, _, _) = tokio::time::timeout(TIMEOUT, futures::future::select_all(refused))
-        .await
-        .expect("none was refused");
+    let (first, _, _) =
+        tokio::time::timeout(TIMEOUT, futures::future::select_all(refused)).await.expect("none was refused");
     first.expect("the call ended otherwise")
 }
 
@@ -92,16 +85,11 @@ fn ann(world: &TestNode) -> Channel {
 
 async fn regions(channel: Channel) -> Result<(), Status> {
     let mut groups = GroupServiceClient::new(channel);
-    groups
-        .list_regions(v1::ListRegionsRequest::default())
-        .await
-        .map(drop)
+    groups.list_regions(v1::ListRegionsRequest::default()).await.map(drop)
 }
 
 async fn watch_health(channel: Channel) -> Result<Streaming<HealthCheckResponse>, Status> {
-    let watched = HealthClient::new(channel)
-        .watch(HealthCheckRequest::default())
-        .await?;
+    let watched = HealthClient::new(channel).watch(HealthCheckRequest::default()).await?;
     Ok(watched.into_inner())
 }
 
@@ -148,82 +136,54 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
                 calls(vec![world.channel_as(ANN), world.channel_as(ANN), other], 1).await
             })
         }),
-        (
-            "limits.calls_per_principal",
-            of(|l| l.calls_per_principal = 2),
-            |world| Box::pin(async move { calls((0..3).map(|_| world.channel_as(ANN)).collect(), 1).await }),
-        ),
-        (
-            "limits.request_bytes_total",
-            of(|l| l.request_bytes_total = 1 << 20),
-            |world| Box::pin(async move { calls(vec![world.channel_as(ANN); 3], 500_000).await }),
-        ),
-        (
-            "limits.request_bytes_per_principal",
-            of(|l| l.request_bytes_per_principal = 1 << 20),
-            |world| Box::pin(async move { calls(vec![world.channel_as(ANN); 3], 500_000).await }),
-        ),
-        ("limits.joins", of(|l| l.joins = 2), |world| {
-            Box::pin(joins(world))
+        ("limits.calls_per_principal", of(|l| l.calls_per_principal = 2), |world| {
+            Box::pin(async move { calls((0..3).map(|_| world.channel_as(ANN)).collect(), 1).await })
         }),
-        (
-            "limits.joins_per_address",
-            of(|l| l.joins_per_address = 2),
-            |world| Box::pin(joins(world)),
-        ),
+        ("limits.request_bytes_total", of(|l| l.request_bytes_total = 1 << 20), |world| {
+            Box::pin(async move { calls(vec![world.channel_as(ANN); 3], 500_000).await })
+        }),
+        ("limits.request_bytes_per_principal", of(|l| l.request_bytes_per_principal = 1 << 20), |world| {
+            Box::pin(async move { calls(vec![world.channel_as(ANN); 3], 500_000).await })
+        }),
+        ("limits.joins", of(|l| l.joins = 2), |world| Box::pin(joins(world))),
+        ("limits.joins_per_address", of(|l| l.joins_per_address = 2), |world| Box::pin(joins(world))),
         ("limits.probes", of(|l| l.probes = 1), |world| {
             Box::pin(async move {
                 let _first = watch_health(ann(world)).await.unwrap();
                 watch_health(world.channel_as_nobody()).await.unwrap_err()
             })
         }),
-        (
-            "limits.probes_per_caller",
-            of(|l| l.probes_per_caller = 1),
-            |world| {
-                Box::pin(async move {
-                    let _first = watch_health(ann(world)).await.unwrap();
-                    let refused = watch_health(ann(world)).await.unwrap_err();
-                    watch_health(world.channel_as_nobody())
-                        .await
-                        .expect("another caller's");
-                    refused
-                })
-            },
-        ),
-        (
-            "limits.streams_per_principal",
-            of(|l| l.streams_per_principal = 1),
-            |world| {
-                Box::pin(async move {
-                    let _first = watch(world.channel_as(ANN)).await.unwrap();
-                    let refused = watch(world.channel_as(ANN)).await.unwrap_err();
-                    watch(service(world, "other").await)
-                        .await
-                        .expect("another principal's");
-                    refused
-                })
-            },
-        ),
-        (
-            "limits.streams_per_principal",
-            of(|l| l.streams_per_principal = 1),
-            |world| {
-                Box::pin(async move {
-                    let follow = |channel: Channel| async {
-                        let tail = v1::TailRecordsRequest {
-                            shard: "fleet".into(),
-                            from_sequence: 1,
-                            follow: true,
-                            ..Default::default()
-                        };
-                        AuditServiceClient::new(channel).tail_records(tail).await
+        ("limits.probes_per_caller", of(|l| l.probes_per_caller = 1), |world| {
+            Box::pin(async move {
+                let _first = watch_health(ann(world)).await.unwrap();
+                let refused = watch_health(ann(world)).await.unwrap_err();
+                watch_health(world.channel_as_nobody()).await.expect("another caller's");
+                refused
+            })
+        }),
+        ("limits.streams_per_principal", of(|l| l.streams_per_principal = 1), |world| {
+            Box::pin(async move {
+                let _first = watch(world.channel_as(ANN)).await.unwrap();
+                let refused = watch(world.channel_as(ANN)).await.unwrap_err();
+                watch(service(world, "other").await).await.expect("another principal's");
+                refused
+            })
+        }),
+        ("limits.streams_per_principal", of(|l| l.streams_per_principal = 1), |world| {
+            Box::pin(async move {
+                let follow = |channel: Channel| async {
+                    let tail = v1::TailRecordsRequest {
+                        shard: "fleet".into(),
+                        from_sequence: 1,
+                        follow: true,
+                        ..Default::default()
                     };
-                    let _first = follow(ann(world)).await.unwrap();
-                    follow(ann(world)).await.unwrap_err()
-                })
-            },
-        ),
+                    AuditServiceClient::new(channel).tail_records(tail).await
+                };
+                let _first = follow(ann(world)).await.unwrap();
+                follow(ann(world)).await.unwrap_err()
+            })
+        }),
         ("limits.streams", of(|l| l.streams = 1), |world| {
             Box::pin(async move {
                 let other = service(world, "other").await;
@@ -231,17 +191,13 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
                 watch(other).await.unwrap_err()
             })
         }),
-        (
-            "limits.sessions_per_agent",
-            of(|l| l.sessions_per_agent = 1),
-            |world| {
-                Box::pin(async move {
-                    let agent = join_agent(world, "vn-1").await;
-                    let _first = session(agent.clone()).await.unwrap();
-                    session(agent).await.unwrap_err()
-                })
-            },
-        ),
+        ("limits.sessions_per_agent", of(|l| l.sessions_per_agent = 1), |world| {
+            Box::pin(async move {
+                let agent = join_agent(world, "vn-1").await;
+                let _first = session(agent.clone()).await.unwrap();
+                session(agent).await.unwrap_err()
+            })
+        }),
         ("limits.sessions", of(|l| l.sessions = 1), |world| {
             Box::pin(async move {
                 let (one, two) = (join_agent(world, "vn-1").await, join_agent(world, "vn-2").await);
@@ -252,36 +208,28 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
         ("limits.connections", of(|l| l.connections = 1), |world| {
             Box::pin(second_connection(world.channel_as(ANN), world.channel_as(ANN)))
         }),
-        (
-            "limits.connections_per_address",
-            of(|l| l.connections_per_address = 1),
-            |world| Box::pin(second_connection(world.channel_as(ANN), world.channel_as(ANN))),
-        ),
-        (
-            "limits.connections_per_principal",
-            of(|l| l.connections_per_principal = 1),
-            |world| Box::pin(second_connection(world.channel_as(ANN), world.channel_as(ANN))),
-        ),
-        (
-            "limits.connections_nameless",
-            of(|l| l.connections_nameless = 1),
-            |world| {
-                Box::pin(async move {
-                    let first = regions(world.channel_as_nobody()).await.unwrap_err();
-                    assert_eq!(reason(&first), "UNAUTHENTICATED");
-                    let held = world.channel_as_nobody();
+        ("limits.connections_per_address", of(|l| l.connections_per_address = 1), |world| {
+            Box::pin(second_connection(world.channel_as(ANN), world.channel_as(ANN)))
+        }),
+        ("limits.connections_per_principal", of(|l| l.connections_per_principal = 1), |world| {
+            Box::pin(second_connection(world.channel_as(ANN), world.channel_as(ANN)))
+        }),
+        ("limits.connections_nameless", of(|l| l.connections_nameless = 1), |world| {
+            Box::pin(async move {
+                let first = regions(world.channel_as_nobody()).await.unwrap_err();
+                assert_eq!(reason(&first), "UNAUTHENTICATED");
+                let held = world.channel_as_nobody();
+                drop(regions(held.clone()).await);
+                loop {
+                    // The first connection may not be closed yet, or be closed already.
+                    let refused = regions(world.channel_as_nobody()).await.unwrap_err();
                     drop(regions(held.clone()).await);
-                    loop {
-                        // The first connection may not be closed yet, or be closed already.
-                        let refused = regions(world.channel_as_nobody()).await.unwrap_err();
-                        drop(regions(held.clone()).await);
-                        if reason(&refused) != "UNAUTHENTICATED" {
-                            return refused;
-                        }
+                    if reason(&refused) != "UNAUTHENTICATED" {
+                        return refused;
                     }
-                })
-            },
-        ),
+                }
+            })
+        }),
     ];
     for (name, limits, much) in cases {
         let world = TestNode::with_limits(limits).await;
@@ -289,20 +237,12 @@ async fn too_much_of_anything_is_refused_by_its_name_and_told_when_to_come_back(
         assert_eq!(refused.code(), Code::ResourceExhausted, "{name}: {refused}");
         let details = info(&refused);
         assert_eq!(reason(&refused), "RATE_LIMITED", "{name}");
-        assert_eq!(
-            details.metadata.get("limit").map(String::as_str),
-            Some(name),
-            "{refused}"
-        );
-        assert!(
-            details.retry_after.is_some_and(|after| !after.is_zero()),
-            "{name}"
-        );
+        assert_eq!(details.metadata.get("limit").map(String::as_str), Some(name), "{refused}");
+        assert!(details.retry_after.is_some_and(|after| !after.is_zero()), "{name}");
         assert!(refused.message().contains(name), "{refused}");
         let page = world.node.metrics.page().unwrap();
-        let mut counts = page
-            .lines()
-            .filter_map(|line| line.strip_prefix("reeve_ratelimit_rejections_total{"));
+        let mut counts =
+            page.lines().filter_map(|line| line.strip_prefix("reeve_ratelimit_rejections_total{"));
         assert!(
             counts.any(|count| !count.ends_with(" 0")) || name.starts_with("limits.request_bytes"),
             "{name}"
@@ -325,10 +265,7 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
                 let mut groups = GroupServiceClient::new(world.channel_as(ANN));
                 let region = |name: &str| v1::CreateRegionRequest {
                     request_id: id(),
-                    region: Some(v1::Region {
-                        name: name.into(),
-                        ..Default::default()
-                    }),
+                    region: Some(v1::Region { name: name.into(), ..Default::default() }),
                     ..Default::default()
                 };
                 groups.create_region(region("eu")).await.unwrap();
@@ -338,10 +275,8 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
         ("secret", rates(|r, one| r.secret = one), |world| {
             Box::pin(async move {
                 let mut admin = AccessServiceClient::new(world.channel_as(ANN));
-                let wanted = || v1::CreateJoinTokenRequest {
-                    role: v1::Role::Node as i32,
-                    ..Default::default()
-                };
+                let wanted =
+                    || v1::CreateJoinTokenRequest { role: v1::Role::Node as i32, ..Default::default() };
                 admin.create_join_token(wanted()).await.unwrap();
                 admin.create_join_token(wanted()).await.unwrap_err()
             })
@@ -358,11 +293,7 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
     for (name, limits, much) in cases {
         let world = TestNode::with_limits(limits).await;
         let refused = tokio::time::timeout(TIMEOUT, much(&world)).await.expect(name);
-        assert_eq!(
-            (refused.code(), reason(&refused)),
-            (Code::ResourceExhausted, "RATE_LIMITED"),
-            "{name}"
-        );
+        assert_eq!((refused.code(), reason(&refused)), (Code::ResourceExhausted, "RATE_LIMITED"), "{name}");
         assert!(info(&refused).retry_after.is_some(), "{name}");
     }
 }
@@ -371,24 +302,14 @@ async fn each_class_of_calls_has_a_rate_of_its_own() {
 async fn a_request_that_is_too_large_is_told_how_much_is_right() {
     let world = TestNode::with_limits(of(|l| l.request_bytes = 10_000)).await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ANN));
-    let large = v1::ResolveRequest {
-        claim: slug("x"),
-        network: "n".repeat(10_000),
-        ..Default::default()
-    };
+    let large = v1::ResolveRequest { claim: slug("x"), network: "n".repeat(10_000), ..Default::default() };
     let refused = resolver.resolve(large).await.unwrap_err();
-    assert_eq!(
-        (refused.code(), reason(&refused)),
-        (Code::InvalidArgument, "BAD_FIELD")
-    );
+    assert_eq!((refused.code(), reason(&refused)), (Code::InvalidArgument, "BAD_FIELD"));
     assert_eq!(info(&refused).metadata["field"], "request");
     assert!(refused.message().contains("10000 bytes"), "{refused}");
 
     let claims = vec![slug("x").unwrap(); 1_001];
-    let batch = v1::BatchResolveRequest {
-        claims,
-        ..Default::default()
-    };
+    let batch = v1::BatchResolveRequest { claims, ..Default::default() };
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ANN));
     let refused = resolver.batch_resolve(batch).await.unwrap_err();
@@ -414,10 +335,9 @@ async fn what_ends_makes_room() {
 
 #[tokio::test]
 async fn half_open_handshakes_are_dropped_and_keep_nobody_out() {
-    let world = TestNode::with_limits(of(|l| {
-        (l.handshakes, l.handshakes_per_address, l.handshake_ms) = (1, 1, 300)
-    }))
-    .await;
+    let world =
+        TestNode::with_limits(of(|l| (l.handshakes, l.handshakes_per_address, l.handshake_ms) = (1, 1, 300)))
+            .await;
     let mut half_open = Vec::new();
     for _ in 0..3 {
         half_open.push(TcpStream::connect(world.address).await.unwrap());
@@ -425,11 +345,7 @@ async fn half_open_handshakes_are_dropped_and_keep_nobody_out() {
     for mut tcp in half_open {
         let mut responses = Vec::new();
         let closed = tcp.read_to_end(&mut responses);
-        drop(
-            tokio::time::timeout(TIMEOUT, closed)
-                .await
-                .expect("it stays open"),
-        );
+        drop(tokio::time::timeout(TIMEOUT, closed).await.expect("it stays open"));
         assert!(responses.is_empty());
     }
     regions(world.channel_as(ANN)).await.unwrap();
@@ -447,21 +363,14 @@ async fn who_connects_and_says_nothing_takes_no_turn_and_makes_room_for_the_next
         silent.push(TcpStream::connect(world.address).await.unwrap());
     }
     let ann = world.channel_as(ANN);
-    tokio::time::timeout(TIMEOUT, regions(ann.clone()))
-        .await
-        .expect("they keep it out")
-        .unwrap();
+    tokio::time::timeout(TIMEOUT, regions(ann.clone())).await.expect("they keep it out").unwrap();
     // With the active connection there were five, so the first was closed.
     let first = silent[0].read_u8();
     let closed = tokio::time::timeout(TIMEOUT, first).await.expect("it stays open");
     assert!(closed.is_err());
     for still in &silent[1..] {
         let nothing = still.try_read(&mut [0]).unwrap_err();
-        assert_eq!(
-            nothing.kind(),
-            std::io::ErrorKind::WouldBlock,
-            "it makes room for nobody"
-        );
+        assert_eq!(nothing.kind(), std::io::ErrorKind::WouldBlock, "it makes room for nobody");
     }
     regions(ann).await.unwrap();
 }
@@ -481,11 +390,7 @@ async fn a_connection_has_so_many_streams_and_http2_holds_back_more() {
         }
     }
     drop(first);
-    tokio::time::timeout(TIMEOUT, second)
-        .await
-        .expect("its turn")
-        .unwrap()
-        .unwrap();
+    tokio::time::timeout(TIMEOUT, second).await.expect("its turn").unwrap().unwrap();
 }
 
 #[test]

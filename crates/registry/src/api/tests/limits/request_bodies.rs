@@ -88,35 +88,21 @@ pub(crate) async fn first_of(raws: &mut [RawCall]) -> Status {
 }
 
 fn limit(status: &Status) -> String {
-    assert_eq!(
-        (status.code(), reason(status)),
-        (Code::ResourceExhausted, "RATE_LIMITED"),
-        "{status}"
-    );
+    assert_eq!((status.code(), reason(status)), (Code::ResourceExhausted, "RATE_LIMITED"), "{status}");
     let details = info(status);
-    assert!(
-        details.retry_after.is_some_and(|after| !after.is_zero()),
-        "{status}"
-    );
+    assert!(details.retry_after.is_some_and(|after| !after.is_zero()), "{status}");
     details.metadata["limit"].clone()
 }
 
 /// Retries until a request of half the byte limit is admitted, however slowly this machine sends it.
 async fn wait_for_capacity(channel: Channel) {
     loop {
-        let request = v1::ResolveRequest {
-            claim: slug("x"),
-            network: "n".repeat(HALF),
-            ..Default::default()
-        };
+        let request =
+            v1::ResolveRequest { claim: slug("x"), network: "n".repeat(HALF), ..Default::default() };
         let answer = ResolverServiceClient::new(channel.clone()).resolve(request).await;
         let refused = answer.unwrap_err();
         if reason(&refused) != "RATE_LIMITED" || limit(&refused) != "limits.request_ms" {
-            assert_eq!(
-                reason(&refused),
-                "BAD_FIELD",
-                "it was read, and is odd: {refused}"
-            );
+            assert_eq!(reason(&refused), "BAD_FIELD", "it was read, and is odd: {refused}");
             return;
         }
     }
@@ -154,10 +140,7 @@ async fn whoever_sends_slowly_uses_up_its_own_share_and_nobody_elses() {
     for path in [RESOLVE, WATCH] {
         slow.push(RawCall::announce(world.channel_as(ADMIN), path, 900_000, HALF).await);
     }
-    assert_eq!(
-        limit(&first_of(&mut slow).await),
-        "limits.request_bytes_per_principal"
-    );
+    assert_eq!(limit(&first_of(&mut slow).await), "limits.request_bytes_per_principal");
     wait_for_capacity(other).await;
 }
 
@@ -169,19 +152,12 @@ async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whol
     for _ in 0..2 {
         let (up, requests) = mpsc::channel(1);
         let hello = Hello {
-            held_epochs: vec![v1::HeldEpoch {
-                group: "x".repeat(HALF),
-                ..Default::default()
-            }],
+            held_epochs: vec![v1::HeldEpoch { group: "x".repeat(HALF), ..Default::default() }],
             ..Default::default()
         };
         up.send(session_request(Up::Hello(hello))).await.unwrap();
         let mut client = AgentServiceClient::new(agent.clone());
-        let mut down = client
-            .session(ReceiverStream::new(requests))
-            .await
-            .unwrap()
-            .into_inner();
+        let mut down = client.session(ReceiverStream::new(requests)).await.unwrap().into_inner();
         down.message().await.unwrap().expect("a welcome");
         open.push((up, down));
     }
@@ -190,10 +166,7 @@ async fn a_session_weighs_what_of_a_message_is_there_and_nothing_once_it_is_whol
     for _ in 0..2 {
         slow.push(RawCall::announce(agent.clone(), SESSION, 900_000, HALF).await);
     }
-    assert_eq!(
-        limit(&first_of(&mut slow).await),
-        "limits.request_bytes_per_principal"
-    );
+    assert_eq!(limit(&first_of(&mut slow).await), "limits.request_bytes_per_principal");
 }
 
 #[tokio::test]
@@ -201,18 +174,9 @@ async fn one_without_a_name_may_send_little() {
     let world = TestNode::founded().await;
     let nobody = world.channel_as_nobody();
     let assert_refusal = |status: &Status| {
-        assert_eq!(
-            (status.code(), reason(status)),
-            (Code::InvalidArgument, "BAD_FIELD"),
-            "{status}"
-        );
+        assert_eq!((status.code(), reason(status)), (Code::InvalidArgument, "BAD_FIELD"), "{status}");
         assert_eq!(info(status).metadata["field"], "request");
-        assert!(
-            status
-                .message()
-                .contains("65536 bytes (limits.request_bytes_joiner)"),
-            "{status}"
-        );
+        assert!(status.message().contains("65536 bytes (limits.request_bytes_joiner)"), "{status}");
     };
     let mut announced = RawCall::announce(nobody.clone(), ENROLL, 65_537, 0).await;
     assert_refusal(&announced.status().await);
@@ -233,19 +197,11 @@ async fn a_body_that_is_packed_is_refused_and_told_what_to_do() {
         .header("grpc-encoding", "gzip")
         .body(tonic::body::Body::empty())
         .unwrap();
-    std::future::poll_fn(|cx| GrpcService::<tonic::body::Body>::poll_ready(&mut channel, cx))
-        .await
-        .unwrap();
+    std::future::poll_fn(|cx| GrpcService::<tonic::body::Body>::poll_ready(&mut channel, cx)).await.unwrap();
     let answer = GrpcService::call(&mut channel, request).await.unwrap();
     let refused = Status::from_header_map(answer.headers()).unwrap();
-    assert_eq!(
-        (refused.code(), info(&refused).reason),
-        (Code::Unimplemented, Reason::NotOffered)
-    );
-    assert!(
-        refused.message().ends_with("send it without compression"),
-        "{refused:?}"
-    );
+    assert_eq!((refused.code(), info(&refused).reason), (Code::Unimplemented, Reason::NotOffered));
+    assert!(refused.message().ends_with("send it without compression"), "{refused:?}");
     // The response lists the accepted encodings, as gRPC requires.
     assert_eq!(answer.headers()["grpc-accept-encoding"], "identity");
 }

@@ -45,10 +45,7 @@ async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
 #[tokio::test]
 async fn an_agents_heartbeat_is_heard_and_another_session_begins() {
     let (_world, _slow, agent, mut hand) = flooded().await;
-    let beat = Beat {
-        sequence: 7,
-        ..Default::default()
-    };
+    let beat = Beat { sequence: 7, ..Default::default() };
     hand.up.send(session_request(Up::Beat(beat))).await.unwrap();
     loop {
         if let Down::BeatAck(ack) = hand.next().await {
@@ -59,10 +56,7 @@ async fn an_agents_heartbeat_is_heard_and_another_session_begins() {
     drop(hand);
     let (up, requests) = mpsc::channel(1);
     let hello = Hello {
-        held_epochs: vec![v1::HeldEpoch {
-            group: "x".repeat(MOST / 2),
-            ..Default::default()
-        }],
+        held_epochs: vec![v1::HeldEpoch { group: "x".repeat(MOST / 2), ..Default::default() }],
         ..Default::default()
     };
     up.send(session_request(Up::Hello(hello))).await.unwrap();
@@ -87,28 +81,20 @@ async fn agents_and_nodes_renew_their_certificates_and_probes_are_answered() {
     assert!(!renewed.certificate_chain_pem.is_empty());
     let node = world.channel_as("spiffe://hospital/node/1");
     let renewed = ClusterServiceClient::new(node)
-        .renew_node(v1::RenewNodeRequest {
-            csr_pem: request().csr_pem,
-        })
+        .renew_node(v1::RenewNodeRequest { csr_pem: request().csr_pem })
         .await
         .unwrap()
         .into_inner();
     assert!(!renewed.certificate_chain_pem.is_empty());
     for caller in [world.channel_as_nobody(), world.channel_as(ADMIN)] {
-        let healthy = HealthClient::new(caller)
-            .check(HealthCheckRequest::default())
-            .await;
+        let healthy = HealthClient::new(caller).check(HealthCheckRequest::default()).await;
         assert_eq!(healthy.unwrap().into_inner().status, 1);
     }
 }
 
 #[tokio::test]
 async fn a_service_takes_no_place_that_is_kept_for_agents() {
-    let world = TestNode::with_limits(Limits {
-        renewals: 1,
-        ..Limits::default()
-    })
-    .await;
+    let world = TestNode::with_limits(Limits { renewals: 1, ..Limits::default() }).await;
     let service = enrol(&world, v1::Role::Service, "ehr", &[]).await;
     let path = "/reeve.v1.AgentService/Renew";
     // The caller lacks the permission, and is rejected before its body is read.

@@ -23,10 +23,7 @@ const ONE: usize = 42 * REQUESTS;
 fn batch() -> v1::BatchResolveRequest {
     let claims =
         (0..REQUESTS).map(|number| slug(&format!("a-hospital-with-a-long-name-{number:04}")).unwrap());
-    v1::BatchResolveRequest {
-        claims: claims.collect(),
-        ..Default::default()
-    }
+    v1::BatchResolveRequest { claims: claims.collect(), ..Default::default() }
 }
 
 /// Sends a request and leaves the response unread. Only its first bytes fit in the window.
@@ -55,10 +52,7 @@ async fn ask_little(channel: &Channel) -> Result<Streaming<v1::WhoAmIResponse>, 
 
 /// Leaves a stream of one record unread.
 async fn ask_record(channel: &Channel) -> Result<Streaming<v1::TailRecordsResponse>, Status> {
-    let tail = v1::TailRecordsRequest {
-        limit: 1,
-        ..Default::default()
-    };
+    let tail = v1::TailRecordsRequest { limit: 1, ..Default::default() };
     leave(channel, TAIL, tail).await
 }
 
@@ -71,10 +65,7 @@ async fn read(channel: Channel) -> Result<usize, Status> {
 #[tokio::test]
 async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
-        let limits = Limits {
-            answer_bytes_per_principal: share,
-            ..Limits::default()
-        };
+        let limits = Limits { answer_bytes_per_principal: share, ..Limits::default() };
         let world = TestNode::with_limits(limits).await;
         let other = enrol(&world, v1::Role::Service, "other", &[]).await;
         let stuck = world.narrow_channel_as(ADMIN);
@@ -84,11 +75,7 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
             Err(refused) => Err(refused),
         };
         is_refused(&refused.expect_err("nobody counts what is not read"), EACH);
-        assert_eq!(
-            read(other).await.unwrap(),
-            REQUESTS,
-            "another principal has its own share"
-        );
+        assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own share");
 
         // Reading a response frees its bytes, and so does ending the call.
         let first = unread.remove(0).message().await.unwrap().unwrap();
@@ -103,27 +90,14 @@ async fn who_does_not_read_takes_its_own_share_until_it_lets_go() {
 /// Unread small responses are limited by the number of call permits.
 #[tokio::test]
 async fn a_small_answer_keeps_its_place_until_it_is_read() {
-    let limits = Limits {
-        calls_per_principal: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { calls_per_principal: 2, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let other = enrol(&world, v1::Role::Service, "other", &[]).await;
     let stuck = world.narrow_channel_as(ADMIN);
-    let mut unread = vec![
-        ask_little(&stuck).await.unwrap(),
-        ask_little(&stuck).await.unwrap(),
-    ];
+    let mut unread = vec![ask_little(&stuck).await.unwrap(), ask_little(&stuck).await.unwrap()];
     let refused = ask_little(&stuck).await.map(drop);
-    is_refused(
-        &refused.expect_err("nobody counts them"),
-        "limits.calls_per_principal",
-    );
-    assert_eq!(
-        read(other).await.unwrap(),
-        REQUESTS,
-        "another principal has its own"
-    );
+    is_refused(&refused.expect_err("nobody counts them"), "limits.calls_per_principal");
+    assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own");
 
     let first = unread.remove(0).message().await.unwrap().unwrap();
     assert_eq!(first.principal.unwrap().id, ADMIN);
@@ -134,20 +108,14 @@ async fn a_small_answer_keeps_its_place_until_it_is_read() {
 
 #[tokio::test]
 async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
-    let limits = Limits {
-        streams_per_principal: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { streams_per_principal: 1, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let stuck = world.narrow_channel_as(ADMIN);
     let mut unread = ask_record(&stuck).await.unwrap();
     // By then the node has written the whole stream.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let refused = ask_record(&stuck).await.map(drop);
-    is_refused(
-        &refused.expect_err("nobody counts it"),
-        "limits.streams_per_principal",
-    );
+    is_refused(&refused.expect_err("nobody counts it"), "limits.streams_per_principal");
 
     assert!(unread.message().await.unwrap().is_some());
     assert!(unread.message().await.unwrap().is_none());
@@ -161,11 +129,7 @@ async fn a_stream_that_is_over_keeps_its_place_until_its_last_word_is_read() {
 fn is_refused(refused: &Status, limit: &str) {
     let details = info(refused);
     assert_eq!(
-        (
-            refused.code(),
-            reason(refused),
-            details.metadata["limit"].as_str()
-        ),
+        (refused.code(), reason(refused), details.metadata["limit"].as_str()),
         (Code::ResourceExhausted, "RATE_LIMITED", limit),
         "{refused}"
     );
@@ -183,10 +147,7 @@ async fn wait_for_capacity(channel: &Channel) {
 
 #[tokio::test]
 async fn a_connection_whose_answer_nobody_takes_is_closed_and_others_go_on() {
-    let limits = Limits {
-        answer_ms: 500,
-        ..Limits::default()
-    };
+    let limits = Limits { answer_ms: 500, ..Limits::default() };
     let world = TestNode::with_limits(limits).await;
     let reads = world.channel_as(ADMIN);
     assert_eq!(read(reads.clone()).await.unwrap(), REQUESTS);
@@ -205,8 +166,6 @@ async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
         .unwrap()
         .into_inner();
     let ended = async { while let Ok(Some(_)) = beside.message().await {} };
-    tokio::time::timeout(TIMEOUT, ended)
-        .await
-        .expect("its connection stays open");
+    tokio::time::timeout(TIMEOUT, ended).await.expect("its connection stays open");
     assert!(unread.message().await.is_err(), "it came to its end");
 }

@@ -15,30 +15,17 @@ pub(super) fn pending<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
 }
 
 fn decision(approval: &str, approve: bool) -> v1::DecideApprovalRequest {
-    v1::DecideApprovalRequest {
-        request_id: id(),
-        approval: approval.into(),
-        approve,
-        ..Default::default()
-    }
+    v1::DecideApprovalRequest { request_id: id(), approval: approval.into(), approve, ..Default::default() }
 }
 
 pub(super) async fn decide(who: &Channel, approval: &str, approve: bool) -> Result<(), Status> {
     let mut policies = PolicyServiceClient::new(who.clone());
-    policies
-        .decide_approval(decision(approval, approve))
-        .await
-        .map(drop)
+    policies.decide_approval(decision(approval, approve)).await.map(drop)
 }
 
 pub(super) async fn listed(who: &Channel, include_ended: bool) -> Vec<v1::Approval> {
-    let request = v1::ListApprovalsRequest {
-        include_ended,
-        read: None,
-    };
-    let response = PolicyServiceClient::new(who.clone())
-        .list_approvals(request)
-        .await;
+    let request = v1::ListApprovalsRequest { include_ended, read: None };
+    let response = PolicyServiceClient::new(who.clone()).list_approvals(request).await;
     response.unwrap().into_inner().approvals
 }
 
@@ -51,15 +38,10 @@ async fn an_approval_covers_one_execution_of_one_request() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let cam = fleet.person(v1::Role::Operator, "cam").await;
-    let applied = apply(&fleet.admin, "two", &needs_approval("tenant.suspend"))
-        .await
-        .unwrap();
+    let applied = apply(&fleet.admin, "two", &needs_approval("tenant.suspend")).await.unwrap();
     assert!(applied.warnings[0].contains("policy.remove"), "{applied:?}");
     suspend(&bob, suspension("dev")).await.unwrap();
-    let dry_run = v1::SuspendTenantRequest {
-        validate_only: true,
-        ..suspension("prod")
-    };
+    let dry_run = v1::SuspendTenantRequest { validate_only: true, ..suspension("prod") };
     suspend(&bob, dry_run).await.unwrap();
     assert!(listed(&cam, true).await.is_empty());
 
@@ -67,50 +49,27 @@ async fn an_approval_covers_one_execution_of_one_request() {
     assert_eq!(pending(suspend(&bob, suspension("prod")).await), approval);
     let shown = listed(&cam, false).await.remove(0);
     assert_eq!(
-        (
-            shown.action.as_str(),
-            shown.target.as_str(),
-            shown.fields.as_str()
-        ),
+        (shown.action.as_str(), shown.target.as_str(), shown.fields.as_str()),
         ("tenant.suspend", "prod", r#"{"tenant":"prod"}"#)
     );
-    assert_eq!(
-        reason(&decide(&bob, &approval, true).await.unwrap_err()),
-        "PERMISSION_DENIED"
-    );
+    assert_eq!(reason(&decide(&bob, &approval, true).await.unwrap_err()), "PERMISSION_DENIED");
     decide(&cam, &approval, true).await.unwrap();
 
-    let changed = v1::SuspendTenantRequest {
-        reason: "another request".into(),
-        ..suspension("prod")
-    };
+    let changed = v1::SuspendTenantRequest { reason: "another request".into(), ..suspension("prod") };
     let other = pending(suspend(&bob, changed).await);
     assert_ne!(other, approval);
     assert_ne!(pending(suspend(&cam, suspension("prod")).await), approval);
 
     let request = suspension("prod");
     suspend(&bob, request.clone()).await.unwrap();
-    suspend(&bob, request)
-        .await
-        .expect("a retry gets the first response");
+    suspend(&bob, request).await.expect("a retry gets the first response");
     assert_ne!(pending(suspend(&bob, suspension("prod")).await), approval);
     let log = records(&fleet.admin, "prod").await.unwrap();
-    let done = log
-        .iter()
-        .find(|record| record.action == "tenant.suspend")
-        .unwrap();
-    assert_eq!(
-        done.reason,
-        format!("approved by spiffe://hospital/person/cam in {approval}")
-    );
+    let done = log.iter().find(|record| record.action == "tenant.suspend").unwrap();
+    assert_eq!(done.reason, format!("approved by spiffe://hospital/person/cam in {approval}"));
 
-    decide(&bob, &other, false)
-        .await
-        .expect("a requester can withdraw");
-    assert_eq!(
-        reason(&decide(&cam, &other, true).await.unwrap_err()),
-        "WRONG_STATE"
-    );
+    decide(&bob, &other, false).await.expect("a requester can withdraw");
+    assert_eq!(reason(&decide(&cam, &other, true).await.unwrap_err()), "WRONG_STATE");
     let all = listed(&cam, true).await;
     let state_of = |id: &str| all.iter().find(|known| known.id == id).unwrap().state();
     assert_eq!(state_of(&approval), v1::approval::State::Used);
@@ -133,17 +92,11 @@ async fn the_approver_is_another_person_whom_the_policies_allow() {
     // Removing the label would avoid the approval of a deletion, so it needs one itself.
     let own = pending(relabel(&fleet.admin, "prod", labels("dev")).await);
     let refused = decide(&bob, &own, true).await.unwrap_err();
-    assert!(
-        refused.message().contains("the requester enrolled your identity"),
-        "{refused:?}"
-    );
+    assert!(refused.message().contains("the requester enrolled your identity"), "{refused:?}");
 
     let approval = pending(relabel(&bob, "prod", labels("dev")).await);
     assert_refused(decide(&cam, &approval, true).await, "approvers");
-    assert_eq!(
-        reason(&decide(&dan, &approval, true).await.unwrap_err()),
-        "APPROVAL_NOT_FOUND"
-    );
+    assert_eq!(reason(&decide(&dan, &approval, true).await.unwrap_err()), "APPROVAL_NOT_FOUND");
     assert!(listed(&dan, true).await.is_empty());
     decide(&fleet.admin, &approval, true).await.unwrap();
     relabel(&bob, "prod", labels("dev")).await.unwrap();
@@ -152,14 +105,9 @@ async fn the_approver_is_another_person_whom_the_policies_allow() {
 #[tokio::test]
 async fn removing_a_policy_can_need_a_second_admin() {
     let world = TestNode::founded().await;
-    let (ann, bob) = (
-        world.channel_as(ADMIN),
-        enrol(&world, v1::Role::Admin, "bob", &[]).await,
-    );
+    let (ann, bob) = (world.channel_as(ADMIN), enrol(&world, v1::Role::Admin, "bob", &[]).await);
     let operator = enrol(&world, v1::Role::Operator, "cam", &[]).await;
-    let applied = apply(&ann, "two-admins", super::examples::text("two-admins"))
-        .await
-        .unwrap();
+    let applied = apply(&ann, "two-admins", super::examples::text("two-admins")).await.unwrap();
     assert!(applied.warnings.is_empty(), "{applied:?}");
     pending(apply(&bob, "two-admins", &forbid_on_prod("tenant.delete")).await);
     let approval = pending(remove(&bob, "two-admins").await);
@@ -174,10 +122,7 @@ async fn removing_a_policy_can_need_a_second_admin() {
         ..Default::default()
     };
     try_and_mean!(world, seen, policies.apply_policy(request));
-    let request = v1::RemovePolicyRequest {
-        name: "p".into(),
-        ..Default::default()
-    };
+    let request = v1::RemovePolicyRequest { name: "p".into(), ..Default::default() };
     try_and_mean!(world, seen, policies.remove_policy(request));
     assert_eq!(seen.len(), 3);
 }
@@ -215,11 +160,7 @@ async fn an_approval_does_not_pass_to_a_later_token_of_the_same_name() {
     let approval = pending(first().await);
     decide(&cam, &approval, true).await.unwrap();
 
-    let revoke = v1::RevokeApiTokenRequest {
-        request_id: id(),
-        name: "ci".into(),
-        ..Default::default()
-    };
+    let revoke = v1::RevokeApiTokenRequest { request_id: id(), name: "ci".into(), ..Default::default() };
     let mut identities = IdentityServiceClient::new(fleet.admin.clone());
     identities.revoke_api_token(revoke).await.unwrap();
     let later = token_caller(&fleet, "ci").await;
@@ -240,11 +181,7 @@ async fn an_approval_is_unusable_once_both_turn_out_to_be_one_person() {
         decide(&cam, &pending(waiting), true).await.unwrap();
     }
 
-    for person in [
-        "spiffe://hospital/person/bob",
-        "spiffe://hospital/person/cam",
-        ADMIN,
-    ] {
+    for person in ["spiffe://hospital/person/bob", "spiffe://hospital/person/cam", ADMIN] {
         let request = v1::UpdatePersonRequest {
             request_id: id(),
             principal_id: person.into(),

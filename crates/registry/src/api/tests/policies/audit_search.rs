@@ -26,10 +26,7 @@ struct Member<'a> {
 
 impl<'a> Member<'a> {
     fn new(fleet: &'a Fleet, name: &'static str) -> Member<'a> {
-        let head = Head {
-            chain_id: "a".repeat(32),
-            ..Head::default()
-        };
+        let head = Head { chain_id: "a".repeat(32), ..Head::default() };
         Member { fleet, name, head }
     }
 
@@ -62,24 +59,14 @@ impl<'a> Member<'a> {
 }
 
 fn batch(segments: &[v1::AuditSegment]) -> v1::SyncAuditLogRequest {
-    v1::SyncAuditLogRequest {
-        segments: segments.to_vec(),
-        ..Default::default()
-    }
+    v1::SyncAuditLogRequest { segments: segments.to_vec(), ..Default::default() }
 }
 
 /// Sends segments until they are acknowledged, as an agent does.
 async fn store(node: &NodeContext, member: &str, segments: &[v1::AuditSegment]) {
-    let last = audit_segment::check(segments.last().unwrap(), None)
-        .unwrap()
-        .header
-        .sequence;
+    let last = audit_segment::check(segments.last().unwrap(), None).unwrap().header.sequence;
     let acknowledged = async {
-        while intake::receive(node, Name::parse(member).unwrap(), batch(segments))
-            .await
-            .unwrap()
-            != last
-        {}
+        while intake::receive(node, Name::parse(member).unwrap(), batch(segments)).await.unwrap() != last {}
     };
     let stored = tokio::time::timeout(TIMEOUT, acknowledged).await;
     assert!(stored.is_ok(), "{:?}", crate::audit_log::reports(node));
@@ -94,19 +81,12 @@ async fn add_store(fleet: &Fleet) -> TempDir {
         pitr_days: Some(0),
         ..Default::default()
     };
-    BackupServiceClient::new(fleet.admin.clone())
-        .add_store(request)
-        .await
-        .unwrap();
+    BackupServiceClient::new(fleet.admin.clone()).add_store(request).await.unwrap();
     folder
 }
 
 fn drops(tenant: &str) -> v1::ListAuditEventsRequest {
-    v1::ListAuditEventsRequest {
-        tenant: tenant.into(),
-        action: "drop".into(),
-        ..Default::default()
-    }
+    v1::ListAuditEventsRequest { tenant: tenant.into(), action: "drop".into(), ..Default::default() }
 }
 
 /// All pages of a search, and what they did not search.
@@ -116,10 +96,8 @@ async fn search(
 ) -> Result<(Vec<v1::AuditEvent>, String), Status> {
     let (mut events, mut missing) = (Vec::new(), String::new());
     loop {
-        let page = AuditServiceClient::new(who.clone())
-            .list_audit_events(request.clone())
-            .await?
-            .into_inner();
+        let page =
+            AuditServiceClient::new(who.clone()).list_audit_events(request.clone()).await?.into_inner();
         events.extend(page.events);
         missing.push_str(&page.not_searched.join("\n"));
         if page.next_page_token.is_empty() {
@@ -139,9 +117,8 @@ async fn tables(who: &Channel, request: v1::ListAuditEventsRequest) -> (String, 
 
 fn files(folder: PathBuf) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut all: Vec<PathBuf> = paths
-        .flat_map(|path| if path.is_dir() { files(path) } else { vec![path] })
-        .collect();
+    let mut all: Vec<PathBuf> =
+        paths.flat_map(|path| if path.is_dir() { files(path) } else { vec![path] }).collect();
     all.sort();
     all
 }
@@ -150,14 +127,9 @@ fn files(folder: PathBuf) -> Vec<PathBuf> {
 async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twice() {
     let fleet = Fleet::start().await;
     let (mut member, node) = (Member::new(&fleet, "vn-1"), &fleet.world.node);
-    let all: Vec<_> = (1..=9)
-        .map(|n| member.seal("prod", &format!("t{n}"), 10 - n))
-        .collect();
+    let all: Vec<_> = (1..=9).map(|n| member.seal("prod", &format!("t{n}"), 10 - n)).collect();
 
-    let backlog = v1::SyncAuditLogRequest {
-        newest_segments: all[8..].to_vec(),
-        ..batch(&all[..1])
-    };
+    let backlog = v1::SyncAuditLogRequest { newest_segments: all[8..].to_vec(), ..batch(&all[..1]) };
     assert_eq!(member.send(backlog).await.unwrap(), 0);
     let (found, missing) = tables(&fleet.admin, drops("prod")).await;
     assert_eq!(found, "t9? t1?");
@@ -165,16 +137,10 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
 
     let folder = add_store(&fleet).await;
     store(node, "vn-1", &all[..5]).await;
-    let successor = NodeContext {
-        audit_log: AuditLog::new(Default::default()),
-        ..node.clone()
-    };
+    let successor = NodeContext { audit_log: AuditLog::new(Default::default()), ..node.clone() };
     store(&successor, "vn-1", &all[2..6]).await;
     assert_eq!(files(folder.path().join("audit/members")).len(), 6);
-    assert_eq!(
-        tables(&fleet.admin, drops("prod")).await.0,
-        "t9? t6 t5 t4 t3 t2 t1"
-    );
+    assert_eq!(tables(&fleet.admin, drops("prod")).await.0, "t9? t6 t5 t4 t3 t2 t1");
     assert!(fleet.world.state().audit_store.breaks.is_empty());
 
     // An empty mount point is not the store.
@@ -182,23 +148,14 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     fs::rename(&audit, &aside).unwrap();
     assert_eq!(member.send(batch(&all[6..7])).await.unwrap(), 0);
     let (found, missing) = tables(&fleet.admin, drops("prod")).await;
-    assert!(
-        found == "t9? t7?" && missing.contains("mount the same folder"),
-        "{found}: {missing}"
-    );
+    assert!(found == "t9? t7?" && missing.contains("mount the same folder"), "{found}: {missing}");
     fs::rename(&aside, &audit).unwrap();
 
     store(&successor, "vn-1", &all[8..]).await;
     chain::commit_heads(&successor).await.unwrap();
     let (known, name) = (fleet.world.state().audit_store, Name::parse("vn-1").unwrap());
-    assert!(
-        known.breaks[&name].detail.starts_with("segments 7 to 8 "),
-        "{known:?}"
-    );
-    assert_eq!(
-        (known.members[&name].entry, known.members[&name].sequence),
-        (7, 9)
-    );
+    assert!(known.breaks[&name].detail.starts_with("segments 7 to 8 "), "{known:?}");
+    assert_eq!((known.members[&name].entry, known.members[&name].sequence), (7, 9));
 
     // The agent's folder is restored from a copy, and then lost.
     for (sequence, chain_id, expected) in [(8, "a", "does not follow"), (0, "b", "new chain")] {
@@ -227,37 +184,21 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
         (&member, vec![all[1].clone(), all[0].clone()]),
         (&stranger, vec![all[0].clone()]),
     ] {
-        assert_eq!(
-            reason(&sender.send(batch(&segments)).await.unwrap_err()),
-            "BAD_FIELD"
-        );
+        assert_eq!(reason(&sender.send(batch(&segments)).await.unwrap_err()), "BAD_FIELD");
     }
     store(node, "vn-1", &all).await;
     store(node, "vn-2", &[stranger.seal("prod", "forged", 0)]).await;
     assert_eq!(tables(&fleet.admin, drops("prod")).await.0, "new old");
     let (events, _) = search(&fleet.admin, drops("")).await.unwrap();
     let forged = events.iter().find(|event| event.resource == "forged").unwrap();
-    assert!(
-        forged.tenant_id.is_empty() && forged.detail.contains("claims tenant"),
-        "{forged:?}"
-    );
+    assert!(forged.tenant_id.is_empty() && forged.detail.contains("claims tenant"), "{forged:?}");
 
     for (since, until, expected) in [("2d", "", "new"), ("", "yesterday", "old"), ("2d", "1d", "")] {
-        let request = v1::ListAuditEventsRequest {
-            since: since.into(),
-            until: until.into(),
-            ..drops("prod")
-        };
-        assert_eq!(
-            tables(&fleet.admin, request).await.0,
-            expected,
-            "{since} to {until}"
-        );
+        let request =
+            v1::ListAuditEventsRequest { since: since.into(), until: until.into(), ..drops("prod") };
+        assert_eq!(tables(&fleet.admin, request).await.0, expected, "{since} to {until}");
     }
-    let in_pages = |page_size| v1::ListAuditEventsRequest {
-        page_size,
-        ..Default::default()
-    };
+    let in_pages = |page_size| v1::ListAuditEventsRequest { page_size, ..Default::default() };
     let (at_once, _) = search(&fleet.admin, in_pages(1_000)).await.unwrap();
     assert_eq!(at_once.len() as u64, fleet.world.state().revision.0 + 4);
     assert_eq!(search(&fleet.admin, in_pages(3)).await.unwrap().0, at_once);
@@ -266,35 +207,17 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
     let (seen, _) = search(&bob, in_pages(0)).await.unwrap();
-    assert!(
-        seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"),
-        "{seen:?}"
-    );
-    assert_eq!(
-        reason(&search(&bob, drops("prod")).await.unwrap_err()),
-        "TENANT_NOT_FOUND"
-    );
+    assert!(seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"), "{seen:?}");
+    assert_eq!(reason(&search(&bob, drops("prod")).await.unwrap_err()), "TENANT_NOT_FOUND");
 
     // One object is edited, and another is copied to a second tenant.
     let objects = files(folder.path().join("audit/postgres"));
-    let of = |slug| {
-        objects
-            .iter()
-            .rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug)))
-            .unwrap()
-    };
-    fs::copy(
-        of("dev"),
-        of("prod").with_file_name(of("dev").file_name().unwrap()),
-    )
-    .unwrap();
+    let of = |slug| objects.iter().rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug))).unwrap();
+    fs::copy(of("dev"), of("prod").with_file_name(of("dev").file_name().unwrap())).unwrap();
     let mut bytes = fs::read(of("prod")).unwrap();
     let at = bytes.windows(3).rposition(|text| text == b"new").unwrap();
     bytes[at] = b'f';
     fs::write(of("prod"), bytes).unwrap();
     let (found, missing) = tables(&fleet.admin, drops("prod")).await;
-    assert!(
-        found == "old" && missing.contains("did not write: 2,"),
-        "{found}: {missing}"
-    );
+    assert!(found == "old" && missing.contains("did not write: 2,"), "{found}: {missing}");
 }

@@ -77,18 +77,13 @@ async fn whatever_can_lose_data_waits_for_a_second_person() {
     ];
     for (rpc, fields, waits) in cases {
         let result = call(admin, rpc, fields.clone()).await;
-        let does_wait = result
-            .as_ref()
-            .is_err_and(|status| reason(status) == "APPROVAL_REQUIRED");
+        let does_wait = result.as_ref().is_err_and(|status| reason(status) == "APPROVAL_REQUIRED");
         assert_eq!(does_wait, waits, "{rpc:?} {fields}: {result:?}");
     }
 
     let start = async |why: &str| {
-        let request = v1::StartRolloutRequest {
-            request_id: id(),
-            channel: "ehr".into(),
-            ..Default::default()
-        };
+        let request =
+            v1::StartRolloutRequest { request_id: id(), channel: "ehr".into(), ..Default::default() };
         MigrationServiceClient::new(bob.clone())
             .start_rollout(audit_reason::with(tonic::Request::new(request), why))
             .await
@@ -101,46 +96,17 @@ async fn whatever_can_lose_data_waits_for_a_second_person() {
     push(admin, &texts).await.unwrap();
     let approval = pending(start("dọn dẹp").await);
     let loss = format!("{}_a.sql:1: DROP TABLE [table t]", applied + 2);
-    let shown = listed(admin, false)
-        .await
-        .into_iter()
-        .find(|known| known.id == approval)
-        .unwrap();
-    assert!(
-        shown.summary.ends_with(&format!("drop data in prod ({loss})")),
-        "{shown:?}"
-    );
+    let shown = listed(admin, false).await.into_iter().find(|known| known.id == approval).unwrap();
+    assert!(shown.summary.ends_with(&format!("drop data in prod ({loss})")), "{shown:?}");
     decide(admin, &approval, true).await.unwrap();
     assert_ne!(pending(start("another reason").await), approval);
-    assert_eq!(
-        start("dọn dẹp")
-            .await
-            .unwrap()
-            .into_inner()
-            .rollout
-            .unwrap()
-            .drops_data,
-        [loss]
-    );
+    assert_eq!(start("dọn dẹp").await.unwrap().into_inner().rollout.unwrap().drops_data, [loss]);
     let log = records(admin, "fleet").await.unwrap();
-    let record = log
-        .iter()
-        .find(|record| record.action == "rollout.start")
-        .unwrap();
-    assert!(
-        record
-            .reason
-            .starts_with("ehr to its newest; dọn dẹp; approved by"),
-        "{record:?}"
-    );
+    let record = log.iter().find(|record| record.action == "rollout.start").unwrap();
+    assert!(record.reason.starts_with("ehr to its newest; dọn dẹp; approved by"), "{record:?}");
 
     pending(
-        call(
-            &bob,
-            Rpc::MigrationManageRollout,
-            json!({"rollout": "ehr", "action": "ACTION_ROLLBACK"}),
-        )
-        .await,
+        call(&bob, Rpc::MigrationManageRollout, json!({"rollout": "ehr", "action": "ACTION_ROLLBACK"})).await,
     );
     texts[applied] = "TRUNCATE t";
     pending(push(&bob, &texts).await);

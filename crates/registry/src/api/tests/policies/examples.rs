@@ -8,10 +8,7 @@ const GUIDE: &str = include_str!("../../../../../../docs/guides/policies.md");
 
 /// Each example's name and text.
 fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let blocks = GUIDE
-        .split("```cedar\n")
-        .skip(1)
-        .map(|rest| rest.split("```").next().unwrap());
+    let blocks = GUIDE.split("```cedar\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     blocks.map(|text| (text[3..].split(".cedar").next().unwrap(), text))
 }
 
@@ -39,13 +36,7 @@ async fn each_example_decides_as_described() {
         ("recent-sign-in", "tenant.restore", "dev", "1200", Forbidden),
         ("recent-sign-in", "tenant.restore", "dev", "", Forbidden),
         ("personal-logins", "login.read_only", "prod", "", Allowed),
-        (
-            "personal-logins",
-            "login.read_write",
-            "prod",
-            "",
-            ApprovalRequired,
-        ),
+        ("personal-logins", "login.read_write", "prod", "", ApprovalRequired),
         ("personal-logins", "credential.read", "prod", "", Forbidden),
         ("two-admins", "principal.update", "", "", ApprovalRequired),
         ("two-admins", "policy.remove", "", "", ApprovalRequired),
@@ -69,11 +60,7 @@ async fn each_example_decides_as_described() {
                 request.groups = vec![assumed.into()];
             }
             let response = policies.get_policy_decision(request).await.unwrap().into_inner();
-            assert_eq!(
-                response.decision(),
-                expected,
-                "{name} {action} {assumed}: {response:?}"
-            );
+            assert_eq!(response.decision(), expected, "{name} {action} {assumed}: {response:?}");
         }
         if name == "personal-logins" {
             let service = serde_json::json!({"role": "ROLE_SERVICE", "name": "mine", "tenants": ["prod"]});

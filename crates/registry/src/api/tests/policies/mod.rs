@@ -40,23 +40,11 @@ impl Fleet {
             .chain([reeve_domain::cdc::CAPABILITY, reeve_domain::cdc::EDIT_CAPABILITY]);
         let steps = steps.map(str::to_owned).collect();
         let mut agent = FakeAgent::dial_with(join_agent(&world, "vn-1").await, steps).await;
-        wait_for(&world, |state| {
-            state
-                .groups
-                .values()
-                .any(|group| group.members[0].facts.postgres_up)
-        })
-        .await;
+        wait_for(&world, |state| state.groups.values().any(|group| group.members[0].facts.postgres_up)).await;
         let admin = world.channel_as(ADMIN);
         for slug in ["prod", "dev"] {
-            let request = v1::CreateTenantRequest {
-                labels: labels(slug),
-                ..wanted(slug)
-            };
-            TenantServiceClient::new(admin.clone())
-                .create_tenant(request)
-                .await
-                .unwrap();
+            let request = v1::CreateTenantRequest { labels: labels(slug), ..wanted(slug) };
+            TenantServiceClient::new(admin.clone()).create_tenant(request).await.unwrap();
             agent.carry_out(&ONBOARD).await;
         }
         Fleet { world, agent, admin }
@@ -91,65 +79,35 @@ async fn apply(who: &Channel, name: &str, text: &str) -> Result<v1::ApplyPolicyR
         text: text.into(),
         validate_only: false,
     };
-    Ok(PolicyServiceClient::new(who.clone())
-        .apply_policy(request)
-        .await?
-        .into_inner())
+    Ok(PolicyServiceClient::new(who.clone()).apply_policy(request).await?.into_inner())
 }
 
 async fn remove(who: &Channel, name: &str) -> Result<(), Status> {
-    let request = v1::RemovePolicyRequest {
-        request_id: id(),
-        name: name.into(),
-        validate_only: false,
-    };
-    PolicyServiceClient::new(who.clone())
-        .remove_policy(request)
-        .await
-        .map(drop)
+    let request = v1::RemovePolicyRequest { request_id: id(), name: name.into(), validate_only: false };
+    PolicyServiceClient::new(who.clone()).remove_policy(request).await.map(drop)
 }
 
 async fn relabel(who: &Channel, slug: &str, labels: HashMap<String, String>) -> Result<(), Status> {
     let request = v1::UpdateTenantRequest {
         request_id: id(),
-        tenant: Some(v1::Tenant {
-            slug: slug.into(),
-            labels,
-            ..Default::default()
-        }),
+        tenant: Some(v1::Tenant { slug: slug.into(), labels, ..Default::default() }),
         update_mask: vec!["labels".into()],
         ..Default::default()
     };
-    TenantServiceClient::new(who.clone())
-        .update_tenant(request)
-        .await
-        .map(drop)
+    TenantServiceClient::new(who.clone()).update_tenant(request).await.map(drop)
 }
 
 fn suspension(slug: &str) -> v1::SuspendTenantRequest {
-    v1::SuspendTenantRequest {
-        request_id: id(),
-        tenant: slug.into(),
-        ..Default::default()
-    }
+    v1::SuspendTenantRequest { request_id: id(), tenant: slug.into(), ..Default::default() }
 }
 
 async fn suspend(who: &Channel, request: v1::SuspendTenantRequest) -> Result<(), Status> {
-    TenantServiceClient::new(who.clone())
-        .suspend_tenant(request)
-        .await
-        .map(drop)
+    TenantServiceClient::new(who.clone()).suspend_tenant(request).await.map(drop)
 }
 
 async fn records(who: &Channel, shard: &str) -> Result<Vec<RecordFields>, Status> {
-    let request = v1::TailRecordsRequest {
-        shard: shard.into(),
-        ..Default::default()
-    };
-    let mut stream = AuditServiceClient::new(who.clone())
-        .tail_records(request)
-        .await?
-        .into_inner();
+    let request = v1::TailRecordsRequest { shard: shard.into(), ..Default::default() };
+    let mut stream = AuditServiceClient::new(who.clone()).tail_records(request).await?.into_inner();
     let mut all = Vec::new();
     while let Some(message) = stream.message().await? {
         all.push(audit::decode(&message.record.unwrap().canonical).unwrap());
@@ -168,8 +126,5 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, policy: &str) {
     let status = result.unwrap_err();
     assert_eq!(reason(&status), "PERMISSION_DENIED", "{status:?}");
     assert_eq!(metadata(&status, "policy"), policy);
-    assert!(
-        status.message().contains(&format!("policy {policy} ")),
-        "{status:?}"
-    );
+    assert!(status.message().contains(&format!("policy {policy} ")), "{status:?}");
 }

@@ -38,16 +38,12 @@ async fn grpc_follows_the_table_with_and_without_policies() {
     let mut wrong = Vec::new();
     for has_policy in [false, true] {
         if has_policy {
-            apply(&world.channel_as(ADMIN), "p", &forbid_on_prod("tenant.delete"))
-                .await
-                .unwrap();
+            apply(&world.channel_as(ADMIN), "p", &forbid_on_prod("tenant.delete")).await.unwrap();
         }
         for &rpc in Rpc::ALL.iter().filter(|rpc| !is_public(**rpc)) {
             for (role, channel) in &callers {
                 let result = super::bypass::send(channel, rpc, ()).await;
-                let is_refused = result
-                    .as_ref()
-                    .is_err_and(|status| status.message().contains(LACKS));
+                let is_refused = result.as_ref().is_err_and(|status| status.message().contains(LACKS));
                 if is_refused == may_call(*role, rpc) {
                     wrong.push(format!("{role:?} {rpc:?}: {result:?}"));
                 }
@@ -71,9 +67,7 @@ fn routes() -> Vec<(String, String, Rpc)> {
     let document = reeve_web::rest::openapi();
     let mut routes = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        let segments = path
-            .split('/')
-            .map(|part| if part.starts_with('{') { value(part) } else { part });
+        let segments = path.split('/').map(|part| if part.starts_with('{') { value(part) } else { part });
         let filled = segments.collect::<Vec<_>>().join("/");
         for method in methods.as_object().unwrap().keys() {
             let method = method.to_uppercase();
@@ -108,23 +102,15 @@ fn body_of(method: &str, rpc: Rpc) -> &'static str {
 async fn rest_follows_the_table() {
     let world = TestNode::founded().await;
     let grpc = crate::api::routes(world.node.clone(), Default::default(), world.shutdown.clone()).unwrap();
-    let limits = reeve_web::BodyLimits {
-        bytes: 1 << 20,
-        timeout: TIMEOUT,
-    };
+    let limits = reeve_web::BodyLimits { bytes: 1 << 20, timeout: TIMEOUT };
     let mut rest = reeve_web::rest::router(reeve_web::Gateway::new(grpc.into_axum_router()), limits);
     let routes = routes();
     assert!(routes.len() > 90, "{}", routes.len());
     let mut wrong = Vec::new();
     for (role, wire) in CLIENT_ROLES {
-        let request = v1::CreateApiTokenRequest {
-            name: role.as_str().into(),
-            role: wire as i32,
-            ..Default::default()
-        };
-        let created = IdentityServiceClient::new(world.channel_as(ADMIN))
-            .create_api_token(request)
-            .await;
+        let request =
+            v1::CreateApiTokenRequest { name: role.as_str().into(), role: wire as i32, ..Default::default() };
+        let created = IdentityServiceClient::new(world.channel_as(ADMIN)).create_api_token(request).await;
         let token = created.unwrap().into_inner().token;
         for (method, path, rpc) in routes.iter().filter(|(.., rpc)| !is_public(*rpc)) {
             let request = axum::http::Request::builder()

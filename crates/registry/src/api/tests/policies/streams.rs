@@ -15,9 +15,7 @@ const URL: &str = "http://billing:s3cr3t@localhost:9/s3cr3t?key=s3cr3t";
 async fn start() -> Fleet {
     let fleet = Fleet::start().await;
     let hosts = json!({"add": ["loopback"]});
-    call(&fleet.admin, Rpc::WebhookChangeAllowedHosts, hosts)
-        .await
-        .unwrap();
+    call(&fleet.admin, Rpc::WebhookChangeAllowedHosts, hosts).await.unwrap();
     fleet
 }
 
@@ -37,9 +35,7 @@ async fn create(who: &Channel, request: v1::CreateStreamRequest) -> Result<v1::S
 }
 
 async fn get(who: &Channel, stream: &str) -> Result<v1::Stream, Status> {
-    let request = v1::GetStreamRequest {
-        stream: stream.into(),
-    };
+    let request = v1::GetStreamRequest { stream: stream.into() };
     let response = CdcServiceClient::new(who.clone()).get_stream(request).await?;
     Ok(response.into_inner().stream.unwrap())
 }
@@ -58,10 +54,7 @@ async fn sync(agent: &Channel, report: Option<(&str, StreamState)>) -> Vec<v1::S
         error: "no table visit".into(),
         ..Default::default()
     });
-    let request = v1::SyncStreamsRequest {
-        reports: Vec::from_iter(report),
-        epoch: 1,
-    };
+    let request = v1::SyncStreamsRequest { reports: Vec::from_iter(report), epoch: 1 };
     let response = AgentServiceClient::new(agent.clone()).sync_streams(request).await;
     response.unwrap().into_inner().streams
 }
@@ -75,57 +68,32 @@ async fn secrets_reach_only_the_creator_and_the_tenants_primary() {
     let again = client.create_stream(request).await.unwrap().into_inner();
     assert!(created.signing_secret.starts_with("whsec_") && created == again);
     let stream = created.stream.unwrap();
-    assert_eq!(
-        (stream.sink.as_str(), stream.region.as_str()),
-        ("http://localhost:9", "vn")
-    );
+    assert_eq!((stream.sink.as_str(), stream.region.as_str()), ("http://localhost:9", "vn"));
 
     let primary = fleet.world.channel_as("spiffe://hospital/agent/vn-1");
     let other = join_agent(&fleet.world, "vn-2").await;
-    assert!(
-        sync(&other, Some((&stream.id, StreamState::Refused)))
-            .await
-            .is_empty()
-    );
+    assert!(sync(&other, Some((&stream.id, StreamState::Refused))).await.is_empty());
     let orders = sync(&primary, Some((&stream.id, StreamState::Streaming))).await;
     assert_eq!(orders.len(), 1);
     assert!(
         orders[0].accepted && orders[0].sink_url == URL && orders[0].signing_secret == created.signing_secret
     );
-    assert_eq!(
-        get(&fleet.admin, &stream.id).await.unwrap().state(),
-        StreamState::Streaming
-    );
+    assert_eq!(get(&fleet.admin, &stream.id).await.unwrap().state(), StreamState::Streaming);
 
     let audit = records(&fleet.admin, &fleet.id_of("prod")).await.unwrap();
     assert!(audit.iter().any(|record| record.action == "cdc.create"));
     let state = fleet.world.state();
-    let visible = format!(
-        "{:?} {audit:?} {:?} {orders:?}",
-        list(&fleet.admin).await,
-        state.cdc
-    );
-    assert!(
-        !visible.contains("s3cr3t") && !visible.contains("whsec_"),
-        "{visible}"
-    );
+    let visible = format!("{:?} {audit:?} {:?} {orders:?}", list(&fleet.admin).await, state.cdc);
+    assert!(!visible.contains("s3cr3t") && !visible.contains("whsec_"), "{visible}");
 
     let refused = create(&fleet.admin, creation("", "ehr")).await.unwrap();
     let orders = sync(&primary, None).await;
     let keys: std::collections::BTreeSet<_> = orders.iter().map(|order| &order.mask_key).collect();
     assert_eq!(keys.len(), 3, "each stream has its own masking key");
     let member = orders.iter().find(|order| !order.accepted).unwrap();
-    assert_eq!(
-        sync(&primary, Some((&member.stream_id, StreamState::Refused)))
-            .await
-            .len(),
-        1
-    );
+    assert_eq!(sync(&primary, Some((&member.stream_id, StreamState::Refused))).await.len(), 1);
     let refused = get(&fleet.admin, &refused.id).await.unwrap();
-    assert_eq!(
-        (refused.state(), refused.detail.as_str()),
-        (StreamState::Refused, "no table visit")
-    );
+    assert_eq!((refused.state(), refused.detail.as_str()), (StreamState::Refused, "no table visit"));
     assert_eq!(list(&fleet.admin).await.len(), 1);
 }
 
@@ -139,45 +107,21 @@ async fn every_change_has_a_dry_run() {
     let stream = did.stream.unwrap().id;
     macro_rules! request {
         ($name:ident) => {
-            v1::$name {
-                stream: stream.clone(),
-                ..Default::default()
-            }
+            v1::$name { stream: stream.clone(), ..Default::default() }
         };
     }
-    let (_, paused) = try_and_mean!(
-        fleet.world,
-        seen,
-        client.pause_stream(request!(PauseStreamRequest))
-    );
+    let (_, paused) = try_and_mean!(fleet.world, seen, client.pause_stream(request!(PauseStreamRequest)));
     assert_eq!(paused.stream.unwrap().state(), StreamState::Paused);
-    let (_, resumed) = try_and_mean!(
-        fleet.world,
-        seen,
-        client.resume_stream(request!(ResumeStreamRequest))
-    );
+    let (_, resumed) = try_and_mean!(fleet.world, seen, client.resume_stream(request!(ResumeStreamRequest)));
     assert_eq!(resumed.stream.unwrap().state(), StreamState::Pending);
-    let (_, anew) = try_and_mean!(
-        fleet.world,
-        seen,
-        client.resnapshot_stream(request!(ResnapshotStreamRequest))
-    );
+    let (_, anew) =
+        try_and_mean!(fleet.world, seen, client.resnapshot_stream(request!(ResnapshotStreamRequest)));
     assert_eq!(anew.stream.unwrap().generation, 2);
-    let rotation = v1::UpdateStreamRequest {
-        rotate_secret: true,
-        ..request!(UpdateStreamRequest)
-    };
+    let rotation = v1::UpdateStreamRequest { rotate_secret: true, ..request!(UpdateStreamRequest) };
     let (would, did) = try_and_mean!(fleet.world, seen, client.update_stream(rotation));
     assert!(would.signing_secret.is_empty() && did.signing_secret.starts_with("whsec_"));
-    let _ = try_and_mean!(
-        fleet.world,
-        seen,
-        client.delete_stream(request!(DeleteStreamRequest))
-    );
-    assert_eq!(
-        reason(&get(&fleet.admin, &stream).await.unwrap_err()),
-        "STREAM_NOT_FOUND"
-    );
+    let _ = try_and_mean!(fleet.world, seen, client.delete_stream(request!(DeleteStreamRequest)));
+    assert_eq!(reason(&get(&fleet.admin, &stream).await.unwrap_err()), "STREAM_NOT_FOUND");
     assert_eq!(seen.len(), 6);
 }
 
@@ -197,10 +141,7 @@ async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
     let waiting = create(&dan, creation("", "ehr")).await.unwrap_err();
     let state = fleet.world.state();
     let fields = &state.policies.approvals.values().next().unwrap().request.fields;
-    assert!(
-        fields.contains("http://localhost:9") && !fields.contains("s3cr3t"),
-        "{fields}"
-    );
+    assert!(fields.contains("http://localhost:9") && !fields.contains("s3cr3t"), "{fields}");
     let decision = json!({"approval": metadata(&waiting, "approval"), "approve": true});
     let second = fleet.person(v1::Role::Admin, "cam").await;
     call(&second, Rpc::PolicyDecideApproval, decision).await.unwrap();
@@ -213,28 +154,18 @@ async fn policies_scopes_and_approvals_cover_every_tenant_of_a_stream() {
     fleet.apply("p", &forbid_on_prod("tenant.read")).await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let visible = list(&bob).await;
-    assert!(
-        visible.len() == 2 && visible.iter().all(|stream| stream.tenant == "dev"),
-        "{visible:?}"
-    );
+    assert!(visible.len() == 2 && visible.iter().all(|stream| stream.tenant == "dev"), "{visible:?}");
     let hidden = call(&bob, Rpc::CdcPauseStream, pause(&shared)).await.unwrap_err();
     assert_eq!(reason(&hidden), "STREAM_NOT_FOUND");
     call(&bob, Rpc::CdcPauseStream, pause(&own)).await.unwrap();
 }
 
 fn edit(stream: &v1::Stream) -> v1::UpdateStreamRequest {
-    v1::UpdateStreamRequest {
-        request_id: id(),
-        stream: stream.id.clone(),
-        ..Default::default()
-    }
+    v1::UpdateStreamRequest { request_id: id(), stream: stream.id.clone(), ..Default::default() }
 }
 
 async fn update(who: &Channel, request: v1::UpdateStreamRequest) -> Result<v1::UpdateStreamResponse, Status> {
-    Ok(CdcServiceClient::new(who.clone())
-        .update_stream(request)
-        .await?
-        .into_inner())
+    Ok(CdcServiceClient::new(who.clone()).update_stream(request).await?.into_inner())
 }
 
 #[tokio::test]
@@ -243,10 +174,7 @@ async fn an_edit_counts_as_a_creation_and_an_export() {
     let stream = create(&fleet.admin, creation("prod", "")).await.unwrap();
     let redirect = || v1::UpdateStreamRequest {
         sink_url: "http://localhost:10/s3cr3t".into(),
-        credentials: Some(v1::SinkCredentials {
-            bearer_token: "s3cr3t".into(),
-            ..Default::default()
-        }),
+        credentials: Some(v1::SinkCredentials { bearer_token: "s3cr3t".into(), ..Default::default() }),
         rotate_secret: true,
         ..edit(&stream)
     };
@@ -260,12 +188,7 @@ async fn an_edit_counts_as_a_creation_and_an_export() {
     let waiting = update(&dan, redirect()).await.unwrap_err();
     let state = fleet.world.state();
     let shown = &state.policies.approvals.values().next().unwrap().request;
-    assert!(
-        shown
-            .summary
-            .contains("to http://localhost:10 in vn, all tables, not masked"),
-        "{shown:?}"
-    );
+    assert!(shown.summary.contains("to http://localhost:10 in vn, all tables, not masked"), "{shown:?}");
     assert!(!format!("{shown:?}").contains("s3cr3t"), "{shown:?}");
     let decision = json!({"approval": metadata(&waiting, "approval"), "approve": true});
     let second = fleet.person(v1::Role::Admin, "cam").await;
@@ -280,11 +203,7 @@ async fn an_edit_counts_as_a_creation_and_an_export() {
     assert_eq!(after.credentials.unwrap().bearer_token, "s3cr3t");
     assert_ne!(after.signing_secret, before.signing_secret);
     assert_eq!(
-        (
-            after.signing_secret,
-            after.previous_signing_secret,
-            after.mask_key
-        ),
+        (after.signing_secret, after.previous_signing_secret, after.mask_key),
         (edited.signing_secret, before.signing_secret, before.mask_key)
     );
     assert_eq!(edited.stream.unwrap().credential_kinds, ["bearer_token"]);
@@ -298,17 +217,13 @@ async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
         rule: "keep".into(),
         ..Default::default()
     };
-    let tables: Vec<String> = (0..2_000)
-        .map(|number| format!("public.table_{number:04}"))
-        .collect();
+    let tables: Vec<String> = (0..2_000).map(|number| format!("public.table_{number:04}")).collect();
     let rule = |table: &String| v1::MaskTable {
         table: table.clone(),
         columns: (0..16).map(column).collect(),
         ..Default::default()
     };
-    let mask = v1::MaskRules {
-        tables: tables.iter().map(rule).collect(),
-    };
+    let mask = v1::MaskRules { tables: tables.iter().map(rule).collect() };
     for _ in 0..5 {
         let request = v1::CreateStreamRequest {
             tables: tables.clone(),
@@ -319,10 +234,7 @@ async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
     }
     let listed = list(&fleet.admin).await.remove(0);
     assert_eq!((listed.tables.len(), listed.table_count), (200, 2_000));
-    let request = v1::UpdateStreamRequest {
-        remove_tables: vec!["table_0007".into()],
-        ..edit(&listed)
-    };
+    let request = v1::UpdateStreamRequest { remove_tables: vec!["table_0007".into()], ..edit(&listed) };
     let edited = update(&fleet.admin, request).await.unwrap();
     assert_eq!(edited.stream.unwrap().pending_edit, edited.edit);
 
@@ -334,9 +246,8 @@ async fn the_largest_rules_reach_the_agent_once_and_in_small_responses() {
         assert!(bytes < if known == 5 { 4 << 10 } else { 5 << 19 }, "{bytes}");
         for order in response.streams.into_iter().filter(|order| !order.rules_omitted) {
             assert!(order.tables == tables && order.mask.as_ref() == Some(&mask));
-            let proposed = order
-                .proposed_rules
-                .map(|rules| (rules.tables.len(), rules.mask.unwrap().tables.len()));
+            let proposed =
+                order.proposed_rules.map(|rules| (rules.tables.len(), rules.mask.unwrap().tables.len()));
             assert_eq!(proposed, (order.stream_id == listed.id).then_some((1_999, 2_000)));
             request.reports.push(v1::StreamReport {
                 stream_id: order.stream_id,

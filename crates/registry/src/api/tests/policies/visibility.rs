@@ -22,26 +22,12 @@ fn hide_prod_from(principal: &str) -> String {
 async fn lists_and_logs_leave_a_hidden_tenant_out() {
     let fleet = Fleet::start().await;
     let (bob, prod) = (fleet.person(v1::Role::Admin, "bob").await, fleet.id_of("prod"));
-    let follow = v1::TailRecordsRequest {
-        shard: "prod".into(),
-        follow: true,
-        ..Default::default()
-    };
-    let mut open = AuditServiceClient::new(bob.clone())
-        .tail_records(follow)
-        .await
-        .unwrap()
-        .into_inner();
-    let all = OperationServiceClient::new(bob.clone())
-        .list_operations(v1::ListOperationsRequest::default())
-        .await;
+    let follow = v1::TailRecordsRequest { shard: "prod".into(), follow: true, ..Default::default() };
+    let mut open = AuditServiceClient::new(bob.clone()).tail_records(follow).await.unwrap().into_inner();
+    let all =
+        OperationServiceClient::new(bob.clone()).list_operations(v1::ListOperationsRequest::default()).await;
     let all = all.unwrap().into_inner().operations;
-    let hidden = all
-        .iter()
-        .find(|known| known.tenant_slug == "prod")
-        .unwrap()
-        .id
-        .clone();
+    let hidden = all.iter().find(|known| known.tenant_slug == "prod").unwrap().id.clone();
     fleet.apply("hide", &hide_prod_from(r#"Person::"bob""#)).await;
 
     let ended = async {
@@ -51,21 +37,11 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
             }
         }
     };
-    assert_eq!(
-        reason(&tokio::time::timeout(TIMEOUT, ended).await.unwrap()),
-        "TENANT_NOT_FOUND"
-    );
+    assert_eq!(reason(&tokio::time::timeout(TIMEOUT, ended).await.unwrap()), "TENANT_NOT_FOUND");
 
-    let tenants = TenantServiceClient::new(bob.clone())
-        .list_tenants(v1::ListTenantsRequest::default())
-        .await;
-    let slugs: Vec<String> = tenants
-        .unwrap()
-        .into_inner()
-        .tenants
-        .into_iter()
-        .map(|tenant| tenant.slug)
-        .collect();
+    let tenants = TenantServiceClient::new(bob.clone()).list_tenants(v1::ListTenantsRequest::default()).await;
+    let slugs: Vec<String> =
+        tenants.unwrap().into_inner().tenants.into_iter().map(|tenant| tenant.slug).collect();
     assert_eq!(slugs, ["dev"]);
     let by_load = v1::ListTenantsRequest {
         page_size: 1,
@@ -76,38 +52,18 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
     let ranked = ranked.unwrap().into_inner();
     assert_eq!(ranked.overviews[0].tenant_id, fleet.id_of("dev"));
     assert_eq!(ranked.next_page_token, "");
-    let listed = OperationServiceClient::new(bob.clone())
-        .list_operations(v1::ListOperationsRequest::default())
-        .await;
+    let listed =
+        OperationServiceClient::new(bob.clone()).list_operations(v1::ListOperationsRequest::default()).await;
     let listed = listed.unwrap().into_inner().operations;
-    assert_eq!(
-        listed
-            .iter()
-            .map(|known| known.tenant_slug.as_str())
-            .collect::<Vec<_>>(),
-        ["dev"]
-    );
-    let shards = AuditServiceClient::new(bob.clone())
-        .list_shards(v1::ListShardsRequest::default())
-        .await;
-    let shards: Vec<String> = shards
-        .unwrap()
-        .into_inner()
-        .shards
-        .into_iter()
-        .map(|shard| shard.name)
-        .collect();
+    assert_eq!(listed.iter().map(|known| known.tenant_slug.as_str()).collect::<Vec<_>>(), ["dev"]);
+    let shards = AuditServiceClient::new(bob.clone()).list_shards(v1::ListShardsRequest::default()).await;
+    let shards: Vec<String> =
+        shards.unwrap().into_inner().shards.into_iter().map(|shard| shard.name).collect();
     assert_eq!(shards, [fleet.id_of("dev")]);
     let log = records(&bob, "*").await.unwrap();
-    assert!(
-        !log.is_empty() && log.iter().all(|record| record.shard == shards[0]),
-        "{log:?}"
-    );
+    assert!(!log.is_empty() && log.iter().all(|record| record.shard == shards[0]), "{log:?}");
     assert_refused(records(&bob, "fleet").await, "hide");
-    assert_refused(
-        call(&bob, Rpc::MigrationStartRollout, json!({"channel": "ehr"})).await,
-        "hide",
-    );
+    assert_refused(call(&bob, Rpc::MigrationStartRollout, json!({"channel": "ehr"})).await, "hide");
 
     let (tenant, operation) = (json!({"tenant": "prod"}), json!({"operation": hidden}));
     for (rpc, fields, expected) in [
@@ -121,11 +77,7 @@ async fn lists_and_logs_leave_a_hidden_tenant_out() {
         (Rpc::OperationWatchOperation, &operation, "OPERATION_NOT_FOUND"),
         (Rpc::OperationCancelOperation, &operation, "OPERATION_NOT_FOUND"),
     ] {
-        assert_eq!(
-            reason(&call(&bob, rpc, fields.clone()).await.unwrap_err()),
-            expected,
-            "{rpc:?}"
-        );
+        assert_eq!(reason(&call(&bob, rpc, fields.clone()).await.unwrap_err()), expected, "{rpc:?}");
     }
 }
 
@@ -149,10 +101,7 @@ async fn an_alert_of_several_tenants_is_listed_only_for_those() {
         let permit = policy::for_controller(&fleet.world.node.consensus).await.unwrap();
         let committed = policy::propose(&fleet.world.node, permit, report, TIMEOUT).await;
         committed.unwrap().outcome.unwrap();
-        let of_tenant = v1::ListAlertsRequest {
-            tenant: "prod".into(),
-            ..Default::default()
-        };
+        let of_tenant = v1::ListAlertsRequest { tenant: "prod".into(), ..Default::default() };
         let mut client = AlertServiceClient::new(fleet.admin.clone());
         let alerts = client.list_alerts(of_tenant).await.unwrap().into_inner().alerts;
         let found = alerts.iter().any(|alert| alert.kind == "QuotaReached");
@@ -172,16 +121,10 @@ async fn an_alert_shows_no_hidden_tenant() {
         detail: detail.clone(),
         count: 1,
     };
-    let report = reeve_domain::Command::ReportAlerts(ReportAlerts {
-        raised: vec![raised],
-        resolved: Vec::new(),
-    });
+    let report =
+        reeve_domain::Command::ReportAlerts(ReportAlerts { raised: vec![raised], resolved: Vec::new() });
     let permit = policy::for_controller(&fleet.world.node.consensus).await.unwrap();
-    policy::propose(&fleet.world.node, permit, report, TIMEOUT)
-        .await
-        .unwrap()
-        .outcome
-        .unwrap();
+    policy::propose(&fleet.world.node, permit, report, TIMEOUT).await.unwrap().outcome.unwrap();
     let acknowledge = v1::AcknowledgeAlertRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
         alert: reeve_domain::alert::id(Kind::TenantsNotReady, "vn-1").to_string(),
@@ -193,46 +136,27 @@ async fn an_alert_shows_no_hidden_tenant() {
     let rule = hide_prod_from(r#"Person::"bob""#);
     for (text, expected) in [
         (rule.replace("env=prod", "env=none"), Some(detail.as_str())),
-        (
-            rule.clone(),
-            Some("not shown, because it may name a tenant that policy hide hides"),
-        ),
+        (rule.clone(), Some("not shown, because it may name a tenant that policy hide hides")),
         (rule.replace(IS_PROD, "resource is Tenant"), None),
     ] {
         fleet.apply("hide", &text).await;
-        let listed = AlertServiceClient::new(bob.clone())
-            .list_alerts(v1::ListAlertsRequest::default())
-            .await;
+        let listed = AlertServiceClient::new(bob.clone()).list_alerts(v1::ListAlertsRequest::default()).await;
         let listed = listed.unwrap().into_inner().alerts;
-        assert_eq!(
-            listed.first().map(|alert| alert.detail.as_str()),
-            expected,
-            "{text}"
-        );
+        assert_eq!(listed.first().map(|alert| alert.detail.as_str()), expected, "{text}");
         let is_visible = expected == Some(detail.as_str());
         let all = format!("{listed:?}");
         for name in ["prod".to_owned(), fleet.id_of("prod").to_string()] {
             assert_eq!(all.contains(&name), is_visible, "{all}");
         }
-        let of_tenant = v1::ListAlertsRequest {
-            tenant: "prod".into(),
-            ..Default::default()
-        };
+        let of_tenant = v1::ListAlertsRequest { tenant: "prod".into(), ..Default::default() };
         let filtered = AlertServiceClient::new(bob.clone()).list_alerts(of_tenant).await;
         assert_eq!(filtered.is_ok(), is_visible, "{filtered:?}");
     }
 }
 
 async fn watch(who: &Channel, after_revision: u64) -> Streaming<v1::WatchResponse> {
-    let request = v1::WatchRequest {
-        after_revision,
-        ..Default::default()
-    };
-    ResolverServiceClient::new(who.clone())
-        .watch(request)
-        .await
-        .unwrap()
-        .into_inner()
+    let request = v1::WatchRequest { after_revision, ..Default::default() };
+    ResolverServiceClient::new(who.clone()).watch(request).await.unwrap().into_inner()
 }
 
 /// The next event other than a bookmark, in a few words.
@@ -266,10 +190,7 @@ async fn a_watch_follows_the_policies_and_the_labels() {
     fleet.apply("hide", &hide_prod_from(r#"Service::"ehr""#)).await;
     assert_eq!(next(&mut early).await, "list again");
     assert_eq!(next(&mut watch(&service, before).await).await, "list again");
-    assert_eq!(
-        reason(&resolver.resolve(resolve("prod")).await.unwrap_err()),
-        "TENANT_NOT_FOUND"
-    );
+    assert_eq!(reason(&resolver.resolve(resolve("prod")).await.unwrap_err()), "TENANT_NOT_FOUND");
 
     let mut stream = watch(&service, 0).await;
     assert_eq!(next(&mut stream).await, format!("initial {dev}"));

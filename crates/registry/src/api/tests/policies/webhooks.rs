@@ -18,17 +18,12 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
         url: "https://billing.example/events".into(),
         ..Default::default()
     };
-    let (mut as_admin, mut as_bob) = (
-        WebhookServiceClient::new(admin.clone()),
-        WebhookServiceClient::new(bob.clone()),
-    );
+    let (mut as_admin, mut as_bob) =
+        (WebhookServiceClient::new(admin.clone()), WebhookServiceClient::new(bob.clone()));
     let allow = json!({"add": ["billing.example"]});
     let refused = call(&bob, Rpc::WebhookChangeAllowedHosts, allow.clone()).await;
     assert_eq!(reason(&refused.unwrap_err()), "PERMISSION_DENIED");
-    assert_eq!(
-        reason(&as_bob.create_webhook(create("early")).await.unwrap_err()),
-        "BAD_FIELD"
-    );
+    assert_eq!(reason(&as_bob.create_webhook(create("early")).await.unwrap_err()), "BAD_FIELD");
     call(admin, Rpc::WebhookChangeAllowedHosts, allow).await.unwrap();
     as_admin.create_webhook(create("ann")).await.unwrap();
     let first = as_bob.create_webhook(create("bob")).await.unwrap().into_inner();
@@ -36,9 +31,7 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     assert_eq!(first.secret_key, retried.secret_key);
 
     for slug in ["prod", "dev"] {
-        call(admin, Rpc::TenantSuspendTenant, json!({"tenant": slug}))
-            .await
-            .unwrap();
+        call(admin, Rpc::TenantSuspendTenant, json!({"tenant": slug})).await.unwrap();
     }
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
@@ -54,21 +47,13 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     approvals::decide(admin, &approval, false).await.unwrap();
     let listed = as_admin.list_webhooks(v1::ListWebhooksRequest::default()).await;
     let listed = listed.unwrap().into_inner().webhooks;
-    let pending: Vec<_> = listed
-        .iter()
-        .map(|hook| (hook.name.as_str(), hook.pending))
-        .collect();
+    let pending: Vec<_> = listed.iter().map(|hook| (hook.name.as_str(), hook.pending)).collect();
     assert_eq!(pending, [("ann", 4), ("bob", 1)]);
 
     // The stored response must not reveal the secret of a later webhook of that name.
-    call(admin, Rpc::WebhookRemoveWebhook, json!({"name": "bob"}))
-        .await
-        .unwrap();
+    call(admin, Rpc::WebhookRemoveWebhook, json!({"name": "bob"})).await.unwrap();
     as_admin.create_webhook(create("bob")).await.unwrap();
-    assert_eq!(
-        reason(&as_bob.create_webhook(create("bob")).await.unwrap_err()),
-        "ALREADY_EXISTS"
-    );
+    assert_eq!(reason(&as_bob.create_webhook(create("bob")).await.unwrap_err()), "ALREADY_EXISTS");
 }
 
 #[tokio::test]
@@ -95,17 +80,11 @@ async fn an_edit_cannot_bypass_a_policy_on_adding_webhooks_and_a_retry_gets_no_l
     let second = client.update_webhook(rotate("one")).await.unwrap().into_inner();
     let retried = client.update_webhook(rotate("one")).await.unwrap().into_inner();
     assert!(second.secret_key == retried.secret_key && second.secret_key != first.secret_key);
-    assert_eq!(
-        reason(&client.create_webhook(create).await.unwrap_err()),
-        "ALREADY_EXISTS"
-    );
+    assert_eq!(reason(&client.create_webhook(create).await.unwrap_err()), "ALREADY_EXISTS");
 
     fleet.apply("no-webhooks", rule).await;
     client.update_webhook(rotate("two")).await.unwrap();
-    assert_eq!(
-        reason(&client.update_webhook(rotate("one")).await.unwrap_err()),
-        "REQUEST_ID_REUSED"
-    );
+    assert_eq!(reason(&client.update_webhook(rotate("one")).await.unwrap_err()), "REQUEST_ID_REUSED");
     for edit in [
         json!({"name": "billing", "url": "https://billing.example/other"}),
         json!({"name": "billing", "allEventTypes": true}),

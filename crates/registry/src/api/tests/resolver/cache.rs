@@ -33,18 +33,12 @@ async fn only_who_names_the_ca_is_not_sent_it_and_both_calls_say_the_same() {
     let (world, _hand) = serving().await;
     let whole = twice(world.channel_as(ADMIN)).await.unwrap();
     assert_eq!(whole.server_ca_pem, world.state().cluster.root_ca_pem);
-    let lean = v1::Resolution {
-        server_ca_pem: String::new(),
-        ..whole.clone()
-    };
+    let lean = v1::Resolution { server_ca_pem: String::new(), ..whole.clone() };
     assert_ne!(lean, whole);
     let named = digest::of_bytes(&[whole.server_ca_pem.as_bytes()]).to_vec();
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     for (known, expected) in [(named, &lean), (vec![7; 32], &whole), (vec![], &whole)] {
-        let single = v1::ResolveRequest {
-            known_ca_pem_sha256: known.clone(),
-            ..resolve("cho-ray")
-        };
+        let single = v1::ResolveRequest { known_ca_pem_sha256: known.clone(), ..resolve("cho-ray") };
         let among = v1::BatchResolveRequest {
             claims: slug("cho-ray").into_iter().collect(),
             known_ca_pem_sha256: known,

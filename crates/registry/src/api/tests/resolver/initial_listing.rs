@@ -41,18 +41,11 @@ async fn list(watch: &mut Streaming<v1::WatchResponse>) -> usize {
 }
 
 async fn world(listings: usize, listings_per_principal: usize) -> TestNode {
-    let limits = Limits {
-        listings,
-        listings_per_principal,
-        ..Limits::default()
-    };
+    let limits = Limits { listings, listings_per_principal, ..Limits::default() };
     let (world, _hand, _) = onboarding_in(TestNode::with_limits(limits).await, "t-0").await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     for number in 1..TENANTS {
-        tenants
-            .create_tenant(wanted(&format!("t-{number}")))
-            .await
-            .unwrap();
+        tenants.create_tenant(wanted(&format!("t-{number}"))).await.unwrap();
     }
     world
 }
@@ -78,9 +71,7 @@ async fn who_waits_for_a_turn_hears_that_the_node_lives_and_who_does_not_read_lo
 
     // The permit is taken, so this watcher waits and receives a bookmark.
     let mut waiting = watch(world.channel_as(ADMIN)).await;
-    let Event::Bookmark(bookmark) = next(&mut waiting).await else {
-        panic!("it did not wait")
-    };
+    let Event::Bookmark(bookmark) = next(&mut waiting).await else { panic!("it did not wait") };
     assert_eq!(bookmark.freshness.unwrap().revision, 0);
     assert_eq!(list(&mut waiting).await, TENANTS);
 

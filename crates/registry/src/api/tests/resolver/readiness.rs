@@ -10,11 +10,7 @@ use crate::api::tests::*;
 /// The outcome of single and batch resolution: an error reason, or "there".
 async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    let single = v1::ResolveRequest {
-        claim: slug("cho-ray"),
-        require_ready,
-        ..Default::default()
-    };
+    let single = v1::ResolveRequest { claim: slug("cho-ray"), require_ready, ..Default::default() };
     let among = v1::BatchResolveRequest {
         claims: slug("cho-ray").into_iter().collect(),
         require_ready,
@@ -45,15 +41,9 @@ async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
         not_ready: Some(not_ready),
         ..Default::default()
     };
-    let health = Health {
-        tenants: vec![health],
-        ..Default::default()
-    };
+    let health = Health { tenants: vec![health], ..Default::default() };
     hand.up.send(session_request(Up::Health(health))).await.unwrap();
-    wait_for(world, |state| {
-        state.tenants.values().any(|tenant| tenant.unready.is_some())
-    })
-    .await;
+    wait_for(world, |state| state.tenants.values().any(|tenant| tenant.unready.is_some())).await;
 }
 
 #[tokio::test]
@@ -79,13 +69,7 @@ async fn one_tenant_has_one_reason_in_both_calls_and_not_serving_comes_first() {
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     groups.fence_group(fence).await.unwrap();
     // The tenant is still not ready, but the error reports that it is not serving.
-    assert!(
-        world
-            .state()
-            .tenants
-            .values()
-            .any(|tenant| tenant.unready.is_some())
-    );
+    assert!(world.state().tenants.values().any(|tenant| tenant.unready.is_some()));
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     let shown = resolve_outcomes(&world, false).await;
     assert_eq!(shown, ["TENANT_NOT_SERVING", "there, without a host"]);

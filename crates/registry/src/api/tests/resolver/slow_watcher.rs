@@ -15,10 +15,7 @@ const CHANGES: usize = QUEUE_MAX + 400;
 
 async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResponse> {
     let mut resolver = ResolverServiceClient::new(channel);
-    let request = v1::WatchRequest {
-        after_revision,
-        ..Default::default()
-    };
+    let request = v1::WatchRequest { after_revision, ..Default::default() };
     resolver.watch(request).await.unwrap().into_inner()
 }
 
@@ -64,13 +61,8 @@ async fn a_slow_watcher_is_told_and_resumes_while_others_hear_everything() {
     assert_eq!(lagged, None, "nobody held it up");
 
     let mut received = Vec::new();
-    let resume_after = read(&mut slow, &mut received, CHANGES)
-        .await
-        .expect("it was not told");
-    assert_eq!(
-        received.last().map_or(after, |(revision, _)| *revision),
-        resume_after
-    );
+    let resume_after = read(&mut slow, &mut received, CHANGES).await.expect("it was not told");
+    assert_eq!(received.last().map_or(after, |(revision, _)| *revision), resume_after);
     let mut again = watch(world.channel_as(ADMIN), resume_after).await;
     assert_eq!(read(&mut again, &mut received, CHANGES).await, None);
     assert_eq!(received, all, "nothing is missing, and nothing came twice");

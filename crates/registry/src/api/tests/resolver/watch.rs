@@ -10,9 +10,7 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, wait_for};
 use crate::api::tests::*;
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Result<Event, Status> {
-    let message = tokio::time::timeout(TIMEOUT, watch.message())
-        .await
-        .expect("the stream is silent")?;
+    let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream is silent")?;
     Ok(message.expect("the stream goes on").event.expect("an event"))
 }
 
@@ -30,15 +28,9 @@ async fn news(watch: &mut Streaming<v1::WatchResponse>) -> Event {
 async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    let mut first = resolver
-        .watch(v1::WatchRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
+    let mut first = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert!(matches!(next(&mut first).await.unwrap(), Event::Initial(_)));
-    let Event::InitialDone(done) = next(&mut first).await.unwrap() else {
-        panic!("the state has no end")
-    };
+    let Event::InitialDone(done) = next(&mut first).await.unwrap() else { panic!("the state has no end") };
     drop(first);
 
     hand.carry_out(&ONBOARD).await;
@@ -50,25 +42,14 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
         confirm: "vn-1".into(),
         ..Default::default()
     };
-    let fenced = groups
-        .fence_group(fence)
-        .await
-        .unwrap()
-        .into_inner()
-        .group
-        .unwrap();
+    let fenced = groups.fence_group(fence).await.unwrap().into_inner().group.unwrap();
     assert_eq!((fenced.fenced, fenced.epoch), (true, 2));
 
-    let again = v1::WatchRequest {
-        after_revision: done.revision,
-        ..Default::default()
-    };
+    let again = v1::WatchRequest { after_revision: done.revision, ..Default::default() };
     let mut second = resolver.watch(again).await.unwrap().into_inner();
     let (mut last, mut hosts) = (done.revision, Vec::new());
     loop {
-        let Event::Delta(delta) = news(&mut second).await else {
-            panic!("something other than a change")
-        };
+        let Event::Delta(delta) = news(&mut second).await else { panic!("something other than a change") };
         assert!(delta.revision > last);
         last = delta.revision;
         let resolution = &delta.changed[0];
@@ -77,11 +58,7 @@ async fn a_stream_that_resumes_gets_everything_after_and_nothing_twice() {
             break;
         }
     }
-    assert_eq!(
-        hosts.iter().filter(|named| **named).count(),
-        1,
-        "named while it served, and not when fenced"
-    );
+    assert_eq!(hosts.iter().filter(|named| **named).count(), 1, "named while it served, and not when fenced");
     assert_eq!(hosts.last(), Some(&false));
     let refused = resolver.resolve(resolve("cho-ray")).await.unwrap_err();
     assert_eq!(reason(&refused), "TENANT_NOT_SERVING");
@@ -106,14 +83,9 @@ async fn a_start_behind_the_history_is_told_to_begin_again() {
     let world = TestNode::founded().await;
     world.node.hub.restart_after(reeve_domain::Revision(50));
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    let old = v1::WatchRequest {
-        after_revision: 7,
-        ..Default::default()
-    };
+    let old = v1::WatchRequest { after_revision: 7, ..Default::default() };
     let mut watch = resolver.watch(old).await.unwrap().into_inner();
-    let Event::Compacted(compacted) = next(&mut watch).await.unwrap() else {
-        panic!("it was not told")
-    };
+    let Event::Compacted(compacted) = next(&mut watch).await.unwrap() else { panic!("it was not told") };
     assert_eq!(compacted.oldest_revision, 51);
     assert!(watch.message().await.unwrap().is_none());
 }
@@ -122,15 +94,8 @@ async fn a_start_behind_the_history_is_told_to_begin_again() {
 async fn a_revoked_watcher_hears_so_and_no_more() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
-    let mut watch = resolver
-        .watch(v1::WatchRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(matches!(
-        watch.message().await.unwrap().unwrap().event,
-        Some(Event::InitialDone(_))
-    ));
+    let mut watch = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
+    assert!(matches!(watch.message().await.unwrap().unwrap().event, Some(Event::InitialDone(_))));
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     let revoke = |who: &str| v1::RevokePrincipalRequest {
         request_id: id(),
@@ -139,28 +104,16 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
         confirm: who.into(),
         ..Default::default()
     };
-    access
-        .revoke_principal(revoke("spiffe://hospital/svc/ehr"))
-        .await
-        .unwrap();
+    access.revoke_principal(revoke("spiffe://hospital/svc/ehr")).await.unwrap();
     let ended = loop {
-        match tokio::time::timeout(TIMEOUT, watch.message())
-            .await
-            .expect("the stream goes on")
-        {
+        match tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream goes on") {
             Ok(message) => assert!(matches!(message.unwrap().event, Some(Event::Bookmark(_)))),
             Err(status) => break status,
         }
     };
     assert_eq!(reason(&ended), "PRINCIPAL_REVOKED");
-    assert_eq!(
-        reason(&resolver.resolve(resolve("x")).await.unwrap_err()),
-        "PRINCIPAL_REVOKED"
-    );
-    assert_eq!(
-        reason(&access.revoke_principal(revoke(ADMIN)).await.unwrap_err()),
-        "LAST_ADMIN"
-    );
+    assert_eq!(reason(&resolver.resolve(resolve("x")).await.unwrap_err()), "PRINCIPAL_REVOKED");
+    assert_eq!(reason(&access.revoke_principal(revoke(ADMIN)).await.unwrap_err()), "LAST_ADMIN");
 }
 
 /// etcd 20221, and a node that lags behind the one watched before: no old change is sent, and the watcher gets an error
@@ -169,10 +122,7 @@ async fn a_revoked_watcher_hears_so_and_no_more() {
 async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    let ahead = v1::WatchRequest {
-        after_revision: world.state().revision.0 + 1_000,
-        ..Default::default()
-    };
+    let ahead = v1::WatchRequest { after_revision: world.state().revision.0 + 1_000, ..Default::default() };
     let mut watch = resolver.watch(ahead).await.unwrap().into_inner();
     let refused = next(&mut watch).await.unwrap_err();
     assert_eq!(reason(&refused), "NOT_CAUGHT_UP");
@@ -185,26 +135,16 @@ async fn a_start_ahead_of_this_node_is_sent_elsewhere() {
 async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
-    let mut watch = resolver
-        .watch(v1::WatchRequest::default())
-        .await
-        .unwrap()
-        .into_inner();
+    let mut watch = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert!(matches!(next(&mut watch).await.unwrap(), Event::InitialDone(_)));
 
     // The hub publishes the next change before its State is published.
     let gone = reeve_domain::TenantId::parse("t_000000000000").unwrap();
     let upcoming = world.state().revision.next();
-    world
-        .node
-        .hub
-        .publish(upcoming, vec![reeve_domain::Event::Gone(gone)]);
+    world.node.hub.publish(upcoming, vec![reeve_domain::Event::Gone(gone)]);
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     for _ in 0..20 {
-        groups
-            .list_regions(v1::ListRegionsRequest::default())
-            .await
-            .unwrap();
+        groups.list_regions(v1::ListRegionsRequest::default()).await.unwrap();
     }
     // That change revokes the principal.
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
@@ -234,10 +174,7 @@ async fn a_stream_that_sees_nothing_hears_how_far_it_has_come_while_others_chang
     for number in 0..10 {
         let region = v1::CreateRegionRequest {
             request_id: id(),
-            region: Some(v1::Region {
-                name: format!("r-{number}"),
-                ..Default::default()
-            }),
+            region: Some(v1::Region { name: format!("r-{number}"), ..Default::default() }),
             ..Default::default()
         };
         groups.create_region(region).await.unwrap();
@@ -268,10 +205,7 @@ async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all
     let after_revision = world.state().revision.0;
     let mut streams = Vec::new();
     for channel in [scoped, whole, world.channel_as(ADMIN)] {
-        let request = v1::WatchRequest {
-            after_revision,
-            ..Default::default()
-        };
+        let request = v1::WatchRequest { after_revision, ..Default::default() };
         let mut resolver = ResolverServiceClient::new(channel);
         streams.push(resolver.watch(request).await.unwrap().into_inner());
     }
@@ -279,20 +213,15 @@ async fn a_limited_watcher_hears_of_its_own_tenants_beside_those_who_hear_of_all
         reeve_proto::v1::tenant_service_client::TenantServiceClient::new(world.channel_as(ADMIN));
     hand.carry_out(&ONBOARD).await;
     tenants.create_tenant(wanted("bach-mai")).await.unwrap();
-    let suspend = v1::SuspendTenantRequest {
-        request_id: id(),
-        tenant: "cho-ray".into(),
-        ..Default::default()
-    };
+    let suspend =
+        v1::SuspendTenantRequest { request_id: id(), tenant: "cho-ray".into(), ..Default::default() };
     tenants.suspend_tenant(suspend).await.unwrap();
 
     let mut received = Vec::new();
     for stream in &mut streams {
         let (mut slugs, mut has_served) = (Vec::new(), false);
         loop {
-            let Event::Delta(delta) = news(stream).await else {
-                panic!("something other than a change")
-            };
+            let Event::Delta(delta) = news(stream).await else { panic!("something other than a change") };
             let changed = &delta.changed[0];
             slugs.push(changed.slug.clone());
             if changed.slug == "cho-ray" {

@@ -8,20 +8,9 @@ use crate::api::tests::*;
 
 /// Reports a round with one finding about this subject, and returns the acknowledgement.
 async fn found(hand: &mut FakeAgent, round: u64, subject: String) -> FindingsAck {
-    let found = v1::FoundFinding {
-        rule: "F5".into(),
-        subject,
-        ..Default::default()
-    };
-    let findings = Findings {
-        round,
-        found: vec![found],
-        scope: None,
-    };
-    hand.up
-        .send(session_request(Up::Findings(findings)))
-        .await
-        .unwrap();
+    let found = v1::FoundFinding { rule: "F5".into(), subject, ..Default::default() };
+    let findings = Findings { round, found: vec![found], scope: None };
+    hand.up.send(session_request(Up::Findings(findings))).await.unwrap();
     loop {
         if let Down::FindingsAck(ack) = hand.next().await {
             return ack;

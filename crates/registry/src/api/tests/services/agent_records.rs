@@ -30,20 +30,14 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     let is_free = |state: &State| state.tenants[&id].operation.is_none();
     wait_for(&world, is_free).await;
     let mut delivered = DeliveredRecords::parse(&[]).unwrap();
-    assert_eq!(
-        pending_records(&mut delivered, &world.state()).len(),
-        1,
-        "the first look tells all"
-    );
+    assert_eq!(pending_records(&mut delivered, &world.state()).len(), 1, "the first look tells all");
     assert!(pending_records(&mut delivered, &world.state()).is_empty());
 
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     let renamed = v1::UpdateTenantRequest {
         request_id: crate::api::tests::id(),
         tenant: Some(v1::Tenant {
-            id: id.to_string(),
-            display_name: "Chợ Rẫy".into(),
-            ..Default::default()
+            id: id.to_string(), display_name: "Chợ Rẫy".into(), ..Default::default()
         }),
         update_mask: vec!["display_name".into()],
         ..Default::default()
@@ -51,10 +45,7 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     let before = world.state().tenants[&id].modified;
     tenants.update_tenant(renamed).await.unwrap();
     assert!(world.state().tenants[&id].modified > before);
-    assert!(
-        pending_records(&mut delivered, &world.state()).is_empty(),
-        "no record has its display name"
-    );
+    assert!(pending_records(&mut delivered, &world.state()).is_empty(), "no record has its display name");
 
     let suspended = v1::SuspendTenantRequest {
         request_id: crate::api::tests::id(),
@@ -64,10 +55,7 @@ async fn a_host_is_told_again_only_of_what_its_record_holds() {
     };
     tenants.suspend_tenant(suspended).await.unwrap();
     let now = world.state().tenants[&id].modified;
-    assert_eq!(
-        pending_records(&mut delivered, &world.state()),
-        [(id.clone(), now)]
-    );
+    assert_eq!(pending_records(&mut delivered, &world.state()), [(id.clone(), now)]);
 }
 
 #[tokio::test]

@@ -23,20 +23,10 @@ pub(super) async fn start() -> (TestNode, FakeAgent, Channel) {
     let steps = Goal::ALL.into_iter().filter(|goal| goal.must_be_announced());
     let mut agent = FakeAgent::dial_with(
         channel.clone(),
-        steps
-            .map(Goal::as_str)
-            .chain([reeve_domain::mask::CAPABILITY])
-            .map(str::to_owned)
-            .collect(),
+        steps.map(Goal::as_str).chain([reeve_domain::mask::CAPABILITY]).map(str::to_owned).collect(),
     )
     .await;
-    wait_for(&world, |state| {
-        state
-            .groups
-            .values()
-            .any(|group| group.members[0].facts.postgres_up)
-    })
-    .await;
+    wait_for(&world, |state| state.groups.values().any(|group| group.members[0].facts.postgres_up)).await;
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     for slug in ["cho-ray", "hue"] {
         tenants.create_tenant(wanted(slug)).await.unwrap();
@@ -50,10 +40,7 @@ pub(super) fn bucket() -> v1::AddStoreRequest {
         request_id: id(),
         region: "vn".into(),
         url: "s3://backups/vn/".into(),
-        keys: Some(v1::S3Keys {
-            access_key: "id".into(),
-            secret_key: SECRET.into(),
-        }),
+        keys: Some(v1::S3Keys { access_key: "id".into(), secret_key: SECRET.into() }),
         pitr_days: Some(0),
         ..Default::default()
     }
@@ -72,12 +59,7 @@ async fn succeed(agent: &mut FakeAgent, steps: usize) {
             "load_database" => Some(StepResult::DatabaseLoaded(Default::default())),
             _ => None,
         };
-        assert_eq!(
-            agent
-                .report_with(&order, Outcome::Done, order.epoch, result)
-                .await,
-            ""
-        );
+        assert_eq!(agent.report_with(&order, Outcome::Done, order.epoch, result).await, "");
     }
 }
 
@@ -93,48 +75,27 @@ async fn every_change_has_a_dry_run() {
     let (world, mut agent, _) = start().await;
     let mut seen = BTreeSet::new();
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
-    let latest = || v1::RestoreSource {
-        source: Some(v1::restore_source::Source::Backup("latest".into())),
-    };
+    let latest = || v1::RestoreSource { source: Some(v1::restore_source::Source::Backup("latest".into())) };
     let (would, _) = try_and_mean!(world, seen, backups.add_store(bucket()));
     assert_eq!(would.store.unwrap().url, "s3://backups/vn");
-    let no_schedule = v1::BackupPolicy {
-        every: Some(Default::default()),
-        ..Default::default()
-    };
+    let no_schedule = v1::BackupPolicy { every: Some(Default::default()), ..Default::default() };
     let (would, did) = try_and_mean!(
         world,
         seen,
         backups.update_policy(request!(UpdatePolicyRequest, "", policy: no_schedule))
     );
     assert_eq!(would, did);
-    try_and_mean!(
-        world,
-        seen,
-        backups.create_backup(request!(CreateBackupRequest, "hue"))
-    );
+    try_and_mean!(world, seen, backups.create_backup(request!(CreateBackupRequest, "hue")));
     succeed(&mut agent, 1).await;
-    try_and_mean!(
-        world,
-        seen,
-        backups.verify_backup(request!(VerifyBackupRequest, "hue"))
-    );
+    try_and_mean!(world, seen, backups.verify_backup(request!(VerifyBackupRequest, "hue")));
     succeed(&mut agent, 1).await;
-    try_and_mean!(
-        world,
-        seen,
-        backups.export_tenant(request!(ExportTenantRequest, "hue"))
-    );
+    try_and_mean!(world, seen, backups.export_tenant(request!(ExportTenantRequest, "hue")));
     succeed(&mut agent, 1).await;
     let restore = request!(RestoreTenantRequest, "hue", confirm: "hue", source: latest());
     let (would, _) = try_and_mean!(world, seen, backups.restore_tenant(restore));
     assert!(would.operation.unwrap().backup_id.starts_with("b_"));
     succeed(&mut agent, 2).await;
-    try_and_mean!(
-        world,
-        seen,
-        backups.undo_restore(request!(UndoRestoreRequest, "hue", confirm: "hue"))
-    );
+    try_and_mean!(world, seen, backups.undo_restore(request!(UndoRestoreRequest, "hue", confirm: "hue")));
     succeed(&mut agent, 1).await;
     try_and_mean!(
         world,
@@ -150,16 +111,9 @@ async fn every_change_has_a_dry_run() {
     succeed(&mut agent, NEW_TENANT_STEPS).await;
 
     let delete = request!(DeleteTenantRequest, "hue", confirm: "hue", request_id: id());
-    TenantServiceClient::new(world.channel_as(ADMIN))
-        .delete_tenant(delete)
-        .await
-        .unwrap();
+    TenantServiceClient::new(world.channel_as(ADMIN)).delete_tenant(delete).await.unwrap();
     succeed(&mut agent, 6).await;
-    try_and_mean!(
-        world,
-        seen,
-        backups.undelete_tenant(request!(UndeleteTenantRequest, "hue"))
-    );
+    try_and_mean!(world, seen, backups.undelete_tenant(request!(UndeleteTenantRequest, "hue")));
     succeed(&mut agent, NEW_TENANT_STEPS).await;
     let listed = backups.list_backups(request!(ListBackupsRequest, "hue")).await;
     let listed = listed.unwrap().into_inner().backups;
@@ -177,25 +131,16 @@ async fn every_change_has_a_dry_run() {
 
     // There is no second group. A dry run is refused for that too.
     let to_nowhere = request!(MoveTenantRequest, "hue", request_id: id(), to: "vn-2", validate_only: true);
-    assert_eq!(
-        reason(&backups.move_tenant(to_nowhere).await.unwrap_err()),
-        "BAD_FIELD"
-    );
+    assert_eq!(reason(&backups.move_tenant(to_nowhere).await.unwrap_err()), "BAD_FIELD");
     let fence = v1::FenceGroupRequest {
         request_id: id(),
         group: "vn-1".into(),
         confirm: "vn-1".into(),
         ..Default::default()
     };
-    GroupServiceClient::new(world.channel_as(ADMIN))
-        .fence_group(fence)
-        .await
-        .unwrap();
+    GroupServiceClient::new(world.channel_as(ADMIN)).fence_group(fence).await.unwrap();
     let recover = request!(RecoverTenantRequest, "hue", request_id: id(), from_group: "vn-1", to_group: "vn-2", validate_only: true);
-    assert_eq!(
-        reason(&backups.recover_tenant(recover).await.unwrap_err()),
-        "BAD_FIELD"
-    );
+    assert_eq!(reason(&backups.recover_tenant(recover).await.unwrap_err()), "BAD_FIELD");
     seen.extend(["move_tenant", "recover_tenant"]);
     let recover = v1::RecoverGroupRequest {
         group: "vn-1".into(),
@@ -208,26 +153,16 @@ async fn every_change_has_a_dry_run() {
     };
     let would = backups.recover_group(recover).await.unwrap().into_inner();
     assert_eq!(would.evacuation.unwrap().tenants[0].reason, "BAD_FIELD");
-    let cancel = v1::CancelEvacuationRequest {
-        request_id: id(),
-        group: "vn-1".into(),
-        validate_only: true,
-    };
+    let cancel = v1::CancelEvacuationRequest { request_id: id(), group: "vn-1".into(), validate_only: true };
     // The dry run has started nothing.
-    assert_eq!(
-        reason(&backups.cancel_evacuation(cancel).await.unwrap_err()),
-        "OPERATION_NOT_FOUND"
-    );
+    assert_eq!(reason(&backups.cancel_evacuation(cancel).await.unwrap_err()), "OPERATION_NOT_FOUND");
     let drain = v1::DrainGroupRequest {
         request_id: id(),
         group: "vn-2".into(),
         validate_only: true,
         ..Default::default()
     };
-    assert_eq!(
-        reason(&backups.drain_group(drain).await.unwrap_err()),
-        "GROUP_NOT_FOUND"
-    );
+    assert_eq!(reason(&backups.drain_group(drain).await.unwrap_err()), "GROUP_NOT_FOUND");
     seen.extend(["recover_group", "cancel_evacuation", "drain_group"]);
     let upgrade = v1::UpgradeGroupRequest {
         request_id: id(),
@@ -236,10 +171,7 @@ async fn every_change_has_a_dry_run() {
         validate_only: true,
         ..Default::default()
     };
-    assert_eq!(
-        reason(&backups.upgrade_group(upgrade).await.unwrap_err()),
-        "BAD_FIELD"
-    );
+    assert_eq!(reason(&backups.upgrade_group(upgrade).await.unwrap_err()), "BAD_FIELD");
     let back = v1::MoveTenantBackRequest {
         request_id: id(),
         tenant: "hue".into(),
@@ -247,26 +179,14 @@ async fn every_change_has_a_dry_run() {
         validate_only: true,
         ..Default::default()
     };
-    assert_eq!(
-        reason(&backups.move_tenant_back(back).await.unwrap_err()),
-        "WRONG_STATE"
-    );
+    assert_eq!(reason(&backups.move_tenant_back(back).await.unwrap_err()), "WRONG_STATE");
     let switch = request!(SwitchTenantRequest, "hue", request_id: id(), validate_only: true);
-    assert_eq!(
-        reason(&backups.switch_tenant(switch).await.unwrap_err()),
-        "WRONG_STATE"
-    );
+    assert_eq!(reason(&backups.switch_tenant(switch).await.unwrap_err()), "WRONG_STATE");
     seen.extend(["upgrade_group", "move_tenant_back", "switch_tenant"]);
 
-    let remove = v1::RemoveStoreRequest {
-        store: "vn".into(),
-        force: true,
-        ..Default::default()
-    };
+    let remove = v1::RemoveStoreRequest { store: "vn".into(), force: true, ..Default::default() };
     try_and_mean!(world, seen, backups.remove_store(remove));
-    let all = tried()
-        .into_iter()
-        .filter(|call| call.starts_with("BackupService/"));
+    let all = tried().into_iter().filter(|call| call.starts_with("BackupService/"));
     assert_eq!(seen.len(), all.count(), "{seen:?}");
 }
 
@@ -276,16 +196,10 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     let mut seen = BTreeSet::new();
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     backups.add_store(bucket()).await.unwrap();
-    let no_schedule = v1::BackupPolicy {
-        every: Some(Default::default()),
-        ..Default::default()
-    };
+    let no_schedule = v1::BackupPolicy { every: Some(Default::default()), ..Default::default() };
     let policy = request!(UpdatePolicyRequest, "", request_id: id(), policy: no_schedule);
     backups.update_policy(policy).await.unwrap();
-    backups
-        .create_backup(request!(CreateBackupRequest, "hue", request_id: id()))
-        .await
-        .unwrap();
+    backups.create_backup(request!(CreateBackupRequest, "hue", request_id: id())).await.unwrap();
     succeed(&mut agent, 1).await;
 
     let mut masks = MaskServiceClient::new(world.channel_as(ADMIN));
@@ -299,36 +213,22 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     assert_eq!(key.secret_key, SECRET.as_bytes());
     succeed(&mut agent, 1).await;
     let before = world.state().revision;
-    assert_eq!(
-        reason(&agents.get_mask_key(request).await.unwrap_err()),
-        "PERMISSION_DENIED"
-    );
+    assert_eq!(reason(&agents.get_mask_key(request).await.unwrap_err()), "PERMISSION_DENIED");
     // The refusal is audited in the background, and must not pass for a change by the next dry run.
     wait_for(&world, |state| state.revision > before).await;
 
-    try_and_mean!(
-        world,
-        seen,
-        masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue"))
-    );
+    try_and_mean!(world, seen, masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue")));
     succeed(&mut agent, 1).await;
-    let source = v1::RestoreSource {
-        source: Some(v1::restore_source::Source::Backup("latest".into())),
-    };
+    let source = v1::RestoreSource { source: Some(v1::restore_source::Source::Backup("latest".into())) };
     let copy =
         request!(CloneMaskedRequest, "hue", slug: "copy", source: source, rules: v1::MaskRules::default());
     try_and_mean!(world, seen, masks.clone_masked(copy));
     succeed(&mut agent, NEW_TENANT_STEPS).await;
     let day = reeve_convert::time::duration(std::time::Duration::from_secs(86_400));
     let expiry = request!(SetCopyExpiryRequest, "copy", confirm: "copy", expire_after: day);
-    let copy = try_and_mean!(world, seen, masks.set_copy_expiry(expiry))
-        .1
-        .copy
-        .unwrap();
+    let copy = try_and_mean!(world, seen, masks.set_copy_expiry(expiry)).1.copy.unwrap();
     assert!(copy.masked && copy.original_slug == "hue" && copy.expire_time.is_some());
-    let all = tried()
-        .into_iter()
-        .filter(|call| call.starts_with("MaskService/"));
+    let all = tried().into_iter().filter(|call| call.starts_with("MaskService/"));
     assert_eq!(seen.len(), all.count(), "{seen:?}");
 }
 
@@ -337,17 +237,10 @@ async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
     let (world, mut agent, channel) = start().await;
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     backups.add_store(bucket()).await.unwrap();
-    let listed = backups
-        .list_stores(v1::ListStoresRequest::default())
-        .await
-        .unwrap();
+    let listed = backups.list_stores(v1::ListStoresRequest::default()).await.unwrap();
     let state = reeve_codec::state::encode(&world.state()).unwrap();
     for bytes in [state, prost::Message::encode_to_vec(listed.get_ref())] {
-        assert!(
-            !bytes
-                .windows(SECRET.len())
-                .any(|window| window == SECRET.as_bytes())
-        );
+        assert!(!bytes.windows(SECRET.len()).any(|window| window == SECRET.as_bytes()));
     }
 
     let mut agents = AgentServiceClient::new(channel);
@@ -357,42 +250,20 @@ async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
         wrapped_key: wrapped_key.to_vec(),
         uses_other_keys: true,
     };
-    assert_eq!(
-        reason(&agents.get_backup_store(store()).await.unwrap_err()),
-        "PERMISSION_DENIED"
-    );
+    assert_eq!(reason(&agents.get_backup_store(store()).await.unwrap_err()), "PERMISSION_DENIED");
 
-    backups
-        .create_backup(request!(CreateBackupRequest, "hue", request_id: id()))
-        .await
-        .unwrap();
+    backups.create_backup(request!(CreateBackupRequest, "hue", request_id: id())).await.unwrap();
     let access = agents.get_backup_store(store()).await.unwrap().into_inner();
     assert_eq!(access.store.unwrap().keys.unwrap().secret_key, SECRET);
     let made = agents.get_backup_key(key("hue", &[])).await.unwrap().into_inner();
-    let opened = agents
-        .get_backup_key(key("hue", &made.wrapped_key))
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(
-        (opened.secret_key.len(), &opened.secret_key),
-        (32, &made.secret_key)
-    );
-    assert_eq!(
-        reason(&agents.get_backup_key(key("cho-ray", &[])).await.unwrap_err()),
-        "PERMISSION_DENIED"
-    );
+    let opened = agents.get_backup_key(key("hue", &made.wrapped_key)).await.unwrap().into_inner();
+    assert_eq!((opened.secret_key.len(), &opened.secret_key), (32, &made.secret_key));
+    assert_eq!(reason(&agents.get_backup_key(key("cho-ray", &[])).await.unwrap_err()), "PERMISSION_DENIED");
     succeed(&mut agent, 1).await;
 
-    backups
-        .create_backup(request!(CreateBackupRequest, "cho-ray", request_id: id()))
-        .await
-        .unwrap();
+    backups.create_backup(request!(CreateBackupRequest, "cho-ray", request_id: id())).await.unwrap();
     for (slug, expected) in [("hue", "PERMISSION_DENIED"), ("cho-ray", "BAD_FIELD")] {
-        let refused = agents
-            .get_backup_key(key(slug, &made.wrapped_key))
-            .await
-            .unwrap_err();
+        let refused = agents.get_backup_key(key(slug, &made.wrapped_key)).await.unwrap_err();
         assert_eq!(reason(&refused), expected, "{slug}");
     }
 }
@@ -401,17 +272,11 @@ async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
 async fn summaries_come_in_pages() {
     let (world, _agent, _) = start().await;
     let mut admin = BackupServiceClient::new(world.channel_as(ADMIN));
-    let mut request = v1::ListSummariesRequest {
-        page_size: 1,
-        ..Default::default()
-    };
+    let mut request = v1::ListSummariesRequest { page_size: 1, ..Default::default() };
     let mut slugs = BTreeSet::new();
     for has_more in [true, false] {
         let page = admin.list_summaries(request.clone()).await.unwrap().into_inner();
-        assert_eq!(
-            (page.summaries.len(), !page.next_page_token.is_empty()),
-            (1, has_more)
-        );
+        assert_eq!((page.summaries.len(), !page.next_page_token.is_empty()), (1, has_more));
         slugs.insert(page.summaries[0].slug.clone());
         request.page_token = page.next_page_token;
     }

@@ -8,10 +8,7 @@ use crate::api::tests::*;
 
 #[tokio::test]
 async fn an_empty_call_is_served_where_it_was_asked_for() {
-    let options = Options {
-        empty: true,
-        ..Options::default()
-    };
+    let options = Options { empty: true, ..Options::default() };
     let world = TestNode::with(options).await;
     let empty = |channel| async move { BenchServiceClient::new(channel).empty(v1::EmptyRequest {}).await };
     empty(world.channel_as(ADMIN)).await.unwrap();

@@ -24,11 +24,7 @@ fn bundle(digit: &str) -> String {
 const CA_DER_BYTES: usize = 144_000;
 
 fn endpoint(host: &str) -> v1::Endpoint {
-    v1::Endpoint {
-        network: "default".into(),
-        host: host.into(),
-        port: 5432,
-    }
+    v1::Endpoint { network: "default".into(), host: host.into(), port: 5432 }
 }
 
 /// The facts of an agent that can use its server.
@@ -91,10 +87,7 @@ pub(in crate::api::tests) async fn join_external(node: &TestNode, name: &str) ->
 }
 
 fn heartbeat(facts: v1::MemberFacts) -> v1::SessionRequest {
-    session_request(Up::Beat(Beat {
-        facts: Some(facts),
-        ..Default::default()
-    }))
+    session_request(Up::Beat(Beat { facts: Some(facts), ..Default::default() }))
 }
 
 async fn beat(agent: &FakeAgent, facts: v1::MemberFacts) {
@@ -112,14 +105,9 @@ fn keep_alive(agent: &FakeAgent) -> JoinHandle<()> {
 }
 
 async fn sync(node: &TestNode, agent: &str, role: MemberRole) -> v1::SyncReplicationResponse {
-    let report = Some(v1::ReplicationReport {
-        role: role as i32,
-        ..Default::default()
-    });
+    let report = Some(v1::ReplicationReport { role: role as i32, ..Default::default() });
     let mut agents = AgentServiceClient::new(channel_of(node, agent));
-    let answer = agents
-        .sync_replication(v1::SyncReplicationRequest { report })
-        .await;
+    let answer = agents.sync_replication(v1::SyncReplicationRequest { report }).await;
     answer.unwrap().into_inner()
 }
 
@@ -131,12 +119,7 @@ async fn manage(node: &TestNode, request_id: &str, action: Action) -> Result<v1:
         ..Default::default()
     };
     let mut groups = GroupServiceClient::new(node.channel_as(ADMIN));
-    Ok(groups
-        .manage_replication(request)
-        .await?
-        .into_inner()
-        .status
-        .unwrap())
+    Ok(groups.manage_replication(request).await?.into_inner().status.unwrap())
 }
 
 async fn create(node: &TestNode, slug: &str) {
@@ -146,9 +129,7 @@ async fn create(node: &TestNode, slug: &str) {
 
 #[track_caller]
 fn assert_refused<T>(result: Result<T, Status>, words: &str) {
-    let Err(status) = result else {
-        panic!("it was accepted")
-    };
+    let Err(status) = result else { panic!("it was accepted") };
     assert!(status.message().contains(words), "{status:?}");
 }
 
@@ -169,10 +150,7 @@ async fn agents_of_the_wrong_kind_and_the_providers_host_names_are_refused() {
 
     let other = token(&node, invitation("vn-1", "vn-1", false)).await;
     for host in ["writer.example", "Reader.example"] {
-        assert_refused(
-            join(&node, &other, host, false).await,
-            "another agent's PostgreSQL",
-        );
+        assert_refused(join(&node, &other, host, false).await, "another agent's PostgreSQL");
     }
     assert_refused(join(&node, &other, "vn-1.example", true).await, "--external");
     join(&node, &other, "vn-1.example", false).await.unwrap();
@@ -192,12 +170,7 @@ async fn agents_of_the_wrong_kind_and_the_providers_host_names_are_refused() {
 #[tokio::test]
 async fn a_spare_finishes_the_operation_of_a_silent_agent_and_can_hand_the_group_back() {
     let node = TestNode::founded().await;
-    crate::controllers::spawn(
-        &node.node,
-        Default::default(),
-        &TaskTracker::new(),
-        &node.shutdown,
-    );
+    crate::controllers::spawn(&node.node, Default::default(), &TaskTracker::new(), &node.shutdown);
     let mut first = join_external(&node, "rds-1").await;
     let first_beats = keep_alive(&first);
     let switchover = || Action::Switchover(Switchover::default());
@@ -223,10 +196,7 @@ async fn a_spare_finishes_the_operation_of_a_silent_agent_and_can_hand_the_group
     };
     assert_eq!(tokio::time::timeout(TIMEOUT, taking_over).await.unwrap(), 2);
     second.carry_out(&ONBOARD[2..]).await;
-    assert_refused(
-        manage(&node, &id(), switchover()).await,
-        "rds-1 sends no heartbeats",
-    );
+    assert_refused(manage(&node, &id(), switchover()).await, "rds-1 sends no heartbeats");
 
     let dialed = FakeAgent::dial_as(channel_of(&node, "rds-1"), facts(bundle("A"))).await;
     let (first, name) = (dialed.unwrap().0, Name::parse("rds-1").unwrap());
@@ -244,13 +214,8 @@ async fn a_spare_finishes_the_operation_of_a_silent_agent_and_can_hand_the_group
         assert_eq!(actors, [ADMIN, "registry"]);
     }
     sync(&node, "rds-1", MemberRole::Primary).await;
-    assert_refused(
-        manage(&node, &id(), Action::Reinit("rds-2".into())).await,
-        "provider",
-    );
-    let status = manage(&node, &id(), Action::RemoveMember("rds-2".into()))
-        .await
-        .unwrap();
+    assert_refused(manage(&node, &id(), Action::Reinit("rds-2".into())).await, "provider");
+    let status = manage(&node, &id(), Action::RemoveMember("rds-2".into())).await.unwrap();
     assert_eq!(status.phase(), v1::ReplicationPhase::Steady);
     assert_eq!((status.members.len(), status.can_fail_over), (1, false));
 }
@@ -267,10 +232,7 @@ async fn news(watch: &mut Streaming<v1::WatchResponse>) -> Event {
 
 /// Starts a watch, and counts the resolutions of its listing that have the bundle.
 async fn list(node: &TestNode, external_ca_once: bool) -> (Streaming<v1::WatchResponse>, usize) {
-    let request = v1::WatchRequest {
-        external_ca_once,
-        ..Default::default()
-    };
+    let request = v1::WatchRequest { external_ca_once, ..Default::default() };
     let mut resolver = ResolverServiceClient::new(node.channel_as(ADMIN));
     let (mut watch, mut with_ca) = (resolver.watch(request).await.unwrap().into_inner(), 0);
     while let Event::Initial(resolution) = news(&mut watch).await {
@@ -298,35 +260,17 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
         (sha256(&node.state().cluster.root_ca_pem), old.as_str()),
         (sha256(&old), ""),
     ] {
-        let request = v1::ResolveRequest {
-            known_ca_pem_sha256: known,
-            ..resolve("clinic-0")
-        };
-        let found = resolver
-            .resolve(request)
-            .await
-            .unwrap()
-            .into_inner()
-            .resolution
-            .unwrap();
+        let request = v1::ResolveRequest { known_ca_pem_sha256: known, ..resolve("clinic-0") };
+        let found = resolver.resolve(request).await.unwrap().into_inner().resolution.unwrap();
         assert!(found.server_ca_pem == sent && found.external_ca_sha256 == sha256(&old));
         assert_eq!(found.write, Some(endpoint("writer.example")));
-        assert_eq!(
-            (found.read, found.members),
-            (vec![endpoint("reader.example")], vec![])
-        );
+        assert_eq!((found.read, found.members), (vec![endpoint("reader.example")], vec![]));
         tenant_id = found.tenant_id;
     }
-    let request = v1::GetCredentialRequest {
-        tenant_id,
-        ..Default::default()
-    };
+    let request = v1::GetCredentialRequest { tenant_id, ..Default::default() };
     let mut service = ResolverServiceClient::new(enrol(&node, v1::Role::Service, "portal", &[]).await);
     let credential = service.get_credential(request).await.unwrap().into_inner();
-    assert_eq!(
-        credential.server_ca_sha256,
-        digest::of_bytes(&[&vec![0; CA_DER_BYTES]])
-    );
+    assert_eq!(credential.server_ca_sha256, digest::of_bytes(&[&vec![0; CA_DER_BYTES]]));
 
     let batch = |claims: usize, external_ca_once| v1::BatchResolveRequest {
         claims: vec![slug("clinic-0").unwrap(); claims],
@@ -334,28 +278,18 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
         ..Default::default()
     };
     for (claims, is_once, expected) in [(3, false, 3), (1_000, true, 1)] {
-        let items = resolver
-            .batch_resolve(batch(claims, is_once))
-            .await
-            .unwrap()
-            .into_inner()
-            .items;
+        let items = resolver.batch_resolve(batch(claims, is_once)).await.unwrap().into_inner().items;
         let found = items.into_iter().filter_map(|item| item.resolution);
         assert_eq!(found.filter(|one| one.server_ca_pem == old).count(), expected);
     }
-    assert_refused(
-        resolver.batch_resolve(batch(100, false)).await,
-        "external_ca_once",
-    );
+    assert_refused(resolver.batch_resolve(batch(100, false)).await, "external_ca_once");
 
     let ((mut released, each), (mut current, once)) = (list(&node, false).await, list(&node, true).await);
     assert_eq!((each, once), (TENANTS, 1));
     // The next heartbeat leaves the CA out again, and must not displace it.
     beat(&agent, facts(new.clone())).await;
     beat(&agent, facts(String::new())).await;
-    let Event::Delta(delta) = news(&mut current).await else {
-        panic!("no delta")
-    };
+    let Event::Delta(delta) = news(&mut current).await else { panic!("no delta") };
     assert_eq!(delta.changed.len(), TENANTS);
     for (index, one) in delta.changed.iter().enumerate() {
         assert_eq!((one.epoch, &one.external_ca_sha256), (2, &sha256(&new)));
@@ -365,16 +299,7 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
     assert_eq!(list(&node, false).await.1, TENANTS);
 
     let mut groups = GroupServiceClient::new(node.channel_as(ADMIN));
-    let request = v1::GetGroupRequest {
-        group: "rds".into(),
-        ..Default::default()
-    };
-    let group = groups
-        .get_group(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .group
-        .unwrap();
+    let request = v1::GetGroupRequest { group: "rds".into(), ..Default::default() };
+    let group = groups.get_group(request).await.unwrap().into_inner().group.unwrap();
     assert!(group.external.unwrap().server_ca_pem == new);
 }

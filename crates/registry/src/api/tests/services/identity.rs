@@ -22,10 +22,7 @@ impl Web {
     }
 
     fn at(&self, address: &str, credential: &Credential) -> GatewayChannel {
-        self.0.channel(WebCaller {
-            credential: credential.clone(),
-            address: address.parse().unwrap(),
-        })
+        self.0.channel(WebCaller { credential: credential.clone(), address: address.parse().unwrap() })
     }
 
     pub fn channel(&self, credential: &Credential) -> GatewayChannel {
@@ -43,14 +40,10 @@ impl Web {
 
     async fn sign_in(&self, person: Channel) -> Credential {
         let mut person = IdentityServiceClient::new(person);
-        let link = person
-            .create_sign_in_link(v1::CreateSignInLinkRequest::default())
-            .await;
+        let link = person.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
         let token = link.unwrap().into_inner().token;
         let mut browser = IdentityServiceClient::new(self.channel(&Credential::None));
-        let session = browser
-            .redeem_sign_in_link(v1::RedeemSignInLinkRequest { token })
-            .await;
+        let session = browser.redeem_sign_in_link(v1::RedeemSignInLinkRequest { token }).await;
         Credential::Session(session.unwrap().into_inner().token)
     }
 }
@@ -80,10 +73,7 @@ fn outcome<T>(result: Result<T, Status>) -> &'static str {
 }
 
 async fn follow_audit(channel: GatewayChannel) -> tonic::Streaming<v1::TailRecordsResponse> {
-    let request = v1::TailRecordsRequest {
-        follow: true,
-        ..Default::default()
-    };
+    let request = v1::TailRecordsRequest { follow: true, ..Default::default() };
     let mut audit = AuditServiceClient::new(channel);
     audit.tail_records(request).await.unwrap().into_inner()
 }
@@ -104,9 +94,7 @@ async fn a_stolen_token_stops_at_revocation_and_its_name_does_not_revive_it() {
     let web = Web::of(&world, Options::default());
     let stolen = api_token(&world, "report", v1::Role::Auditor, &[]).await;
     assert_eq!(web.who(&stolen).await, "spiffe://hospital/token/report");
-    let Credential::Token(text) = stolen.clone() else {
-        unreachable!()
-    };
+    let Credential::Token(text) = stolen.clone() else { unreachable!() };
     assert!(!format!("{:?}", world.state()).contains(&text));
     for wrong in [
         Credential::Token(format!("{text}x")),
@@ -121,15 +109,9 @@ async fn a_stolen_token_stops_at_revocation_and_its_name_does_not_revive_it() {
 
     let stream = follow_audit(web.channel(&stolen)).await;
     let mut admin = IdentityServiceClient::new(world.channel_as(ADMIN));
-    let revoke = |name: &str| v1::RevokeApiTokenRequest {
-        request_id: id(),
-        name: name.into(),
-        ..Default::default()
-    };
-    assert_eq!(
-        outcome(admin.revoke_api_token(revoke("other")).await),
-        "PRINCIPAL_NOT_FOUND"
-    );
+    let revoke =
+        |name: &str| v1::RevokeApiTokenRequest { request_id: id(), name: name.into(), ..Default::default() };
+    assert_eq!(outcome(admin.revoke_api_token(revoke("other")).await), "PRINCIPAL_NOT_FOUND");
     admin.revoke_api_token(revoke("report")).await.unwrap();
     assert_eq!(web.who(&stolen).await, "SIGN_IN_REQUIRED");
     let renewed = api_token(&world, "report", v1::Role::Auditor, &[]).await;
@@ -148,25 +130,16 @@ async fn an_expiry_ends_open_streams() {
         ..token_request("brief", v1::Role::Auditor, &[])
     };
     let token = Credential::Token(admin.create_api_token(request).await.unwrap().into_inner().token);
-    let request = v1::TailRecordsRequest {
-        follow: true,
-        ..Default::default()
-    };
+    let request = v1::TailRecordsRequest { follow: true, ..Default::default() };
     // On a slow machine the token may expire before the stream opens.
-    let ended = match AuditServiceClient::new(web.channel(&token))
-        .tail_records(request)
-        .await
-    {
+    let ended = match AuditServiceClient::new(web.channel(&token)).tail_records(request).await {
         Ok(stream) => end_of(stream.into_inner()).await,
         Err(status) => reason(&status),
     };
     assert_eq!(ended, "SIGN_IN_REQUIRED");
     let listed = admin.list_api_tokens(v1::ListApiTokensRequest::default()).await;
     let listed = listed.unwrap().into_inner().api_tokens.remove(0);
-    assert_eq!(
-        (listed.state(), listed.creator.as_str()),
-        (v1::api_token::State::Expired, ADMIN)
-    );
+    assert_eq!((listed.state(), listed.creator.as_str()), (v1::api_token::State::Expired, ADMIN));
 }
 
 #[tokio::test]
@@ -176,25 +149,16 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
     let vera = enrol(&world, v1::Role::Auditor, "vera", &[]).await;
     let (first, second) = (web.sign_in(vera.clone()).await, web.sign_in(vera.clone()).await);
     let mut browser = IdentityServiceClient::new(web.channel(&first));
-    let checked = browser
-        .check_session(v1::CheckSessionRequest { active: true })
-        .await;
+    let checked = browser.check_session(v1::CheckSessionRequest { active: true }).await;
     let session = checked.unwrap().into_inner().session.unwrap();
 
     let stream = follow_audit(web.channel(&first)).await;
     let mut admin = IdentityServiceClient::new(world.channel_as(ADMIN));
-    let end = v1::EndSessionRequest {
-        request_id: id(),
-        session_id: session.id,
-        ..Default::default()
-    };
+    let end = v1::EndSessionRequest { request_id: id(), session_id: session.id, ..Default::default() };
     for _ in 0..2 {
         admin.end_session(end.clone()).await.unwrap();
     }
-    let again = v1::EndSessionRequest {
-        request_id: id(),
-        ..end
-    };
+    let again = v1::EndSessionRequest { request_id: id(), ..end };
     assert_eq!(outcome(admin.end_session(again).await), "SESSION_NOT_FOUND");
     assert_eq!(end_of(stream).await, "SIGN_IN_REQUIRED");
     assert_eq!(web.who(&first).await, "SIGN_IN_REQUIRED");
@@ -215,10 +179,7 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
     for _ in 0..20 {
         assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");
     }
-    assert!(
-        world.node.consensus.read_rounds() < rounds + 20,
-        "it asked the leader"
-    );
+    assert!(world.node.consensus.read_rounds() < rounds + 20, "it asked the leader");
     enrol(&world, v1::Role::Auditor, "vera", &[]).await;
     assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");
     let listed = admin.list_sessions(v1::ListSessionsRequest::default()).await;
@@ -229,10 +190,7 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
 async fn an_idle_session_is_refused_and_a_use_is_recorded() {
     let mut world = TestNode::founded().await;
     let mut with_idle_limit = |session_idle_ms| {
-        let access = crate::config::Access {
-            session_idle_ms,
-            ..Default::default()
-        };
+        let access = crate::config::Access { session_idle_ms, ..Default::default() };
         world.node.sign_ins = crate::sign_in::SignIns::new(Default::default(), &access, None).into();
         Web::of(&world, Options::default())
     };
@@ -243,9 +201,7 @@ async fn an_idle_session_is_refused_and_a_use_is_recorded() {
     let mut browser =
         IdentityServiceClient::new(usual.channel(&usual.sign_in(world.channel_as(ADMIN)).await));
     loop {
-        let checked = browser
-            .check_session(v1::CheckSessionRequest { active: true })
-            .await;
+        let checked = browser.check_session(v1::CheckSessionRequest { active: true }).await;
         let session = checked.unwrap().into_inner().session.unwrap();
         if session.last_use_time != session.create_time {
             break;
@@ -269,55 +225,31 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
             (v1::Role::Node, "", "PERMISSION_DENIED"),
             (v1::Role::Service, "kiosk", "OK"),
         ] {
-            let request = v1::CreateJoinTokenRequest {
-                role: role.into(),
-                name: name.into(),
-                ..Default::default()
-            };
-            assert_eq!(
-                outcome(access.create_join_token(request).await),
-                expected,
-                "{role:?}"
-            );
+            let request =
+                v1::CreateJoinTokenRequest { role: role.into(), name: name.into(), ..Default::default() };
+            assert_eq!(outcome(access.create_join_token(request).await), expected, "{role:?}");
         }
-        let renew = v1::RenewCertificateRequest {
-            csr_pem: request().csr_pem,
-        };
+        let renew = v1::RenewCertificateRequest { csr_pem: request().csr_pem };
         let mut keys = v1::key_service_client::KeyServiceClient::new(web.channel(&credential));
         let refused = [
             outcome(keys.set_key_provider(v1::SetKeyProviderRequest::default()).await),
             outcome(keys.set_recovery_key(v1::SetRecoveryKeyRequest::default()).await),
             outcome(access.renew_certificate(renew).await),
-            outcome(
-                identity
-                    .create_sign_in_link(v1::CreateSignInLinkRequest::default())
-                    .await,
-            ),
-            outcome(
-                identity
-                    .create_api_token(token_request("more", v1::Role::Admin, &[]))
-                    .await,
-            ),
+            outcome(identity.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await),
+            outcome(identity.create_api_token(token_request("more", v1::Role::Admin, &[])).await),
         ];
         assert_eq!(refused, ["PERMISSION_DENIED"; 5], "{credential:?}");
-        let created = identity
-            .create_api_token(token_request("less", v1::Role::Operator, &[]))
-            .await;
+        let created = identity.create_api_token(token_request("less", v1::Role::Operator, &[])).await;
         assert_eq!(outcome(created), creates_tokens);
     }
     let mut service = IdentityServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
-    let link = service
-        .create_sign_in_link(v1::CreateSignInLinkRequest::default())
-        .await;
+    let link = service.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
     assert_eq!(outcome(link), "PERMISSION_DENIED");
 
     // The CA's signature alone is not a session.
     for kind in ["sso/ann", "token/ci"] {
         let mut access = AccessServiceClient::new(world.channel_as(&format!("spiffe://hospital/{kind}")));
-        assert_eq!(
-            outcome(access.who_am_i(v1::WhoAmIRequest {}).await),
-            "SIGN_IN_REQUIRED"
-        );
+        assert_eq!(outcome(access.who_am_i(v1::WhoAmIRequest {}).await), "SIGN_IN_REQUIRED");
     }
 }
 
@@ -331,59 +263,35 @@ async fn a_limited_token_reaches_only_its_tenants() {
     let channel = web.channel(&api_token(&world, "kiosk", v1::Role::Operator, &["own"]).await);
     let mut tenants = TenantServiceClient::new(channel.clone());
     let listed = tenants.list_tenants(v1::ListTenantsRequest::default()).await;
-    let slugs: Vec<_> = listed
-        .unwrap()
-        .into_inner()
-        .tenants
-        .into_iter()
-        .map(|tenant| tenant.slug)
-        .collect();
+    let slugs: Vec<_> = listed.unwrap().into_inner().tenants.into_iter().map(|tenant| tenant.slug).collect();
     assert_eq!(slugs, ["own"]);
 
     let mut operations = OperationServiceClient::new(channel.clone());
-    let listed = operations
-        .list_operations(v1::ListOperationsRequest::default())
-        .await;
+    let listed = operations.list_operations(v1::ListOperationsRequest::default()).await;
     assert_eq!(listed.unwrap().into_inner().operations.len(), 1);
     let mut backups = v1::backup_service_client::BackupServiceClient::new(channel.clone());
     let mut databases = v1::database_service_client::DatabaseServiceClient::new(channel.clone());
     let mut usage = v1::usage_service_client::UsageServiceClient::new(channel.clone());
-    let history = |tenant: &str, group: &str| v1::GetLoadHistoryRequest {
-        tenant: tenant.into(),
-        group: group.into(),
-    };
+    let history =
+        |tenant: &str, group: &str| v1::GetLoadHistoryRequest { tenant: tenant.into(), group: group.into() };
     let of_group = usage.get_load_history(history("", "vn-1")).await;
     assert_eq!(outcome(of_group), "PERMISSION_DENIED");
     for (slug, created, is_visible) in [("own", own, true), ("other", other, false)] {
         let operation = created.operation.unwrap().id;
-        let suspend = v1::SuspendTenantRequest {
-            request_id: id(),
-            tenant: slug.into(),
-            ..Default::default()
-        };
+        let suspend =
+            v1::SuspendTenantRequest { request_id: id(), tenant: slug.into(), ..Default::default() };
         let outcomes = [
             outcome(
-                tenants
-                    .get_tenant(v1::GetTenantRequest {
-                        tenant: slug.into(),
-                        ..Default::default()
-                    })
-                    .await,
+                tenants.get_tenant(v1::GetTenantRequest { tenant: slug.into(), ..Default::default() }).await,
             ),
             outcome(
                 backups
-                    .list_backups(v1::ListBackupsRequest {
-                        tenant: slug.into(),
-                        ..Default::default()
-                    })
+                    .list_backups(v1::ListBackupsRequest { tenant: slug.into(), ..Default::default() })
                     .await,
             ),
             outcome(
                 databases
-                    .get_health(v1::GetHealthRequest {
-                        tenant: slug.into(),
-                        ..Default::default()
-                    })
+                    .get_health(v1::GetHealthRequest { tenant: slug.into(), ..Default::default() })
                     .await,
             ),
             outcome(
@@ -402,25 +310,13 @@ async fn a_limited_token_reaches_only_its_tenants() {
                     })
                     .await,
             ),
-            outcome(
-                operations
-                    .watch_operation(v1::WatchOperationRequest { operation })
-                    .await,
-            ),
-            outcome(
-                usage
-                    .get_activity(v1::GetActivityRequest { tenant: slug.into() })
-                    .await,
-            ),
+            outcome(operations.watch_operation(v1::WatchOperationRequest { operation }).await),
+            outcome(usage.get_activity(v1::GetActivityRequest { tenant: slug.into() }).await),
             outcome(usage.get_load_history(history(slug, "")).await),
             outcome(tenants.suspend_tenant(suspend).await),
         ];
         let is_expected = |got: &&str| {
-            if is_visible {
-                *got == "OK"
-            } else {
-                got.ends_with("NOT_FOUND")
-            }
+            if is_visible { *got == "OK" } else { got.ends_with("NOT_FOUND") }
         };
         assert!(outcomes.iter().all(is_expected), "{slug}: {outcomes:?}");
     }
@@ -433,20 +329,14 @@ async fn a_limited_token_reaches_only_its_tenants() {
         ..Default::default()
     };
     assert_eq!(outcome(groups.fence_group(fence).await), "PERMISSION_DENIED");
-    assert_eq!(
-        outcome(groups.list_groups(v1::ListGroupsRequest::default()).await),
-        "PERMISSION_DENIED"
-    );
+    assert_eq!(outcome(groups.list_groups(v1::ListGroupsRequest::default()).await), "PERMISSION_DENIED");
 }
 
 #[tokio::test]
 async fn guesses_are_rate_limited_by_address_and_lock_out_no_valid_credential() {
     let world = TestNode::founded().await;
     let mut options = Options::default();
-    options.limits.rates = Rates {
-        join: Rate::new(1, 3),
-        ..Rates::default()
-    };
+    options.limits.rates = Rates { join: Rate::new(1, 3), ..Rates::default() };
     let web = Web::of(&world, options);
     let valid = api_token(&world, "report", v1::Role::Auditor, &[]).await;
     let guess = || v1::RedeemSignInLinkRequest { token: id() };
@@ -462,20 +352,15 @@ async fn guesses_are_rate_limited_by_address_and_lock_out_no_valid_credential() 
             seen.push(outcome(access.who_am_i(v1::WhoAmIRequest {}).await));
         }
     }
-    for (seen, first) in [
-        (links, "SIGN_IN_FAILED"),
-        (tokens, "SIGN_IN_REQUIRED"),
-        (cookies, "SIGN_IN_REQUIRED"),
-    ] {
+    for (seen, first) in
+        [(links, "SIGN_IN_FAILED"), (tokens, "SIGN_IN_REQUIRED"), (cookies, "SIGN_IN_REQUIRED")]
+    {
         let limited = seen.iter().filter(|got| **got == "RATE_LIMITED").count();
         assert!(seen[..3] == [first; 3] && limited > 50, "{seen:?}");
     }
     assert_eq!(web.who(&valid).await, "spiffe://hospital/token/report");
     let mut elsewhere = IdentityServiceClient::new(web.at("127.0.0.4:1", &Credential::None));
-    assert_eq!(
-        outcome(elsewhere.redeem_sign_in_link(guess()).await),
-        "SIGN_IN_FAILED"
-    );
+    assert_eq!(outcome(elsewhere.redeem_sign_in_link(guess()).await), "SIGN_IN_FAILED");
 }
 
 #[test]

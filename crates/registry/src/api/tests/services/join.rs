@@ -19,23 +19,12 @@ use reeve_consensus::Consensus;
 async fn without_a_certificate_only_joining_and_health_are_open() {
     let world = TestNode::founded().await;
     let nobody = world.channel_as_nobody();
-    let refused = AccessServiceClient::new(nobody.clone())
-        .who_am_i(v1::WhoAmIRequest {})
-        .await
-        .unwrap_err();
-    assert_eq!(
-        (refused.code(), reason(&refused)),
-        (Code::Unauthenticated, "UNAUTHENTICATED")
-    );
-    let refused = ResolverServiceClient::new(nobody.clone())
-        .resolve(v1::ResolveRequest::default())
-        .await;
+    let refused = AccessServiceClient::new(nobody.clone()).who_am_i(v1::WhoAmIRequest {}).await.unwrap_err();
+    assert_eq!((refused.code(), reason(&refused)), (Code::Unauthenticated, "UNAUTHENTICATED"));
+    let refused = ResolverServiceClient::new(nobody.clone()).resolve(v1::ResolveRequest::default()).await;
     assert_eq!(reason(&refused.unwrap_err()), "UNAUTHENTICATED");
 
-    let healthy = HealthClient::new(nobody)
-        .check(HealthCheckRequest::default())
-        .await
-        .unwrap();
+    let healthy = HealthClient::new(nobody).check(HealthCheckRequest::default()).await.unwrap();
     assert_eq!(healthy.into_inner().status, 1);
 }
 
@@ -43,10 +32,7 @@ async fn without_a_certificate_only_joining_and_health_are_open() {
 async fn a_certificate_of_somebody_unknown_is_not_enough() {
     let world = TestNode::founded().await;
     let stranger = world.channel_as("spiffe://hospital/svc/stranger");
-    let refused = AccessServiceClient::new(stranger)
-        .who_am_i(v1::WhoAmIRequest {})
-        .await
-        .unwrap_err();
+    let refused = AccessServiceClient::new(stranger).who_am_i(v1::WhoAmIRequest {}).await.unwrap_err();
     assert_eq!(reason(&refused), "UNAUTHENTICATED");
 }
 
@@ -81,14 +67,8 @@ async fn a_token_brings_in_one_request_once_and_a_lost_answer_may_be_asked_again
     let fresh = me.freshness.unwrap();
     assert_eq!((fresh.node_id, fresh.stale), (1, false));
     assert!(fresh.revision >= me.principal.unwrap().mod_revision);
-    let refused = lan
-        .list_principals(v1::ListPrincipalsRequest::default())
-        .await
-        .unwrap_err();
-    assert_eq!(
-        (refused.code(), reason(&refused)),
-        (Code::PermissionDenied, "PERMISSION_DENIED")
-    );
+    let refused = lan.list_principals(v1::ListPrincipalsRequest::default()).await.unwrap_err();
+    assert_eq!((refused.code(), reason(&refused)), (Code::PermissionDenied, "PERMISSION_DENIED"));
     let page = world.node.metrics.page().unwrap();
     for reason in ["TOKEN_USED", "PERMISSION_DENIED"] {
         let counted = format!("reeve_auth_failures_total{{reason=\"{reason}\"}} 1\n");
@@ -108,18 +88,13 @@ fn second_node(world: &TestNode, folder: &Path) -> Config {
             key: folder.join("node.pem"),
             ca: folder.join("ca.crt"),
         },
-        seeds: Seeds {
-            api: vec![world.address.to_string()],
-        },
+        seeds: Seeds { api: vec![world.address.to_string()] },
         ..Config::default()
     }
 }
 
 async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
-    let wanted = v1::CreateJoinTokenRequest {
-        role: v1::Role::Node as i32,
-        ..Default::default()
-    };
+    let wanted = v1::CreateJoinTokenRequest { role: v1::Role::Node as i32, ..Default::default() };
     let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
     let token = admin.create_join_token(wanted).await.unwrap().into_inner().token;
     std::fs::write(&file, token).unwrap();
@@ -155,10 +130,7 @@ async fn a_node_comes_back_by_its_own_certificate_and_its_old_id_leaves_the_roll
     assert_eq!((done.id, done.was, done.listed), (3, Some(2), vec![]));
     assert_eq!(Consensus::owner_of(&done.quarantine).unwrap(), 2);
     assert_eq!(roll(), [1, 3]);
-    let left = [
-        config.data_dir.join("rejoin.token"),
-        done.quarantine.join("identity.key"),
-    ];
+    let left = [config.data_dir.join("rejoin.token"), done.quarantine.join("identity.key")];
     assert!(left.iter().all(|secret| !secret.exists()), "{left:?}");
 
     // The old certificate cannot enroll another node.
@@ -207,9 +179,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
     let world = TestNode::founded().await;
     let folder = tempfile::tempdir().unwrap();
     let token = node_token(&world, folder.path().join("token")).await;
-    join::join(&second_node(&world, folder.path()), &token)
-        .await
-        .unwrap();
+    join::join(&second_node(&world, folder.path()), &token).await.unwrap();
 
     // An incompatible version leaves its token registered but not redeemed.
     let mut thief = ClusterServiceClient::new(world.channel_as(STOLEN));
@@ -220,14 +190,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
         assert_eq!(reason(&refused), "PROGRAM_VERSION_UNFIT");
     }
     let state = world.state();
-    assert_eq!(
-        state
-            .tokens
-            .values()
-            .filter(|token| token.spent.is_none())
-            .count(),
-        1
-    );
+    assert_eq!(state.tokens.values().filter(|token| token.spent.is_none()).count(), 1);
 
     // Revoking would leave the node its vote and its access to the peer port.
     let revoke = v1::RevokePrincipalRequest {
@@ -250,10 +213,7 @@ async fn a_removed_node_has_no_token_to_come_back_with() {
 
     let mut nobody = ClusterServiceClient::new(world.channel_as_nobody());
     for kept in stock {
-        assert_eq!(
-            reason(&nobody.join_node(kept).await.unwrap_err()),
-            "TOKEN_INVALID"
-        );
+        assert_eq!(reason(&nobody.join_node(kept).await.unwrap_err()), "TOKEN_INVALID");
     }
     assert_eq!(world.state().nodes.len(), 1);
 }
@@ -328,19 +288,9 @@ async fn every_certificate_is_written_down_with_its_serial() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
     let records = world.node.archive.records("fleet", 1, 100).unwrap();
-    let shown: Vec<_> = records
-        .iter()
-        .map(|r| reeve_domain::audit::decode(&r.canonical).unwrap())
-        .collect();
+    let shown: Vec<_> = records.iter().map(|r| reeve_domain::audit::decode(&r.canonical).unwrap()).collect();
     let issued = shown.iter().find(|s| s.action == "certificate.issue").unwrap();
     assert_eq!(issued.resource, "principal/spiffe://hospital/person/minh");
-    assert!(
-        issued.reason.starts_with("serial ") && issued.reason.ends_with(" client"),
-        "{}",
-        issued.reason
-    );
-    assert!(
-        !issued.personal.is_empty(),
-        "the source address is sealed into the record"
-    );
+    assert!(issued.reason.starts_with("serial ") && issued.reason.ends_with(" client"), "{}", issued.reason);
+    assert!(!issued.personal.is_empty(), "the source address is sealed into the record");
 }

@@ -12,18 +12,12 @@ async fn changes_of_keys_can_be_tried_and_an_admin_alone_cannot_set_a_recovery_k
     let world = TestNode::founded().await;
     let mut keys = KeyServiceClient::new(world.channel_as(ADMIN));
     let mut seen = std::collections::BTreeSet::new();
-    let rotate = v1::RotateKeyRequest {
-        root: true,
-        ..Default::default()
-    };
+    let rotate = v1::RotateKeyRequest { root: true, ..Default::default() };
     try_and_mean!(world, seen, keys.rotate_key(rotate));
     let cancel = v1::CancelKeyChangeRequest::default();
     try_and_mean!(world, seen, keys.cancel_key_change(cancel));
     let schedule = v1::SetKeyScheduleRequest {
-        rotate_every: Some(prost_types::Duration {
-            seconds: 86_400,
-            nanos: 0,
-        }),
+        rotate_every: Some(prost_types::Duration { seconds: 86_400, nanos: 0 }),
         ..Default::default()
     };
     try_and_mean!(world, seen, keys.set_key_schedule(schedule));

@@ -6,13 +6,7 @@ use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::api::tests::*;
 
 fn remove(node_id: u64, confirm: &str, force: bool) -> v1::RemoveNodeRequest {
-    v1::RemoveNodeRequest {
-        request_id: id(),
-        node_id,
-        confirm: confirm.into(),
-        force,
-        ..Default::default()
-    }
+    v1::RemoveNodeRequest { request_id: id(), node_id, confirm: confirm.into(), force, ..Default::default() }
 }
 
 #[tokio::test]
@@ -24,16 +18,10 @@ async fn a_node_leaves_only_when_it_is_the_one_that_is_meant_and_not_the_last() 
         assert_eq!(reason(&refused), "CONFIRMATION_MISSING", "{confirm}");
         assert!(refused.message().contains("hospital/1"), "{refused}");
     }
-    let refused = cluster
-        .remove_node(remove(9, "hospital/9", false))
-        .await
-        .unwrap_err();
+    let refused = cluster.remove_node(remove(9, "hospital/9", false)).await.unwrap_err();
     assert_eq!(reason(&refused), "NODE_NOT_FOUND");
     for force in [false, true] {
-        let refused = cluster
-            .remove_node(remove(1, "hospital/1", force))
-            .await
-            .unwrap_err();
+        let refused = cluster.remove_node(remove(1, "hospital/1", force)).await.unwrap_err();
         assert_eq!(reason(&refused), "WRONG_STATE");
         assert!(refused.message().contains("last voter"), "{refused}");
     }
@@ -47,10 +35,7 @@ async fn a_node_says_how_it_is() {
     let request = v1::GetClusterRequest::default();
     let response = cluster.get_cluster(request).await.unwrap().into_inner();
     assert_eq!(response.state_hash, "", "nobody asked for it");
-    let request = v1::GetClusterRequest {
-        with_state_hash: true,
-        ..Default::default()
-    };
+    let request = v1::GetClusterRequest { with_state_hash: true, ..Default::default() };
     let hashed = cluster.get_cluster(request).await.unwrap().into_inner();
     assert_eq!(hashed.state_hash, hex::encode(world.state().hash()));
     let stats = response.vitals.unwrap();

@@ -37,19 +37,14 @@ pub(in crate::api::tests) async fn join_standby(node: &TestNode, name: &str) {
         postgres_hosts: vec!["127.0.0.1".into()],
         external: false,
     };
-    AgentServiceClient::new(node.channel_as_nobody())
-        .join(join)
-        .await
-        .unwrap();
+    AgentServiceClient::new(node.channel_as_nobody()).join(join).await.unwrap();
 }
 
 struct Member(AgentServiceClient<Channel>);
 
 impl Member {
     fn of(node: &TestNode, name: &str) -> Member {
-        Member(AgentServiceClient::new(
-            node.channel_as(&format!("spiffe://hospital/agent/{name}")),
-        ))
+        Member(AgentServiceClient::new(node.channel_as(&format!("spiffe://hospital/agent/{name}"))))
     }
 
     async fn send(&self, report: v1::ReplicationReport) -> Result<v1::SyncReplicationResponse, Status> {
@@ -65,10 +60,7 @@ impl Member {
 }
 
 fn primary(epoch: u64, standby: &str) -> Report {
-    let streaming = StandbyStatus {
-        streaming: true,
-        ..Default::default()
-    };
+    let streaming = StandbyStatus { streaming: true, ..Default::default() };
     Report {
         epoch: Epoch(epoch),
         role: Role::Primary,
@@ -83,10 +75,7 @@ fn standby(epoch: u64, quiet_ms: u64) -> Report {
         epoch: Epoch(epoch),
         role: Role::Standby,
         quiet_ms,
-        position: Some(Position {
-            wal_epoch: Epoch(1),
-            lsn: Lsn(500),
-        }),
+        position: Some(Position { wal_epoch: Epoch(1), lsn: Lsn(500) }),
         ..Default::default()
     }
 }
@@ -122,9 +111,7 @@ async fn pair() -> (TestNode, Member, Member) {
 
 async fn status(node: &TestNode) -> v1::ReplicationStatus {
     let request = v1::GetReplicationRequest { group: "vn-1".into() };
-    let answer = GroupServiceClient::new(node.channel_as(ADMIN))
-        .get_replication(request)
-        .await;
+    let answer = GroupServiceClient::new(node.channel_as(ADMIN)).get_replication(request).await;
     answer.unwrap().into_inner().status.unwrap()
 }
 
@@ -135,9 +122,7 @@ async fn manage(node: &TestNode, request_id: &str, action: Action) -> Result<v1:
         action: Some(action),
         ..Default::default()
     };
-    let answer = GroupServiceClient::new(node.channel_as(ADMIN))
-        .manage_replication(request)
-        .await;
+    let answer = GroupServiceClient::new(node.channel_as(ADMIN)).manage_replication(request).await;
     Ok(answer?.into_inner().status.unwrap())
 }
 
@@ -173,10 +158,7 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
 
     let mut resolver = ResolverServiceClient::new(node.channel_as(ADMIN));
     let refused = resolver.resolve(resolve("cho-ray")).await.unwrap_err();
-    assert_eq!(
-        reeve_proto::error::info(&refused).metadata["changing_primary"],
-        "true"
-    );
+    assert_eq!(reeve_proto::error::info(&refused).metadata["changing_primary"], "true");
     shows(&node, &["reeve_group_has_primary{group=\"vn-1\"} 0\n"]).await;
 
     // The old primary cannot stop its PostgreSQL. It gets no lease, and does not hold up the election.
@@ -188,17 +170,11 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
     .await;
     assert!(promote(&two, promoting).await);
     let history = status(&node).await.history;
-    assert_eq!(
-        (history[0].cause(), history[0].to.as_str()),
-        (v1::promotion::Cause::PrimaryLost, "vn-2")
-    );
+    assert_eq!((history[0].cause(), history[0].to.as_str()), (v1::promotion::Cause::PrimaryLost, "vn-2"));
     shows(&node, &["reeve_failovers_total{cause=\"primary_lost\"} 1\n"]).await;
 
     // Late reports of the old epoch.
-    let stopped = Report {
-        epoch: Epoch(1),
-        ..Default::default()
-    };
+    let stopped = Report { epoch: Epoch(1), ..Default::default() };
     for (member, late) in [(&one, primary(1, "vn-2")), (&two, stopped)] {
         let (topology, lease) = member.sync(&late).await;
         assert_eq!(
@@ -218,20 +194,10 @@ async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
         manage(&node, "s-1", switchover()).await.ok()
     })
     .await;
-    assert_eq!(
-        (begun.phase(), begun.next_primary.as_str()),
-        (Phase::Switchover, "vn-2")
-    );
-    assert_eq!(
-        reason(&manage(&node, "s-2", switchover()).await.unwrap_err()),
-        "FENCED"
-    );
+    assert_eq!((begun.phase(), begun.next_primary.as_str()), (Phase::Switchover, "vn-2"));
+    assert_eq!(reason(&manage(&node, "s-2", switchover()).await.unwrap_err()), "FENCED");
 
-    let mut stopped = Report {
-        epoch: Epoch(1),
-        shutdown_lsn: Some(Lsn(400)),
-        ..Default::default()
-    };
+    let mut stopped = Report { epoch: Epoch(1), shutdown_lsn: Some(Lsn(400)), ..Default::default() };
     let promoting = until(async || {
         stopped.epoch = Epoch(one.sync(&stopped).await.0.epoch);
         let (topology, _) = two.sync(&standby(stopped.epoch.0, 0)).await;
@@ -242,14 +208,8 @@ async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
     let repeated = manage(&node, "s-1", switchover()).await.unwrap();
     assert_eq!((repeated.phase(), repeated.history.len()), (Phase::Steady, 1));
 
-    let unconfirmed = Action::Failover(Failover {
-        accept_data_loss: true,
-        ..Default::default()
-    });
-    assert_eq!(
-        reason(&manage(&node, "f-1", unconfirmed).await.unwrap_err()),
-        "CONFIRMATION_MISSING"
-    );
+    let unconfirmed = Action::Failover(Failover { accept_data_loss: true, ..Default::default() });
+    assert_eq!(reason(&manage(&node, "f-1", unconfirmed).await.unwrap_err()), "CONFIRMATION_MISSING");
     let paused = Action::Pause(convert::time::duration(Duration::from_secs(600)));
     assert!(manage(&node, "p-1", paused).await.unwrap().paused_until.is_some());
     let resumed = manage(&node, "p-2", Action::Resume(Default::default())).await;
@@ -260,10 +220,7 @@ async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
 
     let removed = manage(&node, "r-1", Action::RemoveMember("vn-1".into())).await;
     assert_eq!(removed.unwrap().members.len(), 1);
-    let refused = one
-        .send(convert::replication::report(&stopped))
-        .await
-        .unwrap_err();
+    let refused = one.send(convert::replication::report(&stopped)).await.unwrap_err();
     assert_eq!(reason(&refused), "PRINCIPAL_REVOKED");
 }
 
@@ -274,9 +231,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     upstream.lsn = 900;
     (upstream.standbys[0].streaming, upstream.standbys[0].slot_lost) = (false, true);
     // A name that is no member's is left out.
-    upstream
-        .standbys
-        .extend(convert::replication::report(&primary(1, "vn-9")).standbys);
+    upstream.standbys.extend(convert::replication::report(&primary(1, "vn-9")).standbys);
     let behind = v1::ReplicationReport {
         lsn: 500,
         error: "cannot\u{1b}[2J follow".into(),
@@ -291,16 +246,10 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
         let page = node.node.metrics.page().unwrap();
         let is_exported = page.contains("reeve_standby_slot_lost{group=\"vn-1\",agent=\"vn-2\"} 1\n");
         assert!(!shown.quorum.unwrap().standbys.contains(&"vn-9".to_owned()));
-        shown
-            .members
-            .pop()
-            .filter(|m| is_exported && m.slot_lost && m.lag_bytes.is_some())
+        shown.members.pop().filter(|m| is_exported && m.slot_lost && m.lag_bytes.is_some())
     })
     .await;
-    assert_eq!(
-        (shown.lag_bytes, shown.error.as_str()),
-        (Some(400), "cannot?[2J follow")
-    );
+    assert_eq!((shown.lag_bytes, shown.error.as_str()), (Some(400), "cannot?[2J follow"));
     assert!(!shown.streaming && shown.diverged.is_some());
 
     let dismiss = || Action::DismissWal("vn-2".into());
@@ -311,10 +260,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     .await;
     assert!(dismissed.members[1].diverged.is_none());
     assert!(manage(&node, "d-1", dismiss()).await.is_ok());
-    assert_eq!(
-        reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()),
-        "BAD_FIELD"
-    );
+    assert_eq!(reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()), "BAD_FIELD");
     // Other WAL is reported again.
     let mut again = behind.clone();
     again.diverged.as_mut().unwrap().bytes = 8;
@@ -327,21 +273,14 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
 
 #[tokio::test]
 async fn a_single_member_gets_leases_and_its_admission_whatever_the_rate_limit() {
-    let rates = Rates {
-        write: Rate::new(1, 10),
-        ..Rates::default()
-    };
+    let rates = Rates { write: Rate::new(1, 10), ..Rates::default() };
     let (node, mut agent, created) = onboarding_in(TestNode::with_rates(rates).await, "cho-ray").await;
     let one = Member::of(&node, "vn-1");
     let report = convert::replication::report(&primary(1, "vn-2"));
     let before = one.send(report.clone()).await.unwrap().admission_version;
     agent.carry_out(&ONBOARD).await;
     wait_for(&node, |state| state.open.is_empty()).await;
-    let admission = one
-        .0
-        .clone()
-        .get_admission(v1::GetAdmissionRequest::default())
-        .await;
+    let admission = one.0.clone().get_admission(v1::GetAdmissionRequest::default()).await;
     let admission = admission.unwrap().into_inner();
     assert_eq!(admission.tenants[0].tenant_id, created.tenant.unwrap().id);
     assert_ne!(admission.admission_version, before);
@@ -362,19 +301,10 @@ async fn a_token_for_a_standby_that_could_not_join_is_refused() {
     let node = TestNode::founded().await;
     join_agent(&node, "vn-1").await;
     let mut access = AccessServiceClient::new(node.channel_as(ADMIN));
-    for (name, why) in [
-        ("vn-2".to_owned(), "supports standbys"),
-        ("n".repeat(57), "at most 56"),
-    ] {
-        let refused = access
-            .create_join_token(standby_token(&name, "vn"))
-            .await
-            .unwrap_err();
+    for (name, why) in [("vn-2".to_owned(), "supports standbys"), ("n".repeat(57), "at most 56")] {
+        let refused = access.create_join_token(standby_token(&name, "vn")).await.unwrap_err();
         assert!(refused.message().contains(why), "{refused}");
     }
     // A member may always join again.
-    access
-        .create_join_token(standby_token("vn-1", "vn"))
-        .await
-        .unwrap();
+    access.create_join_token(standby_token("vn-1", "vn")).await.unwrap();
 }

@@ -31,33 +31,21 @@ async fn an_admin_takes_a_whole_copy_and_is_written_down_first() {
     };
     let (report, state) = check(file.as_slice(), Some(&RootKey::new(&[5; 32])), take).unwrap();
     let state = state.unwrap();
-    assert_eq!(
-        (state.revision.0, last.saved_changes),
-        (about.revision, about.changes)
-    );
+    assert_eq!((state.revision.0, last.saved_changes), (about.revision, about.changes));
     assert_eq!(report.sum, hex::encode(last.sha256));
     assert_eq!(state.hash().to_vec(), about.state_hash);
-    assert_eq!(
-        actions.last().unwrap(),
-        &(ADMIN.to_owned(), "snapshot.save".to_owned())
-    );
+    assert_eq!(actions.last().unwrap(), &(ADMIN.to_owned(), "snapshot.save".to_owned()));
     assert!(state.principals.values().any(|known| known.role == Role::Service));
 }
 
 #[tokio::test]
 async fn nobody_but_an_admin_takes_a_copy() {
     let world = TestNode::founded().await;
-    for (role, name) in [
-        (v1::Role::Service, "ehr"),
-        (v1::Role::Operator, "vera"),
-        (v1::Role::Auditor, "ben"),
-    ] {
+    for (role, name) in [(v1::Role::Service, "ehr"), (v1::Role::Operator, "vera"), (v1::Role::Auditor, "ben")]
+    {
         let channel = enrol(&world, role, name, &[]).await;
         let mut cluster = ClusterServiceClient::new(channel);
-        let refused = cluster
-            .save_snapshot(v1::SaveSnapshotRequest {})
-            .await
-            .unwrap_err();
+        let refused = cluster.save_snapshot(v1::SaveSnapshotRequest {}).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{role:?}: {refused}");
     }
 }

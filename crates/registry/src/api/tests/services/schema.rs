@@ -22,11 +22,7 @@ pub(crate) fn push_of(chunks: &[Vec<u8>]) -> v1::PushSchemaRequest {
         request_id: id(),
         channel: "shop".into(),
         layout: "numbered".into(),
-        versions: vec![v1::SchemaMigration {
-            name: "1_init".into(),
-            file: Some(file),
-            ..Default::default()
-        }],
+        versions: vec![v1::SchemaMigration { name: "1_init".into(), file: Some(file), ..Default::default() }],
         ..Default::default()
     }
 }
@@ -37,56 +33,30 @@ async fn an_agent_fetches_what_an_admin_pushed() {
     let mut admin = SchemaServiceClient::new(world.channel_as(ADMIN));
     let mut agent = SchemaServiceClient::new(join_agent(&world, "vn-1").await);
     let chunks: Vec<Vec<u8>> = (0..5).map(|byte| vec![byte; CHUNK_BYTES_MAX]).collect();
-    let get = || v1::GetSchemaRequest {
-        channel: "shop".into(),
-        ..Default::default()
-    };
+    let get = || v1::GetSchemaRequest { channel: "shop".into(), ..Default::default() };
 
-    let dry_run = v1::PushSchemaRequest {
-        validate_only: true,
-        ..push_of(&chunks)
-    };
+    let dry_run = v1::PushSchemaRequest { validate_only: true, ..push_of(&chunks) };
     let plan = admin.push_schema(dry_run).await.unwrap().into_inner();
     assert_eq!((plan.missing_chunk_hashes.len(), plan.changed), (5, true));
-    assert_eq!(
-        reason(&admin.push_schema(push_of(&chunks)).await.unwrap_err()),
-        "BAD_FIELD"
-    );
-    assert_eq!(
-        reason(&agent.get_schema(get()).await.unwrap_err()),
-        "SCHEMA_NOT_FOUND"
-    );
+    assert_eq!(reason(&admin.push_schema(push_of(&chunks)).await.unwrap_err()), "BAD_FIELD");
+    assert_eq!(reason(&agent.get_schema(get()).await.unwrap_err()), "SCHEMA_NOT_FOUND");
 
     for batch in chunks.chunks(3) {
-        let upload = v1::UploadSchemaChunksRequest {
-            request_id: id(),
-            chunks: batch.to_vec(),
-            validate_only: false,
-        };
+        let upload =
+            v1::UploadSchemaChunksRequest { request_id: id(), chunks: batch.to_vec(), validate_only: false };
         admin.upload_schema_chunks(upload).await.unwrap();
     }
-    assert_eq!(
-        reason(&agent.push_schema(push_of(&chunks)).await.unwrap_err()),
-        "PERMISSION_DENIED"
-    );
+    assert_eq!(reason(&agent.push_schema(push_of(&chunks)).await.unwrap_err()), "PERMISSION_DENIED");
     let pushed = admin.push_schema(push_of(&chunks)).await.unwrap().into_inner();
     assert_eq!(pushed.added_versions, ["1_init"]);
 
-    let channel = agent
-        .get_schema(get())
-        .await
-        .unwrap()
-        .into_inner()
-        .schema
-        .unwrap();
+    let channel = agent.get_schema(get()).await.unwrap().into_inner().schema.unwrap();
     assert_eq!(channel.revision, world.state().revision.0);
     let hashes = channel.versions[0].file.clone().unwrap().chunk_hashes;
     // A response holds 1 MiB: four of these chunks.
     for (from, to) in [(0, 4), (4, 5)] {
         let hashes = hashes[from..].to_vec();
-        let fetched = agent
-            .get_schema_chunks(v1::GetSchemaChunksRequest { hashes })
-            .await;
+        let fetched = agent.get_schema_chunks(v1::GetSchemaChunksRequest { hashes }).await;
         assert!(fetched.unwrap().into_inner().chunks == chunks[from..to]);
     }
 }

@@ -32,22 +32,14 @@ pub async fn of_group(visit: &Visit, group: &v1::Group) -> Markup {
 }
 
 async fn section(visit: &Visit, tenant: &str, group: &str) -> Markup {
-    let body = fetch(visit, tenant, group)
-        .await
-        .map(|history| show(visit, &history));
-    markup::section(
-        visit.t("Last 24 hours"),
-        muted(visit.t("Times are in UTC")),
-        visit.checked(body),
-    )
+    let body = fetch(visit, tenant, group).await.map(|history| show(visit, &history));
+    markup::section(visit.t("Last 24 hours"), muted(visit.t("Times are in UTC")), visit.checked(body))
 }
 
 async fn fetch(visit: &Visit, tenant: &str, group: &str) -> Result<v1::GetLoadHistoryResponse, Status> {
     visit.require_leader()?;
-    let mut request = Request::new(v1::GetLoadHistoryRequest {
-        tenant: tenant.to_owned(),
-        group: group.to_owned(),
-    });
+    let mut request =
+        Request::new(v1::GetLoadHistoryRequest { tenant: tenant.to_owned(), group: group.to_owned() });
     request.set_timeout(TIMEOUT);
     let mut usage = UsageServiceClient::new(visit.channel());
     Ok(usage.get_load_history(request).await?.into_inner())
@@ -64,11 +56,8 @@ fn show(visit: &Visit, history: &v1::GetLoadHistoryResponse) -> Markup {
     if points.is_empty() {
         parts.push(markup::empty(visit.t("No samples were found.")));
     } else {
-        let marks: Vec<MarkLine> = history
-            .marks
-            .iter()
-            .filter_map(|mark| MarkLine::of(mark, start))
-            .collect();
+        let marks: Vec<MarkLine> =
+            history.marks.iter().filter_map(|mark| MarkLine::of(mark, start)).collect();
         let charts = Metric::ALL.map(|metric| chart(visit, metric, &points, start, &marks));
         let key = visit.t("Each step is five minutes. The line is the mean, and the shaded area reaches the peak. Size and lag show only the peak. Grey times have no samples.");
         parts.extend([block("charts", join(charts)), markup::empty(key)]);
@@ -101,10 +90,7 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
         Metric::Size => visit.t("Size"),
         Metric::Lag => visit.t("Replication lag"),
     };
-    let latest = points
-        .iter()
-        .rev()
-        .find_map(|point| Some((metric.of(point)?, point.last)));
+    let latest = points.iter().rev().find_map(|point| Some((metric.of(point)?, point.last)));
     let Some(((peak, peak_at), (latest, latest_at))) = metric.peak(points).zip(latest) else {
         let why = match metric {
             Metric::Lag => {
@@ -112,10 +98,7 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
             }
             _ => visit.t("No samples were found."),
         };
-        return block(
-            "chart",
-            join([markup::subheading(text(title)), markup::empty(why)]),
-        );
+        return block("chart", join([markup::subheading(text(title)), markup::empty(why)]));
     };
     let value = |value: f32| metric.text(value, format::bytes);
     let (series, top) = (metric.series(points, start), plot::top(metric, peak));
@@ -211,17 +194,11 @@ mod tests {
             ..Default::default()
         };
         let empty = show(&visit, &history).to_string();
-        assert!(
-            empty.contains("No samples were found") && !empty.contains("<svg"),
-            "{empty}"
-        );
+        assert!(empty.contains("No samples were found") && !empty.contains("<svg"), "{empty}");
 
         let mut point = Point::default();
         for connections in [30, 10] {
-            let load = Load {
-                connections,
-                ..Load::default()
-            };
+            let load = Load { connections, ..Load::default() };
             point.add(noon, &load, true, None);
         }
         history.points.push(convert::point(&point));

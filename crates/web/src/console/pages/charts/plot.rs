@@ -18,10 +18,7 @@ impl Plot {
     /// `top` is the value at the upper edge.
     pub(super) fn of(series: &[Option<Figure>], top: f32) -> Plot {
         let height = |value: f32| 100 - (value / top * 100.0).round().clamp(0.0, 100.0) as u8;
-        let mut plot = Plot {
-            width: series.len(),
-            ..Plot::default()
-        };
+        let mut plot = Plot { width: series.len(), ..Plot::default() };
         let mut left = 0;
         for run in series.chunk_by(|one, next| one.is_some() == next.is_some()) {
             let heights = |of: fn(&Figure) -> f32| -> Vec<u8> {
@@ -43,9 +40,7 @@ impl Plot {
 
 fn steps(heights: &[u8]) -> String {
     let level = heights.chunk_by(|one, next| one == next);
-    let steps: Vec<String> = level
-        .map(|level| format!("V{}h{}", level[0], level.len()))
-        .collect();
+    let steps: Vec<String> = level.map(|level| format!("V{}h{}", level[0], level.len())).collect();
     steps.concat()
 }
 
@@ -71,14 +66,7 @@ mod tests {
     #[test]
     fn a_gap_is_neither_zero_nor_a_line() {
         let figure = |mean, peak| Some(Figure { mean, peak });
-        let series = [
-            None,
-            figure(0.0, 0.0),
-            figure(0.0, 10.0),
-            None,
-            None,
-            figure(5.0, 5.0),
-        ];
+        let series = [None, figure(0.0, 0.0), figure(0.0, 10.0), None, None, figure(5.0, 5.0)];
         assert_eq!(
             Plot::of(&series, 10.0),
             Plot {

@@ -11,9 +11,9 @@ use crate::{Layout, Migration, flyway, history, namesakes};
 pub const LEDGER_TABLE: &str = "schema_migrations";
 /// Where Hasura keeps its history, if its metadata is in the same database: schema and table.
 pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
-/// Ends the error for a history that has two meanings, because a squash took the name of an earlier file.
+/// The end of the error message for a history that is ambiguous because a squash reused an earlier file's name.
 pub const AMBIGUOUS: &str = "or the baseline that replaced it";
-/// Migrations that one message names.
+/// The maximum number of migrations that one error message lists.
 const NAMED_MAX: usize = 3;
 const KEY_CHARS_MAX: usize = 60;
 
@@ -24,7 +24,7 @@ pub struct Row {
     pub key: String,
     /// `applied`, `failed`, `undone`, `deleted`, `baseline` (everything up to the key) or `repeatable`.
     pub state: String,
-    /// Only where it decides something.
+    /// Empty for tools whose checksum is not needed to identify a migration.
     pub checksum: String,
     /// The description that the tool keeps next to a version's number, if it keeps one.
     pub title: String,
@@ -59,7 +59,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         Layout::GolangMigrate => {
             ("version", "CASE WHEN dirty THEN 'failed' ELSE 'baseline' END", "''", "ORDER BY version")
         }
-        // These delete the row of a migration that is reverted, and keep none of one that failed.
+        // These tools delete the row of a reverted migration, and write no row for a failed one.
         Layout::Dbmate | Layout::Diesel | Layout::Supabase => {
             ("version", "'applied'", "''", "ORDER BY version")
         }
@@ -71,7 +71,8 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "''",
             "WHERE version_id <> 0 ORDER BY version_id, id",
         ),
-        // Atlas runs nothing that is older than its first row, which may be a baseline or a checkpoint. Type 4: resolved.
+        // Atlas runs nothing older than its first row, which may be a baseline or a checkpoint. The flag 4 in `type`
+        // marks a failure as resolved.
         Layout::Atlas => (
             "version",
             "CASE WHEN applied < total AND type & 4 = 0 THEN 'failed' \
@@ -79,7 +80,8 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "''",
             "WHERE version NOT LIKE '.%' ORDER BY version COLLATE \"C\"",
         ),
-        // With several databases, nothing says which of the lists is this one's.
+        // Hasura keeps one list per database. If there are several, the right one cannot be identified, so no row is
+        // returned.
         Layout::Hasura => (
             "one.key",
             "CASE one.value WHEN 'true' THEN 'failed' ELSE 'applied' END",
@@ -117,14 +119,16 @@ pub fn versions(
     if layout == Layout::Drizzle {
         let files = versions.iter().chain(baseline.map(|baseline| &baseline.migration));
         let mut applied = read(layout, &by_drizzle_names(rows, files), versions, baseline)?;
-        // Drizzle runs nothing that is older than a row, so teams mark an existing schema with one row of its last file.
+        // Drizzle skips files older than a recorded one. Teams therefore mark an existing schema as applied by
+        // inserting a single row for its last file.
         applied.extend(1..applied.first().copied().unwrap_or(0));
         return Ok(applied);
     }
     read(layout, rows, versions, baseline)
 }
 
-/// Drizzle's rows have no name. A file's time changes when a branch is rebased, and its hash when it is edited.
+/// Replaces each row's key with the name of the matching file, since Drizzle's rows have no name. Rows are matched by
+/// time and by hash: a rebase changes a file's time, and an edit changes its hash.
 fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
     let describe =
         |file: &'a Migration| (&file.name, history::key(Layout::Drizzle, file), history::drizzle_hash(file));
@@ -181,7 +185,8 @@ fn read(
     let first = versions.first().filter(|_| layout == Layout::Flyway);
     let floor = first.and_then(|first| flyway_baseline(&first.name));
     let floor = floor.map(|name| name.order());
-    // Flyway never runs a baseline in a database that has a history, so that database must have come as far.
+    // Flyway never runs a baseline in a database that has a history, so that history must already reach the baseline's
+    // version.
     let has_reached = |row: &&Row| row.state != "undone" && Some(number(&row.key)) >= floor;
     if floor.is_some() && !rows.is_empty() {
         if !rows.iter().any(has_reached) {
@@ -211,7 +216,7 @@ pub fn has_repeatable(rows: &[Row], repeatable: &Migration) -> bool {
 
 struct Reader<'a> {
     layout: Layout,
-    /// Of the channel's versions.
+    /// The history key of each version of the channel.
     keys: Vec<String>,
     baseline: Option<(String, &'a BTreeSet<u32>)>,
 }
@@ -229,18 +234,19 @@ impl Reader<'_> {
         self.keys.iter().map(|key| self.identity(key)).zip(1..).collect()
     }
 
-    /// The row that decides for each version, in the order of the table.
+    /// The last row of each version, in table order.
     fn last_rows<'r>(&self, rows: &'r [Row]) -> Vec<&'r Row> {
         let mut seen = BTreeSet::new();
         let versioned = rows.iter().rev().filter(|row| row.state != "repeatable");
-        // A baseline row stays true of the lower versions, whatever happens to its own.
+        // Keep baseline rows: they still cover the lower versions when a later row overrides their own version.
         let mut last: Vec<&Row> =
             versioned.filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline").collect();
         last.reverse();
         last
     }
 
-    /// Two branches may have used one number, and the channel's file would then never run.
+    /// Fails if a row has the number of a channel's version but names a different migration. This happens when two
+    /// branches use the same number, and the channel's file would then never run.
     fn check_names(
         &self,
         rows: &[&Row],
@@ -275,7 +281,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The versions that rows name, themselves or through the channel's baseline.
+    /// The versions that have a row of their own, or are covered by a row for the channel's baseline.
     fn named(&self, rows: &[&Row]) -> Result<BTreeSet<u32>, String> {
         let numbers = self.numbers();
         let with_state = |state: &str| -> BTreeSet<u32> {
@@ -308,7 +314,7 @@ impl Reader<'_> {
         Ok(applied)
     }
 
-    /// Flyway's baseline and golang-migrate's one row stand for every version up to theirs.
+    /// The versions covered by a Flyway baseline row or by golang-migrate's single row: all up to that row's version.
     fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, String> {
         let marks = rows.iter().filter(|row| row.state == "baseline");
         let Some(mark) = marks.map(|row| &row.key).max_by_key(|key| number(key)) else {
@@ -333,7 +339,7 @@ impl Reader<'_> {
             if versions.iter().any(|version| !applied.contains(version)) && self.keys.contains(key) {
                 return Err(format!("its version, {}, may be an early file {AMBIGUOUS}", names([key])));
             }
-            // The baseline's file lacks a version that was merged after it.
+            // If the baseline's file ran, only the versions squashed into it count. It lacks versions merged later.
             let ran_file = |row: &&Row| {
                 row.key == *key
                     && namesakes::flyway_script(row)
@@ -351,7 +357,8 @@ impl Reader<'_> {
         Ok(applied)
     }
 
-    /// A migration that the channel lacks could be pushed later, or be there under another name, and would run again.
+    /// Fails if the database has a migration that the channel lacks. That migration would run again if it were pushed
+    /// later, or if the channel has it under another name.
     fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), String> {
         let numbers = self.numbers();
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
@@ -382,7 +389,7 @@ fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     )
 }
 
-/// The keys are a stranger's text.
+/// Lists keys for an error message. They are untrusted, so they are escaped and shortened.
 fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     let mut keys = keys.into_iter();
     let shown = keys.by_ref().take(NAMED_MAX);

@@ -1,11 +1,12 @@
-//! Flyway's SQL callbacks, such as `afterMigrate.sql`. They are stored with the repeatable files, and told apart by name.
+//! Flyway's SQL callbacks, such as `afterMigrate.sql`. They are stored with the repeatable files, and recognised by
+//! name.
 
 use crate::{Layout, Migration, Statement};
 
 /// When a callback runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Once, before the first version of a migration.
+    /// Once per migration run, before the first version.
     Start,
     /// In the transaction of each version and repeatable file.
     BeforeEach,
@@ -15,7 +16,7 @@ pub enum Phase {
     End,
 }
 
-/// In the order in which Flyway raises them.
+/// The events, in the order in which Flyway raises them.
 const EVENTS: [(&str, Phase); 10] = [
     ("afterConnect", Phase::Start),
     ("beforeValidate", Phase::Start),
@@ -40,8 +41,8 @@ pub(crate) fn order(name: &str) -> Option<(Phase, usize)> {
     Some((EVENTS[at].1, at))
 }
 
-/// Joins the callbacks for each file to those files, and returns the callbacks of [`Phase::Start`]. Those of the last two
-/// phases stay among the repeatable files, in their order.
+/// Adds the statements of the `BeforeEach` and `AfterEach` callbacks to each file, and returns the callbacks of
+/// [`Phase::Start`]. The `AfterVersions` and `End` callbacks stay in `repeatables`, in their order.
 pub fn arrange(
     layout: Layout,
     versions: &mut [Migration],
@@ -59,7 +60,8 @@ pub fn arrange(
     let (start, before, after) = (take(Phase::Start), take(Phase::BeforeEach), take(Phase::AfterEach));
     let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
     for file in versions.iter_mut().chain(files) {
-        // Flyway keeps one session, and Reeve resets it after each file.
+        // Flyway uses one session throughout, but Reeve resets it after each file. So repeat the start callbacks'
+        // settings.
         let settings = statements(&start, &file.history).filter(Statement::is_setting);
         let before: Vec<Statement> = settings.chain(statements(&before, &file.history)).collect();
         let own = std::mem::take(&mut file.up.statements);

@@ -7,7 +7,7 @@ use crate::lexer::{Class, Lexer, Token};
 const DEPTH_MAX: usize = 4;
 /// What `ALTER TABLE` can drop without losing values.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];
-/// With `CASCADE`, these take tables or columns along.
+/// With `CASCADE`, dropping one of these objects also drops tables or columns.
 const CONTAINERS: [&str; 9] =
     ["collation", "domain", "extension", "function", "materialized", "routine", "schema", "type", "view"];
 /// A statement begins after these in PL/pgSQL.

@@ -1,4 +1,4 @@
-//! The error that refuses a folder or a file.
+//! The error for a folder or a file that is refused.
 
 use std::fmt;
 
@@ -27,7 +27,7 @@ impl Error {
         Error::located(format!("{}:{line}", tail(path)), what.as_ref(), advice.as_ref())
     }
 
-    /// Shortens the description if needed, so that the place and the advice always fit.
+    /// Shortens the description if needed, so that the location and the advice always fit.
     fn located(location: String, what: &str, advice: &str) -> Error {
         let available =
             MESSAGE_CHARS_MAX.saturating_sub(location.chars().count() + advice.chars().count() + 4);

@@ -11,7 +11,8 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 pub struct File {
     /// Relative to the folder, with `/`.
     pub path: String,
-    /// As on disk. What its tool keeps elsewhere, such as a Flyway `.sql.conf` file, is appended as comment lines.
+    /// The content as on disk. Settings that the tool keeps elsewhere, such as in a Flyway `.sql.conf` file, are
+    /// appended as comment lines.
     pub bytes: Vec<u8>,
 }
 

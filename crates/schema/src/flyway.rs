@@ -50,7 +50,7 @@ impl Name {
         })
     }
 
-    /// Whether it is written for an empty `sqlMigrationPrefix`, like `20240611__add_orders`.
+    /// Whether the name is written for an empty `sqlMigrationPrefix`, like `20240611__add_orders`.
     pub(crate) fn lacks_prefix(name: &str) -> bool {
         name.starts_with(|c: char| c.is_ascii_digit()) && name.contains("__")
     }
@@ -60,7 +60,7 @@ impl Name {
     }
 }
 
-// A migration is stored as one file, so the settings of its `.sql.conf` travel as comments after its last line.
+// A migration is stored as one file, so the settings of its `.sql.conf` are appended to it as comments.
 const NO_TRANSACTION: &[u8] = b"\n-- .sql.conf: executeInTransaction=false\n";
 const NO_PLACEHOLDERS: &[u8] = b"\n-- .sql.conf: placeholderReplacement=false\n";
 

@@ -130,7 +130,8 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
             )
         }
-        // A file that was merged late must not lower the row, or golang-migrate would run the later files again.
+        // A file that was merged late must not lower the recorded version, or golang-migrate would run the later files
+        // again.
         Layout::GolangMigrate => format!(
             "DELETE FROM {table} WHERE version <= {version} OR dirty; \
              INSERT INTO {table} (version, dirty) SELECT {version}, false WHERE NOT EXISTS (SELECT FROM {table})",
@@ -153,7 +154,7 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
             "INSERT INTO {table} (version) VALUES ({}) ON CONFLICT DO NOTHING",
             literal(&diesel_version(name)),
         ),
-        // Atlas reads the hashes only to resume a file that it has applied in part.
+        // Atlas reads the hashes only to resume a partially applied file.
         Layout::Atlas => format!(
             "INSERT INTO {table} (version, description, applied, total, executed_at, execution_time, hash, operator_version) \
              VALUES ({}, {}, {count}, {count}, pg_catalog.now(), {}, '{}', 'Reeve') ON CONFLICT DO NOTHING",

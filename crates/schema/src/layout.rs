@@ -89,7 +89,7 @@ impl Layout {
             Layout::Diesel => Some("__diesel_schema_migrations"),
             Layout::Goose => Some("goose_db_version"),
             Layout::Atlas => Some("atlas_schema_revisions"),
-            // Hasura keeps its history among its metadata, which is its server's to write.
+            // Hasura keeps its history in its metadata, which only the Hasura server should write.
             Layout::Hasura | Layout::Numbered | Layout::Dump | Layout::Manifest => None,
         }
     }

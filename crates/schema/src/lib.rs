@@ -38,7 +38,7 @@ pub use sql::{
     map_roles, redact, split, syntax_errors,
 };
 
-/// The most that one folder may hold, with its down scripts and seeds.
+/// Limits on the contents of one folder, including its down scripts and seeds.
 pub mod limits {
     pub const FILES_MAX: usize = 5_000;
     pub const FILE_BYTES_MAX: u64 = 64 << 20;

@@ -21,7 +21,7 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct Migration {
     pub kind: Kind,
-    /// Unique in its kind, such as `20240611_add_orders`.
+    /// Unique among migrations of the same kind, such as `20240611_add_orders`.
     pub name: String,
     pub file: File,
     /// A separate down script.
@@ -29,9 +29,10 @@ pub struct Migration {
     /// Whether there is a down script, separate or as a section of `file`.
     pub has_down: bool,
     pub up: Script,
-    /// Of the texts that a pushed version had before it was repaired.
+    /// The checksums that a pushed version had before it was repaired.
     pub former_checksums: Vec<String>,
-    /// The schema of the further history that it belongs to. Its name and its paths then begin with that and a slash.
+    /// The schema of the additional history that the migration belongs to, if any. Its name and paths then begin with
+    /// `SCHEMA/`.
     pub history: Option<String>,
     roles: RoleMap,
 }
@@ -48,7 +49,7 @@ impl Migration {
         Migration::parse_with(&RoleMap::default(), layout, kind, name, file, down_file)
     }
 
-    /// The same, for a channel that maps role names.
+    /// Like [`Migration::parse`], for a channel that maps role names.
     pub fn parse_with(
         roles: &RoleMap,
         layout: Layout,
@@ -98,7 +99,7 @@ impl Migration {
         })
     }
 
-    /// As its own tool knows it: without the schema of its history in its name and path.
+    /// The migration as its tool sees it: without the `SCHEMA/` prefix in its name and path.
     pub fn in_its_history(&self) -> Cow<'_, Migration> {
         let Some(prefix) = self.history.as_ref().map(|schema| format!("{schema}/")) else {
             return Cow::Borrowed(self);
@@ -131,9 +132,9 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
     let markers = match layout {
         Layout::Dbmate => Some(Markers::Dbmate),
         Layout::Goose => Some(Markers::Goose),
-        // In a real dump, such a line is part of a function or a row.
+        // In a real dump, a line that looks like a marker is part of a function body or of table data.
         Layout::Dump if file.has_dump_header() => None,
-        // Without this, a file that came from such a tool would run its down section too.
+        // Look for markers, or a file written for a tool that uses them would run its down section too.
         Layout::Numbered | Layout::Manifest | Layout::Dump => Markers::find(file.text()?),
         Layout::Prisma | Layout::Flyway | Layout::Sqlx | Layout::GolangMigrate => None,
         Layout::Drizzle | Layout::Diesel | Layout::Supabase | Layout::Atlas | Layout::Hasura => None,

@@ -1,4 +1,4 @@
-//! Notices a history row that has the number of a channel's version, and is of another migration.
+//! Detects a history row that has the same number as a channel's version but belongs to a different migration.
 
 use sha2::{Digest, Sha384};
 
@@ -9,7 +9,8 @@ use crate::{Layout, Migration, flyway};
 /// Flyway shortens a description of more than 200 characters.
 const COMPARED_CHARS: usize = 190;
 
-/// What the row calls its migration, if that is not this file. A file that was only renamed has the row's checksum.
+/// The row's name for its migration, if that migration is not `file`. A matching checksum means that the file was only
+/// renamed.
 pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> Option<&'a String> {
     let (title, checksum) = match layout {
         Layout::Flyway => {

@@ -1,4 +1,4 @@
-//! Carries what a tool keeps outside a migration's file, as comment lines after the file's last line.
+//! Stores metadata that a tool keeps outside a migration's file, as comment lines appended to the file.
 //!
 //! A migration is stored as one file, and its checksum must cover everything that decides how it runs.
 
@@ -14,7 +14,7 @@ pub(crate) const RUN_IN_TRANSACTION: &str = "run_in_transaction";
 
 const START: &str = "\n-- reeve-note: ";
 
-/// The key has no `=`, and neither has a line break.
+/// Appends a note. The key must not contain `=`, and neither the key nor the value may contain a line break.
 pub(crate) fn attach(file: &mut File, key: &str, value: &str) {
     file.bytes.extend(format!("{START}{key}={value}\n").bytes());
 }

@@ -1,4 +1,4 @@
-//! Flyway's `${name}` placeholders. A file is stored as written, with the values that it uses as notes.
+//! Flyway's `${name}` placeholders. A file is stored as written, and the values that it uses are attached as notes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -8,7 +8,7 @@ use crate::flyway::{self, Settings};
 use crate::migration::check_size;
 use crate::{Error, File, notes, sql};
 
-/// Notes the value of each placeholder that the file uses. As in Flyway, names ignore case.
+/// Attaches a note with the value of each placeholder that the file uses. As in Flyway, names ignore case.
 pub(crate) fn attach(file: &mut File, values: &[(String, String)]) {
     let mut used = BTreeMap::new();
     for (_, placeholder) in outside_comments(file.text().unwrap_or_default()) {
@@ -29,7 +29,7 @@ pub(crate) fn are_in(file: &File) -> bool {
     outside_comments(file.text().unwrap_or_default()).next().is_some()
 }
 
-/// The file's text with the noted values in place.
+/// The file's text, with its placeholders replaced by the attached values.
 pub(crate) fn replace(file: &File) -> Result<Cow<'_, str>, Error> {
     let text = file.text()?;
     if Settings::detach(file).0.no_placeholders {
@@ -57,7 +57,8 @@ pub(crate) fn replace(file: &File) -> Result<Cow<'_, str>, Error> {
     })
 }
 
-/// Flyway replaces placeholders everywhere, in strings too. One in a comment changes nothing, so it may stay.
+/// The placeholders outside comments. Flyway replaces placeholders everywhere, including in strings, but one in a
+/// comment has no effect and needs no value.
 fn outside_comments(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_comment = sql::comment_test(text);
     flyway::placeholders(text).filter(move |(at, _)| !is_comment(*at))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// Stands for the tenant's id in a statement whose roles were mapped. The agent replaces it.
 pub const TENANT: &str = "_reeve_tenant_";
 
-/// Supabase's platform has these, and those whose names begin with `supabase_`.
+/// The roles of Supabase's platform, in addition to those whose names begin with `supabase_`.
 const OF_SUPABASE: [&str; 6] =
     ["postgres", "anon", "authenticated", "authenticator", "service_role", "dashboard_user"];
 
@@ -17,7 +17,7 @@ pub enum Role {
     Reader,
     /// The role that runs the migrations and owns the objects.
     Owner,
-    /// No client has what is granted to it.
+    /// Privileges granted to this role reach no client.
     None,
 }
 
@@ -38,7 +38,8 @@ impl Role {
             Role::Application => "",
             Role::Reader => "_read",
             Role::Owner => "_ddl",
-            // The login of migrations has no members, and has the owner's privileges anyway.
+            // The migration login has no members and already has the owner's privileges, so grants to it change
+            // nothing.
             Role::None => "_mig",
         };
         format!("{TENANT}{suffix}")
@@ -53,7 +54,8 @@ pub struct RoleMap {
 }
 
 impl RoleMap {
-    /// From pairs of a name and a [`Role`] as text. A name whose role this release does not know stays unmapped.
+    /// Builds a map from pairs of a name and a [`Role`] as text. A name whose role this release does not know stays
+    /// unmapped.
     pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> RoleMap {
         let known = pairs.into_iter().filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
         RoleMap { names: Arc::new(known.collect()), knows_supabase: false }

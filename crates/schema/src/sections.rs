@@ -1,6 +1,6 @@
 //! Finds the up and down sections that comments mark inside one file.
 //!
-//! Like the tools, it looks at whole lines and not at the SQL around them.
+//! Like the migration tools, it matches entire lines and does not parse the SQL around them.
 
 use memchr::memmem;
 
@@ -41,7 +41,7 @@ pub(crate) struct UpDownSections<'a> {
 pub(crate) enum Markers {
     Dbmate,
     Goose,
-    /// Those of sql-migrate, node-pg-migrate and tern, whose folders are read as numbered files.
+    /// The markers of sql-migrate, node-pg-migrate and tern, whose folders are read as numbered files.
     Other,
 }
 

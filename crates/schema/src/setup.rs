@@ -1,4 +1,4 @@
-//! Where a channel's migrations put their objects, who may use those, and where their tool keeps its history.
+//! A channel's settings: the schemas that its migrations use, the privileges on their objects, and the history table.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +11,17 @@ pub struct Setup {
     pub layout: Layout,
     /// Schema names. Empty: PostgreSQL's default.
     search_path: Vec<String>,
-    /// Schema and name, if they are not the tool's defaults.
+    /// The history table's schema and name, if they are not the tool's defaults.
     history: Option<(String, String)>,
-    /// The schemas of its further histories.
+    /// The schemas of the channel's additional histories.
     pub histories: BTreeSet<String>,
     pub roles: RoleMap,
-    /// `None`: automatic, without an operator having said so.
+    /// `None` if no operator has chosen. Grants are then automatic.
     pub grants: Option<Grants>,
-    /// `None`: such a table is refused.
+    /// `None` refuses a table that has row-level security but no policy for the application.
     pub without_policies: Option<WithoutPolicies>,
-    /// Patterns of the tables whose reads and writes are audited. `None`: not known, so a database stays as it is.
+    /// Patterns of the tables whose reads and writes are audited. `None` if they are unknown; the database's audit
+    /// settings are then left unchanged.
     pub audited_tables: Option<Vec<String>>,
 }
 
@@ -32,7 +33,7 @@ pub enum Grants {
     Stated,
 }
 
-/// What the application sees of a table that has row-level security, and no policy for it.
+/// The application's access to a table that has row-level security but no policy for the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WithoutPolicies {
     Allow,
@@ -61,7 +62,7 @@ impl Setup {
         }
     }
 
-    /// The setup of one history alone: a further one's, or the main one's.
+    /// The setup of a single history: the additional history in `schema`, or the main history for `None`.
     pub fn of_history(&self, schema: Option<&String>) -> Setup {
         let mut own = Setup { histories: BTreeSet::new(), ..self.clone() };
         if let Some(schema) = schema {
@@ -74,7 +75,7 @@ impl Setup {
         own
     }
 
-    /// The main history and the further ones, each with its setup.
+    /// The main history and the additional ones, each with its setup.
     pub fn each_history(&self) -> impl Iterator<Item = (Option<&String>, Setup)> {
         [None]
             .into_iter()
@@ -87,14 +88,14 @@ impl Setup {
         self.each_history().filter_map(|(_, own)| own.history_table()).collect()
     }
 
-    /// Makes a script of a further history run in that history's schema.
+    /// Makes a script of an additional history run in that history's schema.
     pub fn enter_history(&self, schema: Option<&String>, script: &mut Script) {
         if let Some(sql) = schema.and_then(|_| self.of_history(schema).set_search_path()) {
             script.statements.insert(0, Statement::execute(1, &sql));
         }
     }
 
-    /// Where an extension goes that the agent creates, unless its statement names a schema.
+    /// The schema in which the agent creates an extension, unless the statement names one.
     pub fn extension_schema(&self) -> &str {
         let first = self.search_path.first().filter(|_| self.search_path.iter().all(|name| name != "public"));
         first.map_or("public", String::as_str)
@@ -129,7 +130,7 @@ impl Setup {
         (!statements.is_empty()).then(|| statements.join("; "))
     }
 
-    /// Lets a file's own `CREATE SCHEMA` fail for a schema that Reeve has created before it.
+    /// Makes a file's `CREATE SCHEMA` optional if Reeve creates that schema before the file runs.
     pub fn allow_existing_schemas(&self, migration: &mut Migration) {
         let history = self.history_names().map(|(schema, _)| schema);
         let created = self.search_path.iter().chain(&self.histories).map(String::as_str).chain(history);
@@ -145,7 +146,7 @@ impl Setup {
     }
 }
 
-/// `None` for `public`, which every database has.
+/// The statement that creates a schema. `None` for `public`, which every database has.
 pub(crate) fn create_schema(name: &str) -> Option<String> {
     (name != "public").then(|| format!("CREATE SCHEMA IF NOT EXISTS {}", quoted(name)))
 }

@@ -1,4 +1,4 @@
-//! Works out which of a channel's versions a folder's baseline stands for.
+//! Determines which of a channel's versions a folder's baseline replaces.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::{Error, Folder, Layout, Migration, atlas};
 #[derive(Clone, Debug)]
 pub struct Baseline {
     pub migration: Migration,
-    /// Their numbers in the channel.
+    /// The channel's numbers of the versions that it replaces.
     pub versions: BTreeSet<u32>,
 }
 
@@ -20,18 +20,19 @@ pub struct Stored<'a> {
     pub checksum: &'a str,
 }
 
-/// A folder as it is pushed to a channel whose versions it squashes.
+/// What a push sends to the channel when the folder squashes some of the channel's versions.
 #[derive(Debug)]
 pub struct Squash<'a> {
     pub baseline: &'a Migration,
     pub stands_for: Vec<String>,
-    /// Without the baseline, and with the squashed files that the folder still has.
+    /// The folder's versions, excluding the baseline and including the squashed files that the folder still has.
     pub versions: Vec<&'a Migration>,
 }
 
-/// A Flyway baseline is known by its name. In any other layout, `is_asked` says that the first file is one.
+/// Plans the squash, if the folder has one. A Flyway baseline is recognised by its name. In other layouts, `is_asked`
+/// marks the first file as a baseline.
 ///
-/// `stood_for` names the versions that the channel's `baseline` stands for.
+/// `stood_for` names the versions that the channel's current `baseline` replaces.
 pub fn plan<'a>(
     folder: &'a Folder,
     versions: &[Stored<'_>],
@@ -67,7 +68,7 @@ pub fn plan<'a>(
     }
     let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
     let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
-    // Any other missing version shows an outdated checkout, which the registry refuses.
+    // Any other missing version means that the checkout is outdated, and the registry refuses the push.
     let is_merged_late = |stored: &Stored<'_>| {
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };
@@ -84,7 +85,8 @@ pub fn plan<'a>(
     Ok(Some(Squash { baseline: first, stands_for, versions: rest.iter().collect() }))
 }
 
-/// The files before a checkpoint are stored from the first push on, for databases that are imported without them.
+/// Plans the squash for an Atlas checkpoint. Even a first push stores the files before the checkpoint, because an
+/// imported database may not have run them all.
 fn of_atlas<'a>(
     folder: &'a Folder,
     stored: &[Stored<'_>],
@@ -120,7 +122,7 @@ fn of_flyway<'a>(folder: &'a Folder, stored: &[Stored<'_>]) -> Result<Option<Squ
     if stands_for.is_empty() || stands_for.contains(&baseline.name) {
         return Ok(None);
     }
-    // A channel that began with an earlier baseline has what came before that.
+    // If the channel began with an earlier baseline, that baseline already covers the files up to its version.
     let floor = flyway_baseline(stored[0].name).map(|name| name.order());
     let mut versions = Vec::new();
     for (name, parsed) in folder.squashed.iter().filter(|(name, _)| order(name) > floor) {

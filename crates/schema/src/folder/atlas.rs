@@ -45,7 +45,7 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     Ok(())
 }
 
-/// Each line has a hash of the names and contents of its file and all before it.
+/// Verifies `atlas.sum`. Each line holds a cumulative hash of the names and contents of all files up to that one.
 fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<(), Error> {
     let mut listed = sum.text()?.lines().filter_map(|line| line.trim_end().rsplit_once(" h1:"));
     // A checkout may have changed the line endings.

@@ -1,4 +1,4 @@
-//! Works out a folder's layout from its names and, where those do not decide, from its content.
+//! Detects a folder's layout from its file names or, if those are ambiguous, from the files' content.
 
 use std::collections::HashSet;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::sections::Markers;
 use crate::version_number::{leading_digits, number_and_title, without_suffix};
 use crate::{Error, Layout, atlas, flyway};
 
-/// How far above the folder a project file is looked for.
+/// How many parent folders are searched for a project file.
 const PARENTS_MAX: usize = 5;
 
 pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
@@ -62,14 +62,14 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     }
 }
 
-/// Refuses a guess by which most of the folder's scripts would not run.
+/// Refuses a guessed layout under which most of the folder's scripts would not run.
 pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
-    // These list their files, or refuse one that they cannot place.
+    // These layouts list their files explicitly, or refuse a file that they do not recognise.
     if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas) {
         return Ok(());
     }
     let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
-    // One SQL file among programs is not a dump: the migrations are code.
+    // A single SQL file among source files is not a dump: the migrations are written in code.
     let is_script =
         |entry: &&Entry| entry.stem().is_some() || (plan.layout == Layout::Dump && tools::is_code(entry));
     let scripts = entries.iter().filter(is_script);
@@ -91,7 +91,7 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
     ))
 }
 
-/// A tool whose files may look like those of a known layout.
+/// Detects an unsupported tool whose files could be mistaken for a supported layout.
 fn unsupported_tool(root: &Path, entries: &[Entry]) -> Option<&'static str> {
     let is_scripts = root.canonicalize().is_ok_and(|real| real.ends_with("deploy"))
         && root.join("../sqitch.plan").is_file();
@@ -148,7 +148,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
     }
 
     let have_digits = |count| stems.iter().all(|stem| leading_digits(stem).len() == count);
-    // What is inside the folder comes first, so that a copy of it is read in the same way.
+    // Prefer evidence inside the folder, so that a copy of the folder is read in the same way.
     let (layout, evidence) = if has_sqlx_comment {
         (Layout::Sqlx, "a file starts with a sqlx comment")
     } else if are_pairs && have_digits(6) {

@@ -1,6 +1,7 @@
 //! Joins several migration histories, each with a schema and a history table of its own, into one list of files.
 //!
-//! The files of a further history are named `SCHEMA/NAME`. In a first push they come before those of the main folder.
+//! The files of an additional history are named `SCHEMA/NAME`. In a first push they come before those of the main
+//! folder.
 
 use std::path::Path;
 
@@ -47,8 +48,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Puts the versions that a channel has first, in its order, since histories grow independently. A new version
-    /// that sorts before a pushed one of its own history stays before that one.
+    /// Moves the versions that were already pushed to the front, in the channel's order, since histories grow
+    /// independently. A new version that sorts before a pushed version of the same history stays before it.
     pub fn follow_order(&mut self, pushed: &[&str]) {
         if self.versions.iter().all(|one| one.history.is_none()) {
             return;

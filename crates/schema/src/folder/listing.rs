@@ -31,7 +31,7 @@ impl Entry {
         Ok(Entry { path, location, size: metadata.len() })
     }
 
-    /// A file that was named by itself.
+    /// The entry for a path that names a single file instead of a folder.
     pub(super) fn single(location: &Path) -> Result<Entry, Error> {
         let name = location.file_name().unwrap_or(location.as_os_str());
         Entry::open(name.to_string_lossy().into_owned(), location.to_owned())

@@ -117,7 +117,7 @@ fn kind_name(kind: Kind) -> &'static str {
     if kind == Kind::Seed { "seed" } else { "version" }
 }
 
-/// What is wrong with numbers that do not count up from one.
+/// Describes the problem if the numbers do not count up from one.
 fn misnumbered(numbers: &[u32]) -> Option<String> {
     let (at, (found, expected)) =
         numbers.iter().zip(1..).enumerate().find(|(_, (found, expected))| *found != expected)?;

@@ -29,17 +29,18 @@ const BOOTSTRAP: &str = ".bootstrap";
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub layout: Layout,
-    /// In the order in which they run, as are the repeatables and the seeds. Never empty.
+    /// In execution order, like the repeatables and the seeds. Never empty.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
     /// Runs before the first version. It is read and recorded as a seed is.
     pub bootstrap: Option<Migration>,
-    /// By name, the versions that a baseline or checkpoint replaces. Only a channel that is older than the baseline needs them.
+    /// The versions that a baseline or checkpoint replaces, with their names. Only a channel that is older than the
+    /// baseline needs them.
     pub squashed: Vec<(String, Result<Migration, Error>)>,
     /// `channel` in versions.toml.
     pub manifest_channel: Option<String>,
-    /// A guessed layout, and files that were ignored.
+    /// Warnings about a guessed layout and about ignored files.
     pub warnings: Vec<String>,
 }
 
@@ -49,16 +50,16 @@ pub struct Options {
     pub layout: Option<Layout>,
     /// An SQL file, or a folder of them.
     pub seed: Option<PathBuf>,
-    /// Further Flyway folders, whose files are merged with the first one's.
+    /// Additional Flyway folders, whose files are merged with those of the main folder.
     pub locations: Vec<PathBuf>,
-    /// The names and values of Flyway's placeholders. Of two with one name, the later counts.
+    /// The names and values of Flyway's placeholders. If a name occurs twice, the later value wins.
     pub placeholders: Vec<(String, String)>,
     /// `${...}` in a Flyway file is plain text.
     pub no_placeholders: bool,
     pub roles: RoleMap,
     /// An SQL file.
     pub bootstrap: Option<PathBuf>,
-    /// Further folders of the same tool, each with the schema that holds its objects and its history table.
+    /// Additional folders of the same tool, each with the schema that holds its objects and its history table.
     pub histories: Vec<(String, PathBuf)>,
 }
 
@@ -123,9 +124,9 @@ struct Planned {
     name: String,
     up: Entry,
     down: Option<Entry>,
-    /// What versions.toml says the checksum is.
+    /// The checksum listed in versions.toml.
     sha256: Option<String>,
-    /// Stored with both scripts.
+    /// A note to attach to both the up and the down script.
     note: Option<(&'static str, String)>,
 }
 
@@ -134,7 +135,7 @@ impl Planned {
         Planned { kind, name, up, down: None, sha256: None, note: None }
     }
 
-    /// Named after its path.
+    /// Plans a file whose migration is named after its path.
     fn whole_file(kind: Kind, entry: Entry) -> Planned {
         let name = without_suffix(&entry.path, ".sql").filter(|name| !name.is_empty()).unwrap_or(&entry.path);
         Planned::new(kind, name.to_owned(), entry)
@@ -359,7 +360,7 @@ impl Plan {
     fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {
         let mut file = entry.read()?;
         if let Some((key, value)) = &planned.note {
-            // A note's line breaks would hide a file whose own lines end in CR alone.
+            // Validate the text first: the note adds LFs, which would defeat the check for CR-only line endings.
             if entry.location == planned.up.location {
                 file.text()?;
             }

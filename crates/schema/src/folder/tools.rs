@@ -213,7 +213,7 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
         let half = |direction: &str| {
             let separators: &[char] = if layout == Layout::Numbered { &['.', '_', '-'] } else { &['.'] };
             without_suffix(stem, direction)?.strip_suffix(separators).filter(|name| {
-                // Without its other half, 003_scale_down.sql is an ordinary name.
+                // 003_scale_down.sql is a down script only if a matching up script exists.
                 let is_sibling = |other: &Entry| other.path != entry.path && other.path.starts_with(name);
                 has_down_files && (stem[name.len()..].starts_with('.') || entries.iter().any(is_sibling))
             })
@@ -235,7 +235,8 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
     problems.finish()
 }
 
-/// Supabase neither runs nor records such a file, so an imported database would seem to lack it.
+/// Whether this is an old first `_init.sql` file. Supabase neither runs nor records it, so an imported database would
+/// seem to lack it.
 fn is_old_supabase_init(entry: &Entry, entries: &[Entry]) -> bool {
     let time = leading_digits(&entry.path);
     time.len() == 14
@@ -248,7 +249,7 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let top = || entries.iter().filter(|entry| !entry.is_nested());
     let mut dumps: Vec<&Entry> = top().filter(|entry| entry.stem().is_some()).collect();
     if dumps.is_empty() {
-        // An archive is chosen so that reading it explains how to convert it.
+        // Select archives too: reading one fails with an error that explains how to convert it.
         let endings =
             [".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat"];
         dumps.extend(

@@ -15,8 +15,8 @@ use super::{Compression, Error, LARGE_OBJECTS_BLOCK, ROWS_BLOCK, int_from};
 const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// Each method takes what it needs from the front of `input`. `None` means that it took all of it and needs more: call
-/// the same method again with the bytes that follow.
+/// An incremental decoder. Each method consumes bytes from the front of `input`. `None` means that it consumed all of
+/// them and needs more: call the same method again with the bytes that follow.
 pub struct Blocks {
     compression: Compression,
     /// The start of a number that was split between two inputs.
@@ -40,12 +40,13 @@ impl Blocks {
         }
     }
 
-    /// In a block of large objects, this is the next one's OID as a signed number, or 0 after the last.
+    /// Reads an integer. In a block of large objects, it is the next object's OID (signed), or 0 after the last object.
     pub fn int(&mut self, input: &mut &[u8]) -> Result<Option<i64>, Error> {
         self.array::<5>(input).map(int_from).transpose()
     }
 
-    /// Appends rows or a large object to `out`, until that has at least `wanted` bytes. Returns false at their end.
+    /// Appends rows or a large object to `out`, until `out` has at least `wanted` bytes. Returns false at the end of
+    /// the data.
     pub fn read(
         &mut self,
         input: &mut &[u8],
@@ -109,7 +110,7 @@ impl Blocks {
     }
 }
 
-/// The libraries' writers would not report a stream that lacks its end.
+/// Decompresses a stream. The libraries' `Write` adapters are not used, because they do not report a truncated stream.
 struct Decompressor {
     method: Method,
     buffer: Vec<u8>,
@@ -126,7 +127,7 @@ impl Decompressor {
         Decompressor { method, buffer: vec![0; BUFFER_BYTES], has_ended: false }
     }
 
-    /// Decompresses all of `piece`. `None`: it is damaged.
+    /// Decompresses all of `piece`. Returns `None` if it is damaged.
     fn append(&mut self, mut piece: &[u8], out: &mut Vec<u8>) -> Option<()> {
         loop {
             let (read, written, has_ended) = match &mut self.method {

@@ -13,7 +13,7 @@ pub use self::blocks::Blocks;
 /// The minor versions of the format that pg_dump 9.0 to 18 write.
 const VERSIONS: RangeInclusive<u8> = 12..=16;
 pub const CUSTOM_FORMAT: u8 = 1;
-/// The state of the offset of an entry that has no block.
+/// The offset flag of an entry that has no data block.
 pub const NO_DATA: u8 = 3;
 
 pub const PRE_DATA: i64 = 2;
@@ -23,14 +23,15 @@ pub const POST_DATA: i64 = 4;
 pub const ROWS_BLOCK: u8 = 1;
 pub const LARGE_OBJECTS_BLOCK: u8 = 3;
 
-/// Why an archive cannot be read. The caller words it, because the remedy depends on where the archive came from.
+/// Why an archive cannot be read. The caller writes the message, because the remedy depends on where the archive came
+/// from.
 #[derive(Debug)]
 pub enum Error {
     Io(io::Error),
     /// The source ended. At least this many more bytes are needed.
     Short(u64),
     NotAnArchive,
-    /// With the major and the minor version.
+    /// The format's major and minor version, which this release does not support.
     UnknownVersion(u8, u8),
     /// It is the `toc.dat` of a directory or a tar archive.
     NotCustom,
@@ -62,7 +63,7 @@ pub struct Header {
 pub struct Entry {
     pub id: i64,
     pub has_data: bool,
-    /// In the database that was dumped.
+    /// The object's OID in the database that was dumped.
     pub oid: Vec<u8>,
     pub name: Vec<u8>,
     /// Such as `TABLE` or `TABLE DATA`.
@@ -147,7 +148,7 @@ impl Header {
         }
         entry.owner = text(source)?;
         entry.has_oids = text(source)? == b"true";
-        // The entries that it depends on. A load that keeps their order does not need those.
+        // Skip the entry's dependencies. A load that keeps the entries in order does not need them.
         while optional_text(source)?.is_some() {}
         match self.offset_bytes {
             Some(length) => {

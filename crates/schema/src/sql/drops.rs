@@ -5,7 +5,7 @@ use super::keywords::KeywordMatcher;
 use super::lint::outer_tokens;
 use super::units::qualified_name;
 
-/// Kinds of objects whose name has more than one word.
+/// Object types that are spelled with more than one keyword.
 const LONG_KINDS: [&[&str]; 9] = [
     &["materialized", "view"],
     &["foreign", "table"],
@@ -19,7 +19,8 @@ const LONG_KINDS: [&[&str]; 9] = [
 ];
 
 impl Script {
-    /// Such as `table visit` and `column ward.floor`. Code that the script runs is named as not checked.
+    /// The dropped objects, such as `table visit` and `column ward.floor`. Code that the script runs is listed as not
+    /// checked.
     pub fn drops(&self) -> Vec<String> {
         let mut all = Vec::new();
         for statement in &self.statements {

@@ -58,8 +58,8 @@ pub struct Lexer<'a> {
     pub position: usize,
     /// `standard_conforming_strings`. Without it, a backslash escapes in every string.
     pub standard_strings: bool,
-    /// Each value is one token, so that none of it is left when the token is redacted: `N'a'`, `X'1F'`, `0xFF`, `.5e-3`,
-    /// and a string with its continuation lines. `$1` is one symbol. [`Token::value`] does not join such lines.
+    /// Makes each literal a single token, so that redaction removes all of it: `N'a'`, `X'1F'`, `0xFF`, `.5e-3`, and a
+    /// string with its continuation lines. `$1` is one symbol. [`Token::value`] does not join such lines.
     pub whole_values: bool,
 }
 
@@ -141,7 +141,7 @@ fn number(rest: &[u8]) -> usize {
     at
 }
 
-/// Also `0xFF`, `1_000` and `1.5e-3`.
+/// A number, including forms such as `0xFF`, `1_000` and `1.5e-3`.
 fn whole_number(rest: &[u8]) -> usize {
     let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | 0x80..);
     let end_from = |from: usize| from + rest[from..].iter().take_while(is_part).count();
@@ -173,7 +173,7 @@ fn block_comment(rest: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The quote character is at `open`. Inside, it is written twice.
+/// The opening quote is at `open`. A quote inside the token is doubled.
 fn quoted(rest: &[u8], open: usize) -> Option<usize> {
     let quote = rest[open];
     let mut at = open + 1;

@@ -1,6 +1,6 @@
 //! Warns about statements that lock or rewrite a table, drop data, or break running code.
 //!
-//! Squawk finds most of them. The rest are statements that it has no rule for.
+//! Squawk finds most of them. This module adds checks for statements that Squawk has no rule for.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ use super::units::qualified_name;
 use super::{Script, Statement, squawk};
 use crate::File;
 
-/// Statements that hold bulk data are longer, and no rule is about them.
+/// Longer statements hold bulk data, which no rule applies to.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// What a statement does to a database that is in use.
@@ -23,7 +23,7 @@ pub enum Harm {
     RewritesTable,
     LocksTable,
     BreaksClients,
-    /// The statement is too long or too deeply nested to tell.
+    /// The statement is too long or too deeply nested to check.
     NotChecked,
 }
 
@@ -33,12 +33,12 @@ pub struct Warning {
     pub path: String,
     pub line: u32,
     pub harm: Harm,
-    /// Its name in a `-- squawk-ignore` comment.
+    /// The rule's name, as used in a `-- squawk-ignore` comment.
     pub rule: String,
     pub message: &'static str,
 }
 
-/// Of one statement's findings with the same harm, the first in this list is reported.
+/// If a statement has several findings with the same harm, the first in this list is reported.
 const SQUAWK_RULES: [(Rule, Harm, &str); 18] = [
     (
         Rule::BanDropTable,
@@ -238,7 +238,7 @@ fn changed_table(words: KeywordMatcher<'_>) -> Option<String> {
         &["refresh", "materialized", "view"],
     ];
     let rest = verbs.iter().find_map(|verb| words.after(verb)).or_else(indexed)?;
-    // One of several dropped tables may be an old one.
+    // A DROP of several tables may include one that existed before the script.
     let is_list = words.starts(&["drop"]) && words.has(&[","]);
     (!is_list).then(|| table_key(rest.skip(&["if", "exists"]).skip(&["only"])))
 }

@@ -31,13 +31,14 @@ use crate::sections::{Piece, Section};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     pub statements: Vec<Statement>,
-    /// False with the tool's no-transaction marker, with the script's own BEGIN and COMMIT, or with a statement that
-    /// no transaction may hold. A script that is exactly one `BEGIN ... COMMIT` block stays true: its COMMIT is
-    /// dropped, and its BEGIN too (it becomes `SET TRANSACTION` if it has modes).
+    /// False if the script has the tool's no-transaction marker, its own BEGIN and COMMIT, or a statement that cannot
+    /// run in a transaction. It stays true for a script that is exactly one `BEGIN ... COMMIT` block: the COMMIT is
+    /// dropped, and so is the BEGIN (which becomes `SET TRANSACTION` if it has modes).
     pub in_transaction: bool,
-    /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` whose effect a commit ends.
+    /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` that lasts only until the
+    /// next commit.
     pub must_be_atomic: bool,
-    /// With their lines.
+    /// Notes from the role mapping, each with its line number.
     pub role_notes: Vec<(u32, RoleNote)>,
 }
 
@@ -48,7 +49,7 @@ pub struct Statement {
     /// As written, without the comments before it and the semicolon.
     pub sql: String,
     pub action: Action,
-    /// The file that it is from, if it is a callback's statement in another file's script.
+    /// The path of the callback file, if the statement was added to this script from a callback.
     pub callback: Option<String>,
 }
 
@@ -135,7 +136,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
             {
                 continue;
             }
-            // A dump may have a million of these.
+            // Skip the role mapping for INSERTs: a dump may have a million of them.
             let mapped = (!raw.words().starts(&["insert"])).then(|| map_roles(raw.sql, &roles));
             if let Some(mapped) = &mapped {
                 let unmapped = mapped.unknown.iter().cloned().map(RoleNote::Unmapped);
@@ -172,7 +173,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
     Ok(Script { role_notes, ..script })
 }
 
-/// `None` also for a malformed statement, which PostgreSQL then reports.
+/// Returns `None` for a malformed statement too, which PostgreSQL then reports.
 fn extension(words: KeywordMatcher<'_>) -> Option<Extension> {
     let (name, rest) = words.after(&["create", "extension"])?.skip(&["if", "not", "exists"]).value()?;
     let mut extension = Extension { name, schema: None, version: None, cascade: false };

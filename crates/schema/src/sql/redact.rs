@@ -2,7 +2,8 @@
 
 use super::lexer::{Class, Lexer};
 
-/// Characters of the result. PostgreSQL cuts the text of a running statement at about this length too.
+/// The maximum length of the result, in characters. PostgreSQL truncates the text of a running statement at about this
+/// length too.
 const LENGTH_MAX: usize = 1_000;
 
 /// Each string, number and unknown name becomes `?`, and the result is one line. Where the end of a literal is in doubt,
@@ -19,7 +20,7 @@ pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
             out.push('…');
             break;
         }
-        // The E of E'…', and the mark of a text that was shortened before.
+        // Keep a string prefix such as the E of E'…', and the ellipsis of a text that was already shortened.
         let is_mark = text.len() == 1 && rest.starts_with('\'') || text == "…";
         match class {
             Class::Comment if out.ends_with(' ') => {}
@@ -39,7 +40,7 @@ pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
 /// White space counts as a comment, and the prefix of a quote as a word.
 fn first_token(sql: &str) -> (Class, &str) {
     let mut lexer = Lexer::new(sql);
-    // For `0xFF` and `$1`.
+    // Lex `0xFF` and `$1` as single tokens.
     lexer.whole_values = sql.starts_with(|c: char| c.is_ascii_digit() || c == '$');
     match lexer.next() {
         None => (Class::Comment, sql),
@@ -63,7 +64,7 @@ fn is_in_doubt(class: Class, text: &str) -> bool {
     }
 }
 
-/// Not what could move a terminal's cursor or reorder its text.
+/// False for characters that could move a terminal's cursor or reorder its text.
 fn is_printable(c: char) -> bool {
     !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,6 +1,7 @@
 //! Recognises statements that a tenant's migration role may not run.
 //!
-//! A statement is refused only when that is certain. PostgreSQL's privileges stop the rest when the file runs.
+//! A statement is refused only if it is certain to be forbidden. PostgreSQL's privileges stop the rest when the file
+//! runs.
 
 use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
@@ -12,7 +13,7 @@ const FOREIGN_ROLE: &str = "map it with --role, or dump again with pg_dump --no-
 const ROLES: &str = "remove it, or map its roles with --role; Reeve creates each tenant's roles";
 const SUPERUSER: &str = "remove it; migrations do not run as a superuser";
 
-/// What `CREATE`, `ALTER` and `DROP` may not be used on.
+/// The object types that a migration may not `CREATE`, `ALTER` or `DROP`.
 const OBJECTS: &[(&[&str], &str)] = &[
     (&["user", "mapping", "for"], SUPERUSER),
     (&["role"], ROLES),
@@ -37,7 +38,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
         let start = clip(statement.sql, 400).split_whitespace().collect::<Vec<_>>().join(" ");
         Err(Error::at(path, statement.line, format!("\"{}\" {what}", clip(&start, 70)), advice))
     };
-    // These two do not quote the statement, which may hold a password or a connection string.
+    // These two closures do not quote the statement, which may hold a password or a connection string.
     let refuse_command = |command: &str, advice: &str| {
         Err(Error::at(
             path,
@@ -110,7 +111,7 @@ pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
     words.after(&["copy"]).and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"])).is_some()
 }
 
-/// Dropping, if it exists, an object of this database that no migration can have made.
+/// Whether this is a `DROP ... IF EXISTS` of an object type that no migration can have created.
 fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])
@@ -144,7 +145,7 @@ fn foreign_role(words: KeywordMatcher<'_>, map: &RoleMap) -> Option<(&'static st
         return own("AUTHORIZATION", rest.find(&["authorization"]));
     }
     if let Some(rest) = words.after_any(&["create", "alter"]) {
-        // RENAME stands alone in its statement, and its TO is followed by a new name.
+        // RENAME is always the only action of its statement, and its TO is followed by a new name, not by a role.
         if rest.has(&["rename"]) {
             return None;
         }

@@ -8,10 +8,11 @@ use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use crate::roles::{Role, RoleMap, TENANT};
 
-/// How deep SQL is followed into the strings of other SQL.
+/// The maximum depth to which SQL nested in string literals is mapped.
 const DEPTH_MAX: usize = 4;
 const VERBS: [&str; 7] = ["grant", "revoke", "create", "alter", "drop", "set", "comment"];
-/// The application can own these. A restore keeps that, and gives all else to the owner.
+/// The object types that the application can own. A restore preserves their ownership, and gives all other objects to
+/// the owner role.
 const OWNABLE: [&str; 6] = ["table", "sequence", "view", "function", "procedure", "aggregate"];
 /// A `DO` block with one of these may have role names in its strings.
 const LOOKS_UP_ROLES: [&str; 8] =
@@ -29,7 +30,7 @@ pub struct Mapped {
     pub notes: Vec<RoleNote>,
 }
 
-/// Where a statement does not do all that it says.
+/// A reason why a statement's effect differs from what is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleNote {
     /// It creates or changes a role, or grants a role or a database.
@@ -40,11 +41,11 @@ pub enum RoleNote {
     PartialGrant,
     /// It revokes the application's default privileges in one schema. Automatic grants are for all schemas.
     RevokesDefaultInSchema,
-    /// It revokes a column from the application, whose automatic grant is for the whole table.
+    /// It revokes a column privilege from the application, whose automatic grant covers the entire table.
     RevokesColumn,
-    /// It compares a role with this mapped name where that is only text, as in a function's body.
+    /// It compares a role with this mapped name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// A view or a function would run with more privileges than this role, its stated owner, has.
+    /// A view or a function would run with more privileges than its stated owner, which is this role.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),
@@ -172,7 +173,7 @@ impl Mapper<'_> {
             return self.privileges(words, edits);
         }
         if let Some(rest) = words.after(&["create", "schema"]) {
-            // Without a name of its own, the schema has its owner's.
+            // `CREATE SCHEMA AUTHORIZATION x` names the schema after the role. Keep that name when the role is mapped.
             if let [keyword, owner, ..] = rest.skip(&["if", "not", "exists"]).0
                 && keyword.is("authorization")
                 && self.roles.get(&owner.value()).is_some()
@@ -253,7 +254,8 @@ impl Mapper<'_> {
         !names.is_empty() && names.iter().all(|name| self.roles.get(&name.value()).is_some())
     }
 
-    /// Replaces each mapped name of a list with the role that `choose` gives for its own. Returns their own roles.
+    /// Replaces each mapped name in the list with `choose(role)`, where `role` is what the name maps to. Returns the
+    /// mapped roles, before `choose` is applied.
     fn replace(
         &mut self,
         list: Option<KeywordMatcher<'_>>,
@@ -277,7 +279,7 @@ impl Mapper<'_> {
     }
 }
 
-/// The names that the words begin with, which commas separate.
+/// The comma-separated names at the start of `list`.
 fn names(list: KeywordMatcher<'_>) -> Vec<Token<'_>> {
     let (mut names, mut rest) = (Vec::new(), Some(list));
     while let Some([name, after @ ..]) = rest.map(|rest| rest.skip(&["group"]).0)
@@ -289,7 +291,7 @@ fn names(list: KeywordMatcher<'_>) -> Vec<Token<'_>> {
     names
 }
 
-/// A `(` stands for all that it encloses.
+/// The tokens outside parentheses. Each parenthesised group is represented by its `(`.
 fn outside_parentheses<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
     let mut depth = 0usize;
     let is_outside = |token: &&Token<'a>| {

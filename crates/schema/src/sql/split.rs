@@ -9,14 +9,14 @@ use crate::error::clip;
 use crate::file::newlines;
 use crate::sections::Piece;
 
-/// Bounds the memory for a giant INSERT. What the checks look for comes much earlier.
+/// Bounds the memory for a giant INSERT. The checks need only the start of a statement.
 const WORDS_MAX: usize = 2_000;
 
 pub(super) struct RawStatement<'a> {
     pub(super) line: u32,
     /// From the first token to the last, without the semicolon.
     pub(super) sql: &'a str,
-    /// The tokens outside parentheses and function bodies. A `(` stands for all that it encloses.
+    /// The tokens outside parentheses and function bodies. Each parenthesised group is represented by its `(`.
     outer: Vec<Token<'a>>,
 }
 

@@ -9,19 +9,20 @@ use squawk_syntax::SourceFile;
 use super::Statement;
 use super::lexer::{Class, Lexer};
 
-/// Parsed at once. The parser cannot be deeper than it has tokens, even where broken statements run into each other.
+/// The most tokens parsed at once. This bounds the parser's recursion depth, even if malformed statements merge into
+/// one.
 const TOKENS_MAX: usize = 8_000;
 const NESTING_MAX: usize = 100;
 /// 32 KiB for each token. Only the part that is used takes memory.
 const STACK_BYTES: usize = TOKENS_MAX * (32 << 10);
-/// The rules are about definitions and transaction control.
+/// Squawk's rules apply only to DDL and transaction control.
 const VERBS: [&str; 9] =
     ["alter", "create", "drop", "reindex", "begin", "start", "commit", "end", "rollback"];
 
-/// Statements are named by their index.
+/// Squawk's findings. Statements are identified by their index.
 #[derive(Default)]
 pub(super) struct Findings {
-    /// With the name of the rule.
+    /// Pairs of a statement's index and a rule's name.
     pub(super) violations: BTreeSet<(usize, String)>,
     pub(super) unchecked: BTreeSet<usize>,
 }
@@ -80,7 +81,7 @@ fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
     })
 }
 
-/// At least as many tokens as Squawk sees. `None` above the limits.
+/// An upper bound on the number of tokens that Squawk sees. `None` if the statement exceeds the limits.
 fn size(sql: &str) -> Option<usize> {
     let (mut tokens, mut depth) = (1, 0usize);
     for token in Lexer::new(sql) {

@@ -27,7 +27,7 @@ pub enum Interruption {
     DropIndex,
     /// `REINDEX CONCURRENTLY` may leave invalid copies, and can be repeated.
     Reindex,
-    /// `VACUUM` and its like can be repeated.
+    /// `VACUUM` and similar statements can be repeated.
     Harmless,
     /// It may have committed part of its work.
     Unknown,
@@ -104,7 +104,7 @@ impl Statement {
         rest.is_some_and(|query| query.skip(&["("]).after_any(&["select", "table", "with"]).is_some())
     }
 
-    /// Whether it defines a routine or fills a materialized view. Their queries run as their owner later on too.
+    /// Whether it defines a routine or fills a materialized view. Such a query also runs later, as the object's owner.
     pub fn stores_query(&self) -> bool {
         let tokens = self.leading_words();
         let words = KeywordMatcher(&tokens);

@@ -15,7 +15,7 @@ fn migration(layout: Layout, kind: Kind, name: &str) -> Migration {
     Migration::parse(layout, kind, name.to_owned(), file("a.sql", text), None).unwrap()
 }
 
-/// Each word is `key`, or has more of `key:state:checksum:title:script`.
+/// Parses rows separated by spaces. Each is `key:state:checksum:title:script`; trailing fields may be omitted.
 fn rows(words: &str) -> Vec<Row> {
     let row = |word: &str| {
         let mut parts = word.split(':');
@@ -37,7 +37,8 @@ fn check(found: Result<std::collections::BTreeSet<u32>, String>, expected: &str,
 fn a_history_is_read_by_its_tools_rules() {
     use Layout::*;
     let (numbered, flyway, from_b2) = ("1_a 2_b 3_c", "V1__a V2__b V3__c", "B2__all V3__c");
-    // The channel's versions, then after a slash its baseline and how many of them that stands for.
+    // The second field lists the channel's versions. After a slash come its baseline and the number of versions that
+    // the baseline replaces.
     let cases = [
         (Prisma, "a c b", "a b c", "[1, 2, 3]"),
         (Prisma, "a b c", "a c", "[1, 3]"),
@@ -77,7 +78,7 @@ fn a_history_is_read_by_its_tools_rules() {
         // V2 was merged after the baseline's file was written.
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline::all:B3__all.sql", "[1, 2]"),
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline", "[1, 2, 3]"),
-        // Another migration has the number. 78787420 is the checksum of the channel's files.
+        // A different migration uses the same number. 78787420 is the checksum of the channel's files.
         (Flyway, flyway, "1 2:applied:1:fix", "is fix, and the channel's is V2__b"),
         (Flyway, flyway, "1 2:applied:1:b:V2__fix.sql", "is V2__fix.sql, and"),
         (Flyway, flyway, "1 2:applied:1:b:old/V02__b.sql", "[1, 2]"),
@@ -146,7 +147,7 @@ fn a_repeatable_file_has_run_if_its_last_row_has_its_checksum() {
     }
 }
 
-/// What a push of `now` sends to a channel that has `pushed`, as `baseline = what it stands for + the versions`.
+/// What a push of `now` sends to a channel that has `pushed`, formatted as `baseline = replaced versions + versions`.
 fn squashed(pushed: &str, now: &Folder, is_asked: bool) -> Result<String, reeve_schema::Error> {
     let checksum = file("", "SELECT 1;").checksum();
     let stored = |name| Stored { name, checksum: &checksum };

@@ -69,7 +69,7 @@ fn markers_decide_between_layouts_with_the_same_names() {
 }
 
 #[test]
-fn a_guess_uses_the_project_is_reported_and_can_be_overridden() {
+fn a_guessed_layout_uses_project_files_is_reported_and_can_be_overridden() {
     for (project, name, layout) in [
         ("README.md", "db/0001_a.sql", Layout::Numbered),
         ("Cargo.toml", "db/0001_a.sql", Layout::Sqlx),
@@ -96,7 +96,7 @@ fn layouts_are_parsed_from_their_names() {
 }
 
 #[test]
-fn unclear_folders_are_refused_by_file_name() {
+fn ambiguous_folders_are_refused_with_the_file_name() {
     for (paths, expected) in [
         (&[][..], "the folder has no versioned migration"),
         (&["migrations/1_a/migration.sql"], "migrations/1_a/migration.sql is not read from here"),

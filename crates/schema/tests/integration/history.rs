@@ -49,7 +49,7 @@ fn each_tool_gets_its_own_values_and_checksum() {
 }
 
 #[test]
-fn only_a_rollback_of_its_version_lowers_the_row_of_golang_migrate() {
+fn golang_migrate_version_is_lowered_only_by_a_rollback_of_that_version() {
     let folder = read(&[("1_a.up.sql", "SELECT 1;"), ("2_b.up.sql", "SELECT 2;")]).unwrap();
     let (setup, first) = (Layout::GolangMigrate.into(), &folder.versions[0]);
     let record = history::record(&setup, first, TOOK).unwrap();

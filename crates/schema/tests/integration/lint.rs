@@ -52,7 +52,7 @@ fn each_harmful_statement_gets_one_warning() {
 }
 
 #[test]
-fn safe_statements_and_new_tables_get_none() {
+fn safe_statements_and_new_tables_get_no_warning() {
     for sql in [
         "ALTER TABLE visits ADD COLUMN note text, ADD serial text, ADD seen boolean NOT NULL DEFAULT false",
         "ALTER TABLE visits ADD made timestamp(3) NOT NULL DEFAULT CURRENT_TIMESTAMP",

@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn statements_come_back_as_written_with_their_lines(parts in vec((vec(select(VALUES), 1..4), select(GAPS)), 1..8)) {
+    fn split_statements_keep_their_text_and_line_numbers(parts in vec((vec(select(VALUES), 1..4), select(GAPS)), 1..8)) {
         let (mut text, mut expected) = (String::new(), Vec::new());
         for (values, gap) in parts {
             let sql = format!("SELECT {}", values.join(", "));
@@ -152,7 +152,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_read_or_refused_with_its_file(text in noise()) {
+    fn any_text_is_parsed_or_refused_with_the_file_name(text in noise()) {
         for layout in Layout::ALL {
             match parse(layout, &text) {
                 Ok(migration) => {
@@ -189,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn no_sql_file_of_any_folder_is_left_out_in_silence(
+    fn no_sql_file_is_skipped_silently(
         paths in btree_set(select(PATHS), 1..5),
         text in prop_oneof![3 => Just("SELECT 1;".to_owned()), 1 => noise()],
     ) {

@@ -1,11 +1,11 @@
-//! What a file may not hold, and what only looks like it.
+//! Statements and files that are refused, and similar ones that are accepted.
 
 use reeve_schema::{Kind, Layout, Migration};
 
 use crate::{assert_refused, file, parse};
 
 #[test]
-fn what_cannot_run_is_refused_with_its_line() {
+fn forbidden_statements_are_refused_with_their_line() {
     for (text, expected) in [
         ("SELECT 'a", "the string that starts here"),
         ("SELECT E'a\\'", "the string that starts here"),
@@ -65,7 +65,7 @@ fn what_cannot_run_is_refused_with_its_line() {
 }
 
 #[test]
-fn what_only_looks_forbidden_is_accepted() {
+fn statements_that_only_look_forbidden_are_accepted() {
     for text in [
         "CREATE TABLE role (owner text, \"authorization\" text, server text)",
         "ALTER TABLE t RENAME COLUMN owner TO author",

@@ -49,7 +49,7 @@ fn only_the_names_of_roles_are_replaced() {
 }
 
 #[test]
-fn a_statement_that_does_less_than_it_says_is_noted() {
+fn a_statement_whose_effect_differs_from_its_text_is_noted() {
     for (sql, note) in [
         ("REVOKE SELECT (ssn) ON patient FROM app", RoleNote::RevokesColumn),
         ("CREATE POLICY p ON t USING (current_user <> 'app')", RoleNote::NameInText("app".into())),

@@ -47,7 +47,7 @@ fn files_without_sql_have_no_statements() {
 }
 
 #[test]
-fn lines_are_those_of_the_file() {
+fn line_numbers_refer_to_the_file() {
     let script =
         script("\u{feff}-- a\r\nSELECT\r\n'\r\n'; SELECT 2;\r\n\\restrict k\r\n/*\r\n*/ SELECT 3 -- b");
     let found: Vec<_> = script.statements.iter().map(|s| (s.line, s.sql.as_str())).collect();
@@ -203,7 +203,7 @@ fn a_dump_is_not_divided_at_a_marker_in_its_data() {
 }
 
 #[test]
-fn a_bad_down_script_fails_only_when_it_is_asked_for() {
+fn a_bad_down_script_fails_only_when_it_is_parsed() {
     let migration = parse(Layout::Dbmate, "-- migrate:up\nSELECT 1;\n-- migrate:down\nDROP ROLE a;").unwrap();
     crate::assert_refused(migration.down(Layout::Dbmate), "a.sql:4: DROP ROLE");
 }

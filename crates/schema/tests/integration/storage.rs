@@ -18,7 +18,7 @@ fn checksums_ignore_line_endings_and_the_byte_order_mark() {
 }
 
 #[test]
-fn chunks_unpack_to_the_file_or_not_at_all() {
+fn chunks_round_trip_and_incomplete_chunks_are_refused() {
     let noise: Vec<u8> = (0..20_000u32).flat_map(|n| hash(&n.to_le_bytes())).collect();
     for (bytes, count) in [(Vec::new(), 1), (noise, 3)] {
         let chunks = pack(&bytes);

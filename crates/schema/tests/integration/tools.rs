@@ -19,7 +19,7 @@ fn record(layout: Layout, migration: &Migration) -> String {
     history::record(&layout.into(), migration, Duration::ZERO).unwrap()
 }
 
-/// As an agent does, from what the registry stores.
+/// Parses a migration again from what the registry stores, as an agent does.
 fn parsed_again(layout: Layout, migration: &Migration) -> Migration {
     let Migration { kind, name, file, down_file, .. } = migration.clone();
     Migration::parse(layout, kind, name, file, down_file).unwrap()
@@ -175,7 +175,7 @@ fn flyway_merges_locations_and_may_have_no_prefix() {
 }
 
 #[test]
-fn flyway_placeholders_travel_with_the_file_and_leave_its_checksum_alone() {
+fn flyway_placeholders_are_stored_with_the_file_and_do_not_change_its_checksum() {
     let sql = "-- ${unset}\nSELECT '${Unit}', '${flyway:filename}'; -- end";
     let files = [("V1__a.sql", sql), ("U1__a.sql", "DROP TABLE ${unit}"), ("V2__b.sql", SQL)];
     let options = Options { placeholders: vec![("unit".into(), "${a}=b".into())], ..Options::default() };
@@ -295,7 +295,7 @@ fn no_depth_of_nesting_overflows_the_stack() {
 }
 
 #[test]
-fn a_folder_that_only_its_own_tool_can_run_is_refused_with_the_way_to_do_that() {
+fn a_folder_that_needs_its_own_tool_is_refused_with_instructions() {
     let folders: [super::Files<'_>; 5] = [
         &[("sqitch.plan", ""), ("deploy/a.sql", "SELECT 1")],
         &[("1_a.sql", "--liquibase formatted sql\nSELECT 1")],
@@ -310,7 +310,7 @@ fn a_folder_that_only_its_own_tool_can_run_is_refused_with_the_way_to_do_that() 
 }
 
 #[test]
-fn a_generated_comment_is_no_down_script() {
+fn a_generated_comment_is_not_a_down_script() {
     for (down, has_down) in [
         ("-- Could not auto-generate a down migration.\n-- UPDATE t SET a = 1;\n", false),
         ("-- Could not auto-generate a down migration.\nDROP TABLE t;\n", true),

@@ -5,7 +5,7 @@ use reeve_schema::{Interruption, Layout};
 use crate::parse;
 
 #[test]
-fn a_block_is_one_unit_and_every_other_statement_its_own() {
+fn each_block_and_each_statement_outside_a_block_is_one_unit() {
     let sql = "SELECT 1; COMMIT; BEGIN ISOLATION LEVEL SERIALIZABLE; SAVEPOINT s; ROLLBACK TO s; COMMIT AND CHAIN; \
                SELECT 2; ROLLBACK; VACUUM";
     let script = parse(Layout::Numbered, sql).unwrap().up;

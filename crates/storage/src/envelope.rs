@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_right_key_place_and_bytes_open() {
+    fn decryption_needs_the_same_key_aad_and_ciphertext() {
         let sealer = EnvelopeKey::new(&[1; 32]);
         let sealed = sealer.seal(b"log/7", b"cho-ray").unwrap();
         assert_eq!(sealer.open(b"log/7", &sealed).unwrap(), b"cho-ray");

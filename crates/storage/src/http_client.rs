@@ -54,7 +54,7 @@ pub(crate) fn builder_with_tls(server: &Url, tls: ClientConfig, timeout: Duratio
         // Requests are rare, and a connection that a firewall has dropped meanwhile would cost a timeout.
         .pool_max_idle_per_host(0)
         .connect_timeout(timeout);
-    // Plain HTTP is allowed on loopback because it does not leave the machine. Through a proxy it would.
+    // Plain HTTP is allowed on loopback only because it stays on this machine, so it must bypass any proxy.
     match server.scheme() == "http" && is_loopback(server.host()) {
         true => builder.no_proxy(),
         false => builder,
@@ -97,7 +97,7 @@ impl RequestError {
                 return RequestError::Certificate { server, why };
             }
             match cause.downcast_ref::<reqwest::Error>() {
-                // Its text repeats the URL.
+                // The text of a `reqwest` error includes the URL, so do not show it.
                 Some(error) => {
                     is_connect |= error.is_connect();
                     is_timeout |= error.is_timeout();
@@ -113,7 +113,7 @@ impl RequestError {
     }
 }
 
-/// Like `Error::source`, which skips the error that an `io::Error` wraps.
+/// The error's cause. Unlike `Error::source`, it does not skip the error that an `io::Error` wraps.
 pub(crate) fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         Some(wrapped) => Some(wrapped),

@@ -108,7 +108,8 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// The host's are those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else of its trust store. A container may have none.
+/// The public CAs and the host's CAs. The latter come from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else from the system
+/// trust store. A container may have none.
 fn default_roots() -> RootCertStore {
     let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -176,8 +177,8 @@ fn certified_key(pem: &str) -> Result<CertifiedKey, String> {
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// The complete blocks with a wanted label. Files that were joined, indented or saved on Windows have other line ends,
-/// a BOM, or no line end at all between blocks.
+/// The complete PEM blocks with a wanted label. Accepts concatenated, indented and Windows files, which may have CRLF,
+/// a BOM, or no line break between blocks.
 fn blocks(pem: &str, is_wanted: fn(&str) -> bool) -> Vec<String> {
     let block = |text: &str| {
         let (label, rest) = text.split_once("-----").filter(|(label, _)| is_wanted(label))?;

@@ -26,7 +26,7 @@ use crate::http_client::{self, RequestError};
 use crate::sink_tls::Tls;
 
 const SECRET_PREFIX: &str = "whsec_";
-/// A request gets its timeout once more for each of these in its body, since a large event cannot be split.
+/// A request's timeout is extended by one period per this many bytes of body, since a large event cannot be split.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 const TIMEOUTS_MAX: usize = 10;
 
@@ -105,8 +105,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// `url` is in the normal form that the check of allowed hosts returns. `timeout` limits each request of up to 1 MiB
-    /// as a whole.
+    /// `url` is the normalised URL that the check of allowed hosts returns. `timeout` limits the total time of a
+    /// request of up to 1 MiB.
     pub fn new(url: &str, credentials: Credentials<'_>, timeout: Duration) -> Result<Endpoint, String> {
         let url = Url::parse(url).map_err(|error| format!("the URL is not valid: {error}"))?;
         let tls = Tls::new(credentials.ca_pem, credentials.identity_pem)?;
@@ -199,7 +199,8 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     Some(until.duration_since(date.unwrap_or(now)).unwrap_or_default())
 }
 
-/// The addresses of an allowed host that may be connected to. An IP address, which an admin allowed as such, is its own.
+/// Resolves an allowed host to the addresses that may be connected to. An IP address is returned unfiltered, because an
+/// admin allowed it explicitly.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
@@ -212,7 +213,8 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Whoever controls a name's DNS must not reach this machine or a cloud's metadata service through it.
+/// Whether a name may resolve to this address. The owner of a DNS name must not be able to point it at this machine or
+/// at a cloud's metadata service.
 fn may_resolve_to(host: &str, address: IpAddr) -> bool {
     let address = address.to_canonical();
     if host == "localhost" {

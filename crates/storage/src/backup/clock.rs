@@ -1,7 +1,7 @@
-//! Finds the jumps of a server's clock in its WAL, and says what they mean for a restore by time.
+//! Finds jumps of a server's clock in its WAL, and reports their effect on a point-in-time restore.
 //!
-//! PostgreSQL stops replay at the first transaction that is dated after the target. If the clock ran ahead and was set
-//! back, transactions from before the target follow that one.
+//! PostgreSQL stops replay at the first transaction that is dated after the target. If the clock ran ahead and was then
+//! set back, later WAL can still hold transactions that are dated before the target.
 
 use std::io;
 use std::path::Path;
@@ -14,11 +14,11 @@ use super::wal::parse_lsn;
 
 /// Concurrent transactions are logged slightly out of order, so a smaller step is not a jump.
 pub const JUMP_MIN_MICROS: i64 = 5_000_000;
-/// A jump further from the target than this is not looked for.
+/// Jumps further than this from the target are ignored.
 pub const NEAR_MICROS: i64 = 3_600_000_000;
-/// The segments that are read before the one in which replay stopped.
+/// How many segments are read before the one in which replay stopped.
 pub const SEGMENTS_BEFORE: u64 = 2;
-/// The segments that are read after the clock has passed the target, at most.
+/// The maximum number of segments that are read after the clock has passed the target.
 const SEGMENTS_AFTER: u64 = 128;
 const JUMPS_MAX: usize = 64;
 
@@ -54,7 +54,7 @@ pub enum Record {
     Jump(Jump),
 }
 
-/// Reads the records of one WAL segment. `pg_waldump` is that program, without arguments.
+/// Reads the records of one WAL segment. `pg_waldump` is the command to run, without arguments.
 pub async fn read_segment(
     mut pg_waldump: Command,
     segment: &Path,
@@ -109,14 +109,14 @@ pub struct Check {
     peak: Option<i64>,
     /// When the clock passed the target, unless it has been set back since.
     passed: Option<i64>,
-    /// The segments that were begun since then.
+    /// The number of segments started since `passed`.
     segments: u64,
-    /// The jump that set the clock back, unless it has passed the target since.
+    /// The jump that set the clock back, unless the clock has passed the target since.
     set_back: Option<Jump>,
     skipped: Option<Skipped>,
-    /// Those near the target.
+    /// The jumps near the target.
     jumps: Vec<Jump>,
-    /// `pg_waldump` prints a prepared transaction's name as it is, so that name can imitate a record.
+    /// Whether a transaction was prepared. `pg_waldump` prints its name unescaped, so the name could imitate a record.
     has_prepared: bool,
 }
 
@@ -144,7 +144,7 @@ impl Check {
         }
     }
 
-    /// Whether another segment should be read. Call it once before each.
+    /// Whether another segment should be read. Call it once before each segment.
     pub fn wants_segment(&mut self) -> bool {
         let Some((peak, passed)) = self.peak.zip(self.passed) else {
             return true;
@@ -153,16 +153,17 @@ impl Check {
         peak - passed <= NEAR_MICROS && self.segments <= SEGMENTS_AFTER
     }
 
-    /// The position of the last transaction to include, if replay should go on.
+    /// The position of the last transaction to include, if replay should continue.
     ///
-    /// It goes on only if a restore to an earlier time still stops where this one did.
+    /// Replay continues only if every skipped transaction is dated after the last replayed one. A restore to an earlier
+    /// time can then still stop where this one did.
     pub fn replay_to(&self) -> Option<u64> {
         let skipped = self.skipped.filter(|_| !self.has_prepared)?;
         let is_in_order = self.last_replayed.is_none_or(|last| last < skipped.earliest);
         is_in_order.then_some(skipped.last_lsn)
     }
 
-    /// What the user should know, once replay has followed [`Check::replay_to`].
+    /// The warnings for the user, assuming that replay has continued to [`Check::replay_to`].
     pub fn warnings(&self) -> Vec<String> {
         let jumped =
             |jump: Jump| format!("the server's clock jumped from {} to {}", show(jump.from), show(jump.to));
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_goes_on_only_past_a_clock_that_ran_ahead() {
+    fn replay_continues_only_past_a_clock_that_ran_ahead() {
         let cases: [(&[i64], Option<u64>, &str); 7] = [
             (&[90, 101, 110], None, ""),
             // Concurrent transactions.
@@ -286,7 +287,7 @@ mod tests {
     fn the_check_covers_an_hour() {
         assert!(check(&[90, 9_000, 12_000]).wants_segment());
         assert!(!check(&[90, 101, 3_702]).wants_segment());
-        // While the clock is before the target, there are transactions to include.
+        // While the clock is before the target, more transactions may need to be included.
         for (seconds, wanted) in [([10, 692, 700], 128), ([10, 692, 20], 999)] {
             let mut check = check(&seconds);
             assert_eq!((0..999).filter(|_| check.wants_segment()).count(), wanted);

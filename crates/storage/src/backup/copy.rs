@@ -1,4 +1,4 @@
-//! Copies a backup to a second store, and reads from there what the first one cannot give.
+//! Copies a backup to a second store, and falls back to that store when a read from the first one fails.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,14 +19,14 @@ const PARTS_IN_FLIGHT: usize = 2;
 pub(super) struct Fallback {
     /// Opened when it is first needed, so that a copy that is down delays nothing.
     repository: Shared<BoxFuture<'static, Result<Repository, StoreError>>>,
-    /// Why the copy was first read. From then on it is asked first.
+    /// The error that caused the first fallback. Once it is set, reads try the copy first.
     cause: OnceLock<StoreError>,
-    /// The first store could not be opened, so `cause` is its answer to every read.
+    /// The first store could not be opened, so `cause` is used as its error for every read.
     is_alone: bool,
 }
 
 impl Repository {
-    /// Lets each read that fails be repeated on the copy.
+    /// Retries each failed read on the copy.
     pub fn with_copy(
         self,
         copy: impl Future<Output = Result<Repository, StoreError>> + Send + 'static,
@@ -36,7 +36,7 @@ impl Repository {
         Repository { fallback: Some(Arc::new(fallback)), ..self }
     }
 
-    /// For a copy that is read because the first store could not be opened.
+    /// Marks this repository as a copy that is read because the first store could not be opened.
     pub fn instead_of(self, cause: StoreError) -> Repository {
         let fallback = Fallback {
             repository: std::future::ready(Ok(self.clone())).boxed().shared(),
@@ -46,7 +46,7 @@ impl Repository {
         Repository { fallback: Some(Arc::new(fallback)), ..self }
     }
 
-    /// Why anything was read from the copy.
+    /// The error that caused a fallback to the copy, if there was one.
     pub fn fallback_cause(&self) -> Option<&StoreError> {
         self.fallback.as_ref()?.cause.get()
     }
@@ -81,7 +81,8 @@ impl Repository {
             return Ok(());
         }
         let copied = self.copy_objects(backup, to).await;
-        // Expiry deletes the original first. If it has passed meanwhile, nothing else would delete what was written.
+        // Expiry deletes the original, then the copy. If the backup expired during the copy, delete the new objects
+        // here, because nothing else would.
         let name = self.name(backup, KIND);
         if get(&self.store, &name).await?.is_none() {
             delete(&to.store, &to.tenant, backup).await?;
@@ -92,7 +93,7 @@ impl Repository {
 
     async fn copy_objects(&self, backup: &str, to: &Repository) -> Result<(), StoreError> {
         let name = self.name(backup, KIND);
-        // As bytes, so that fields of a later release are kept.
+        // Copy the manifest as bytes, so that fields added by a later release are kept.
         let json = self.open(&name, without_header(&name, KIND, &self.existing(&name).await?)?)?;
         let Manifest { parts, .. } =
             serde_json::from_slice(&json).map_err(|_| damaged(&name, "cannot be parsed"))?;
@@ -122,7 +123,8 @@ impl Repository {
     }
 }
 
-/// A backup counts as damaged only if it is so in both stores; otherwise a later attempt may succeed.
+/// Combines the errors of both stores. A backup counts as damaged only if it is damaged in both; otherwise a later
+/// attempt may succeed.
 pub fn both_failed(first: StoreError, copy: StoreError) -> StoreError {
     let reason = match (first.reason, copy.reason) {
         (Reason::NoKey, Reason::Damaged) => Reason::NoKey,

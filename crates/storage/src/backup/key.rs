@@ -22,7 +22,8 @@ pub async fn read_key(store: &Store, tenant: &str) -> Result<Option<Vec<u8>>, St
     })
 }
 
-/// The error for a backup whose tenant has no key in the store. The backup is damaged only if it is gone too.
+/// The error for a backup whose tenant has no key in the store. The backup counts as damaged only if its manifest is
+/// missing too.
 pub async fn missing_key(store: &Store, tenant: &str, backup: &str) -> StoreError {
     let manifest = format!("{ROOT}/{tenant}/{backup}/manifest");
     match get(store, &manifest).await {
@@ -49,17 +50,18 @@ pub async fn replace_key(store: &Store, tenant: &str, old: &[u8], new: &[u8]) ->
     put(store, &name(tenant), [header(KIND).as_bytes(), new].concat()).await
 }
 
-/// The encrypted ring that has this WAL key.
+/// Reads the encrypted key ring that contains this WAL key.
 pub async fn read_ring(store: &Store, wal_key: u64) -> Result<Option<bytes::Bytes>, StoreError> {
     get(store, &ring_name(wal_key)).await
 }
 
-/// Each WAL key has an object of its own, so that a registry that was restored without the key does not overwrite it.
+/// Writes the key ring. Each WAL key has its own object, so that a registry restored without that key does not
+/// overwrite the ring.
 pub async fn write_ring(store: &Store, wal_key: u64, ring: &[u8]) -> Result<(), StoreError> {
     put(store, &ring_name(wal_key), ring.to_vec()).await
 }
 
-/// For a WAL key that was retired.
+/// Deletes the key ring of a retired WAL key.
 pub async fn delete_ring(store: &Store, wal_key: u64) -> Result<(), StoreError> {
     delete_object(store, store.path(&ring_name(wal_key))).await
 }

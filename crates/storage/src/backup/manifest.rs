@@ -1,4 +1,4 @@
-//! The manifest, which commits a backup and says what a restore must find in it.
+//! The manifest, which commits a backup and lists what a restore must find in it.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct Manifest {
     pub slug: String,
     /// The backup holds what was committed by then, in microseconds since the Unix epoch.
     pub data_time_micros: i64,
-    /// It was made from the WAL archive for a restore, and does not count as the latest.
+    /// The backup was made from the WAL archive for a restore, and does not count as the latest backup.
     pub is_point_in_time: bool,
     pub postgres_version: String,
     pub database_bytes: u64,
@@ -35,10 +35,10 @@ pub struct Manifest {
     pub slot_lsn: Option<u64>,
 }
 
-/// What a loaded database is compared with, from the same snapshot as the dump.
+/// The hashes that a restored database is verified against, taken in the same snapshot as the dump.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// Of the way in which the hashes were made.
+    /// The version of the hashing method.
     pub version: u32,
     pub definitions: Vec<Definition>,
     pub rows: Vec<RowSet>,
@@ -63,18 +63,18 @@ pub struct RowSet {
     /// With its schema, quoted for SQL.
     pub name: String,
     pub is_view: bool,
-    /// Those that were hashed, in that order.
+    /// The columns that were hashed, in hashing order.
     pub columns: Vec<String>,
     pub digest: Digest,
-    /// The id of a block after the end of the dump that has the rows with their computed values.
+    /// The id of an extra block, appended to the dump, that holds the rows with their computed values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<i64>,
-    /// The dump's entries that a load leaves out in favour of that block.
+    /// The dump's entries that a restore skips because `block` replaces them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaces: Vec<i64>,
 }
 
-/// Of rows or large objects in any order.
+/// An order-independent digest of rows or large objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     pub count: u64,
@@ -86,7 +86,7 @@ pub struct Table {
     /// With its schema, quoted for SQL.
     pub name: String,
     pub rows: u64,
-    /// Of its rows in any order, for a move from or to an agent of release 0.1.
+    /// An order-independent hash of its rows, for a move from or to an agent of release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
 }
@@ -98,7 +98,7 @@ impl Manifest {
 }
 
 impl Repository {
-    /// The manifest of a backup that may not be committed.
+    /// The manifest of a backup, or `None` if the backup is not committed.
     pub async fn find(&self, backup: &str) -> Result<Option<Manifest>, StoreError> {
         let name = self.name(backup, KIND);
         let Some(object) = get(&self.store, &name).await? else {
@@ -119,7 +119,8 @@ impl Repository {
         serde_json::from_slice(&json).map_err(|_| damaged(&name, "cannot be parsed"))
     }
 
-    /// For a backup whose manifest cannot be decrypted. Damage to that one object would leave its first part readable.
+    /// Whether a backup whose manifest cannot be decrypted was encrypted with another key. If only the manifest were
+    /// damaged, the first part would still decrypt.
     async fn has_other_key(&self, backup: &str) -> Result<bool, StoreError> {
         let mut has_part = false;
         for attempt in folders(&self.store, &format!("{ROOT}/{}/{backup}", self.tenant)).await? {
@@ -145,7 +146,7 @@ impl Repository {
         .await
     }
 
-    /// Commits a backup unless another attempt has, and returns the manifest that counts.
+    /// Commits a backup unless another attempt already has. Returns the committed manifest.
     pub async fn commit(&self, backup: &str, manifest: &Manifest) -> Result<Manifest, StoreError> {
         let name = self.name(backup, KIND);
         let sealed = self.seal(&name, &serde_json::to_vec(manifest).map_err(other)?)?;
@@ -153,7 +154,7 @@ impl Repository {
         self.manifest(backup).await
     }
 
-    /// Deletes the parts that other attempts left of a committed backup.
+    /// Deletes the parts of a committed backup's other attempts.
     pub async fn tidy(&self, backup: &str, committed: &Manifest) -> Result<(), StoreError> {
         for attempt in folders(&self.store, &format!("{ROOT}/{}/{backup}", self.tenant)).await? {
             if attempt != committed.parts.attempt {

@@ -7,7 +7,7 @@
 //! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
 //! ```
 //! Every object is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
-//! is changed, cut, moved or missing is detected.
+//! is changed, truncated, moved or missing is detected.
 
 pub mod clock;
 mod copy;
@@ -40,7 +40,7 @@ pub struct Repository {
     store: Store,
     tenant: String,
     key: EnvelopeKey,
-    /// Only for reading.
+    /// Keys that are used only for reading.
     other_keys: Vec<EnvelopeKey>,
     fallback: Option<std::sync::Arc<copy::Fallback>>,
 }
@@ -87,7 +87,8 @@ pub async fn tenants(store: &Store) -> Result<Vec<String>, StoreError> {
     folders(store, ROOT).await
 }
 
-/// Deletes a backup, which may be incomplete or gone. The manifest goes first, so that no partial backup looks complete.
+/// Deletes a backup, which may be incomplete or already deleted. The manifest is deleted first, so that no partial
+/// backup looks complete.
 pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), StoreError> {
     check_mounted(store)?;
     let folder = format!("{ROOT}/{tenant}/{backup}");
@@ -95,7 +96,7 @@ pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), Sto
     delete_folder(store, &folder).await
 }
 
-/// The error for an object that should exist. An empty store is more likely the wrong place than a damaged backup.
+/// The error for an object that should exist. An empty store more likely means a wrong location than a damaged backup.
 pub async fn missing(store: &Store, what: &str) -> StoreError {
     match tenants(store).await {
         Ok(tenants) if tenants.is_empty() => empty("backups"),
@@ -120,7 +121,8 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Fails if the store is a folder without it. Backups are proof enough, so that lost WAL does not stop them.
+    /// Fails if the store is a folder that lacks the expected data. If backups are expected, only they are checked, so
+    /// that lost WAL does not block new backups.
     pub fn check_mounted(self, store: &Store) -> Result<(), StoreError> {
         match store.folder() {
             _ if self.backups => check_mounted(store),
@@ -175,7 +177,7 @@ pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> 
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(StoreError::new(Reason::Folder, format!("cannot delete {name}: {error}")))
             }
-            // Nothing is found in an empty mount point either.
+            // An empty mount point also gives `NotFound`, so check that the folder is still mounted.
             _ => store.check_in_place().await,
         };
     }
@@ -203,7 +205,7 @@ fn other(error: impl ToString) -> StoreError {
     StoreError::new(Reason::Other, error.to_string())
 }
 
-/// The first line of a key or a manifest, which says its format.
+/// The first line of a key or a manifest, which identifies its format.
 fn header(kind: &str) -> String {
     format!("reeve-backup-{kind} 1\n")
 }

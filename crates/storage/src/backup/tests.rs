@@ -46,7 +46,7 @@ fn objects(folder: &Path, tenant: &str, backup: &str, manifest: &Manifest) -> Ve
 }
 
 #[tokio::test]
-async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
+async fn a_corrupted_truncated_swapped_or_missing_object_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     let own = Repository::new(store(folder.path()), "t_1", &[1; 32]);
     let neighbour = Repository::new(store(folder.path()), "t_2", &[1; 32]);
@@ -86,7 +86,7 @@ async fn a_flipped_cut_swapped_or_missing_object_is_detected() {
 }
 
 #[tokio::test]
-async fn the_first_key_and_the_first_commit_count() {
+async fn the_first_key_and_the_first_commit_win() {
     let folder = tempfile::tempdir().unwrap();
     let store = store(folder.path());
     assert_eq!(read_key(&store, "t_1").await, Ok(None));
@@ -107,7 +107,7 @@ async fn the_first_key_and_the_first_commit_count() {
 }
 
 #[tokio::test]
-async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
+async fn an_unmounted_folder_is_not_reported_as_damage() {
     let folder = tempfile::tempdir().unwrap();
     let repository = Repository::new(store(folder.path()), "t_1", &[1; 32]);
     assert_eq!(read(&repository, "b_1").await.unwrap_err().reason, Reason::Unreachable);
@@ -116,7 +116,7 @@ async fn a_folder_that_is_not_mounted_is_not_taken_for_damage() {
 }
 
 #[tokio::test]
-async fn nothing_is_written_to_the_place_of_a_folder_that_was_unmounted_after_it_was_opened() {
+async fn writes_fail_if_the_folder_was_unmounted_after_opening() {
     let parent = tempfile::tempdir().unwrap();
     let (path, away) = (parent.path().join("store"), parent.path().join("away"));
     let opened = store(&path);
@@ -149,7 +149,7 @@ async fn nothing_is_written_to_the_place_of_a_folder_that_was_unmounted_after_it
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_meets_an_unmount_fails_or_is_in_the_store() {
+async fn a_write_racing_an_unmount_fails_or_reaches_the_store() {
     let parent = tempfile::tempdir().unwrap();
     let (path, away) = (parent.path().join("store"), parent.path().join("away"));
     for round in 0..200 {
@@ -167,7 +167,7 @@ async fn a_write_that_meets_an_unmount_fails_or_is_in_the_store() {
         std::thread::sleep(std::time::Duration::from_micros(round * 5));
         fs::rename(&path, &away).unwrap();
         let written = writer.await.unwrap();
-        assert!(!path.exists(), "round {round} wrote beside the store");
+        assert!(!path.exists(), "round {round} wrote outside the store");
         assert!(written.iter().all(|name| away.join(name).is_file()));
         fs::rename(&away, &path).unwrap();
     }
@@ -211,7 +211,7 @@ async fn each_object_is_read_from_the_store_that_has_it_intact() {
     }
     let damaged = both();
     assert!(read(&damaged, "b_1").await.unwrap() == dump && damaged.fallback_cause().is_some());
-    // Damage does not spread to a backup that was copied.
+    // Copying again does not overwrite the intact copy with the damaged original.
     original.copy_to("b_1", &copy).await.unwrap();
     assert_eq!(copy.manifest("b_1").await, Ok(manifest));
 
@@ -219,7 +219,7 @@ async fn each_object_is_read_from_the_store_that_has_it_intact() {
     assert_eq!(read(&both(), "b_1").await.unwrap_err().reason, Reason::Damaged);
     let down = std::future::ready(Err(StoreError::new(Reason::Unreachable, "down")));
     let error = read(&original.with_copy(down), "b_1").await.unwrap_err();
-    assert_eq!(error.reason, Reason::Unreachable, "it may be intact there");
+    assert_eq!(error.reason, Reason::Unreachable, "the unreachable copy may be intact");
 }
 
 #[tokio::test]
@@ -249,7 +249,7 @@ async fn a_damaged_or_expired_backup_is_not_copied() {
 }
 
 #[tokio::test]
-async fn a_check_leaves_nothing() {
+async fn a_store_check_leaves_no_objects() {
     let folder = tempfile::tempdir().unwrap();
     store(folder.path()).check("check-1", true).await.unwrap();
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);

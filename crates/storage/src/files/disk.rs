@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_holds_room_behind_its_end_and_is_no_longer_for_it() {
+    fn preallocation_reserves_blocks_without_changing_the_file_length() {
         let folder = tempfile::tempdir().unwrap();
         let mut file = File::create(folder.path().join("log")).unwrap();
         file.write_all(b"an entry").unwrap();
@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_failed_is_known_by_what_lies_inside() {
+    fn eio_is_detected_inside_wrapped_errors() {
         let failed = || io::Error::from_raw_os_error(5);
         let full = || io::Error::from(Errno::NOSPC);
         assert!(has_failed(&failed()) && has_failed(&io::Error::other(failed())));
         assert!(!has_failed(&full()) && !has_failed(&io::Error::other("Input/output error")));
         assert!(is_full(&full()) && !is_full(&failed()));
         let error = rmp_serde::encode::write(&mut Failing, "a State").unwrap_err();
-        assert!(has_failed(&io::Error::other(error)), "also through what encodes");
+        assert!(has_failed(&io::Error::other(error)), "EIO is found inside an encoder's error");
     }
 
     struct Failing;

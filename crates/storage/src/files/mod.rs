@@ -1,7 +1,7 @@
 //! Local files: atomic writes, owner-only permissions, and disk space and errors.
 
 mod atomic;
-// The client uses this crate on other systems too, and needs nothing of this module.
+// Conditional, because the client also uses this crate on other systems and does not need this module.
 #[cfg(target_os = "linux")]
 mod disk;
 mod private;

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_restricted_is_its_owners_alone_and_links_lead_nowhere() {
+    fn restrict_sets_owner_only_modes_and_does_not_follow_links() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::create_dir_all(at("kept/inside")).unwrap();

@@ -10,7 +10,7 @@ const CONTENT: &str = "written by `reeve backup store add`\n";
 impl Store {
     /// Creates, reads, lists and deletes a small object as a backup does. `name` must be unique.
     ///
-    /// With `multipart`, it also uploads one in parts, as base backups are.
+    /// With `multipart`, it also tests a multipart upload, which base backups use.
     pub async fn check(&self, name: &str, multipart: bool) -> Result<(), StoreError> {
         let object = format!("{name}/object");
         self.put_text(&object, CONTENT).await.map_err(doing("write"))?;

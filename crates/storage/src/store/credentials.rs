@@ -60,7 +60,7 @@ impl Keys {
         };
         let has_files = !settings.access_key_file.as_os_str().is_empty();
         let token = match has_files && settings.session_token_file.as_os_str().is_empty() {
-            // A token of the environment belongs to the key of the environment.
+            // `AWS_SESSION_TOKEN` belongs to the environment's access key, not to a key from a file.
             true => None,
             false => of(&settings.session_token_file, "AWS_SESSION_TOKEN")?,
         };

@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::http_client::RequestError;
 
-/// The longest message of a store that is shown.
+/// The maximum number of characters shown from a store's error message.
 const MESSAGE_CHARS_MAX: usize = 300;
 /// Access keys, signatures and tokens are at least this long.
 const KEY_CHARS_MIN: usize = 16;
@@ -32,7 +32,7 @@ pub enum Reason {
     Full,
     /// No usable access key was found.
     Credentials,
-    /// The registry did not give out a store or a key.
+    /// The registry did not provide the store's settings or a key.
     Registry,
     Settings,
     /// The local folder cannot be used.
@@ -181,7 +181,7 @@ fn of_code(code: &str, page: &str) -> StoreError {
         "NotImplemented" => (Reason::Other, "the store does not support a required S3 feature"),
         _ => (Reason::Other, "the store denied access"),
     };
-    // Nothing but letters, whatever the store sends.
+    // Keep only letters and digits, whatever the store sends.
     let code: String = code.chars().filter(char::is_ascii_alphanumeric).take(60).collect();
     let what = match between(page, "<Message>", "</Message>").filter(|message| !message.is_empty()) {
         Some(message) => format!("{what} ({code}: {})", readable(message)),

@@ -67,7 +67,7 @@ impl Folder {
         format!("/proc/self/fd/{}", self.handle.as_raw_fd())
     }
 
-    /// Writes through the handle, because the folder may go away right after the check.
+    /// Writes through the open handle, because the folder may be unmounted right after the check.
     async fn put(
         self,
         name: Name,
@@ -107,7 +107,8 @@ impl ObjectStore for Folder {
         put.await.map_err(|error| wrap(failed(&self.path, error)))?
     }
 
-    /// An upload that began in the folder cannot be completed elsewhere: its last step renames its file by path.
+    /// Checking the mount at the start is enough. The upload ends by renaming its file by path, which fails after an
+    /// unmount.
     async fn put_multipart_opts(
         &self,
         name: &Name,
@@ -148,7 +149,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(path).map(|found| (found.dev(), found.ino()))
 }
 
-/// [`StoreError::of_store`] finds the error again.
+/// Wraps an error so that [`StoreError::of_store`] can recover it.
 fn wrap(error: StoreError) -> object_store::Error {
     object_store::Error::Generic { store: "folder", source: Box::new(error) }
 }

@@ -13,7 +13,7 @@ use super::settings::S3Settings;
 use super::transport::Transport;
 use crate::http_client::{self, is_loopback};
 
-/// The service runs on the machine's own hypervisor: it responds at once, or is not there.
+/// The metadata service runs on the machine's own hypervisor, so it responds at once if it exists.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRIES_MAX: usize = 2;
 const STS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,12 +120,12 @@ fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
     }
 }
 
-/// Reports failures as missing credentials, so that the operator does not look for them at the store.
+/// Reports failures as missing credentials, so that the operator does not suspect the store.
 #[derive(Debug)]
 struct InstanceRole {
     keys: AwsCredentialProvider,
     service: &'static str,
-    /// Holds the value of the Authorization header.
+    /// The path of the file that holds the value of the Authorization header.
     header_file: Option<String>,
 }
 
@@ -136,7 +136,7 @@ impl CredentialProvider for InstanceRole {
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let header = self.header_file.as_ref().and_then(|path| std::fs::read(path).ok());
         let keys = match header.is_some_and(|header| header.iter().any(u8::is_ascii_control)) {
-            // `object_store` would panic.
+            // `object_store` would panic on such a header value.
             true => Err(format!(
                 "the file of {HEADER_FILE} has a line break or another control character; remove it"
             )),

@@ -28,7 +28,7 @@ impl Location {
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.contains(['@', ':']) {
-            // Not repeated: it may hold a key.
+            // Do not quote the URL: it may hold a key.
             return Err("an s3:// URL holds no keys and no port; see backup.s3".to_owned());
         }
         let is_word = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');

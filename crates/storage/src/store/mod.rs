@@ -51,7 +51,7 @@ impl Store {
         Store::open_with(location, settings, &Inline::default())
     }
 
-    /// The same, with keys and CAs that are not in files.
+    /// Like [`Store::open`], with keys and CAs given in memory instead of in files.
     pub fn open_with(
         location: &Location,
         settings: &S3Settings,

@@ -25,7 +25,7 @@ impl Store {
         crate::backup::get(self, name).await
     }
 
-    /// Deletes an object, which may be gone.
+    /// Deletes an object. A missing object is not an error.
     pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
         crate::backup::delete_object(self, self.path(name)).await
     }

@@ -1,4 +1,4 @@
-//! Writes objects that must be kept: never over another object, and under S3 Object Lock where the bucket has it.
+//! Writes objects that must be retained. It never overwrites an object, and uses S3 Object Lock if the bucket has it.
 
 use std::time::SystemTime;
 
@@ -13,7 +13,7 @@ use super::{Backend, Reason, Store, StoreError};
 /// Whether a store locks what [`Store::put_retained`] writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectLock {
-    /// In compliance mode: no account can delete an object's version before its date.
+    /// Locked in compliance mode: no account can delete an object's version before its retention date.
     Locked,
     /// The store is a folder, or a bucket without Object Lock.
     NotLocked,
@@ -24,9 +24,9 @@ pub enum ObjectLock {
 /// What [`Store::put_retained`] did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// The object holds these bytes, since this call or an earlier one.
+    /// The object holds the given bytes, written by this call or an earlier one.
     Stored,
-    /// An object of this name holds other bytes, which are these. It was left as it is.
+    /// An object of this name already exists with the different content given here. It was not changed.
     Conflict(Bytes),
 }
 
@@ -56,7 +56,7 @@ impl Store {
         }
     }
 
-    /// Asks the bucket, once for this handle and its clones.
+    /// Whether the bucket has Object Lock. The result is cached for this handle and its clones.
     pub async fn object_lock(&self) -> Result<ObjectLock, StoreError> {
         let Backend::Bucket(bucket) = &self.backend else {
             return Ok(ObjectLock::NotLocked);
@@ -75,8 +75,8 @@ async fn ask(bucket: &Bucket) -> Result<ObjectLock, StoreError> {
     classify(status, &page)
 }
 
-/// Reads the response to `GetObjectLockConfiguration`. A failure that may pass is an error, so that nothing is written
-/// without a lock because of it.
+/// Reads the response to `GetObjectLockConfiguration`. A transient failure is returned as an error, so that it cannot
+/// cause a write without a lock.
 fn classify(status: u16, page: &str) -> Result<ObjectLock, StoreError> {
     let has_code = |code: &str| page.contains(&format!("<Code>{code}</Code>"));
     match status {
@@ -99,7 +99,7 @@ fn lock_headers(until: SystemTime) -> Result<HeaderMap, StoreError> {
     let mut headers = HeaderMap::new();
     headers.insert("x-amz-object-lock-mode", HeaderValue::from_static("COMPLIANCE"));
     headers.insert("x-amz-object-lock-retain-until-date", date);
-    // S3 takes a lock only with a checksum, which the client adds.
+    // S3 accepts a lock only with a checksum, which the client adds.
     headers.insert("x-amz-sdk-checksum-algorithm", HeaderValue::from_static("SHA256"));
     Ok(headers)
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clear_answer_decides_whether_a_bucket_locks() {
+    fn only_a_definite_response_decides_whether_a_bucket_has_object_lock() {
         let error = |code: &str| format!("<Error><Code>{code}</Code></Error>");
         let enabled = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>";
         for (status, page, expected) in [

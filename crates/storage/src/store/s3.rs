@@ -24,7 +24,7 @@ use crate::http_client;
 const RETRIES_MAX: usize = 4;
 const RETRY_MAX: Duration = Duration::from_secs(120);
 const SIGNED_FOR: Duration = Duration::from_secs(300);
-/// Uploads in one listing. Once those are aborted, the next listing shows more.
+/// The maximum number of uploads in one listing. Once those are aborted, the next listing shows more.
 const UPLOADS_MAX: &str = "1000";
 
 /// The client for one bucket.

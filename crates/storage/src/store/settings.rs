@@ -39,7 +39,7 @@ pub struct S3Settings {
     pub patience_ms: u64,
 }
 
-/// What a caller has in memory, in place of the files that [`S3Settings`] names.
+/// Keys and CAs that a caller has in memory, used instead of the files that [`S3Settings`] names.
 #[derive(Default)]
 pub struct Inline {
     /// The access key and the secret key.

@@ -17,7 +17,8 @@ use url::Url;
 use super::upload::PART_BYTES;
 use crate::http_client::{self, RequestError};
 
-/// `reqwest` counts the time to send a body towards its timeout, so a part gets one timeout for each of these.
+/// `reqwest` counts the time to send a body towards its timeout, so an upload gets one timeout period per this many
+/// bytes.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 /// The longest response that is not an object: a listing or an error.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -92,7 +93,7 @@ fn build(builder: reqwest::ClientBuilder) -> Result<reqwest::Client, String> {
     builder.build().map_err(|error| error.to_string())
 }
 
-/// The kind decides whether `object_store` retries.
+/// Classifies a transport error. Its kind decides whether `object_store` retries.
 fn explain(server: &Url, error: &HttpError) -> HttpError {
     let error = RequestError::new(server, error);
     let kind = match error {

@@ -87,7 +87,7 @@ impl Upload {
     pub async fn abort(&mut self) {
         self.in_flight.shutdown().await;
         if let Some(mut upload) = self.upload.take() {
-            // `Store::abort_uploads` finds what this leaves.
+            // If this fails, `Store::abort_uploads` cleans up later.
             let _ = upload.abort().await;
         }
     }

@@ -41,7 +41,7 @@ pub fn repository(path: &Path, passphrase: &str, bucket: Option<Bucket>) -> io::
     Ok(settings)
 }
 
-/// The file has no quoting, so a value with a control character is refused.
+/// Formats settings for the configuration file. It has no quoting, so a value with a control character is refused.
 pub fn lines(settings: &[Setting]) -> Result<String, String> {
     let line = |(name, value): &Setting| match value.contains(char::is_control) {
         true => Err(format!("pgBackRest's {name} cannot hold a control character")),
@@ -75,7 +75,7 @@ impl Bucket {
     }
 }
 
-/// pgBackRest takes a host without a scheme for HTTPS.
+/// pgBackRest assumes HTTPS for a host without a scheme.
 fn endpoint(url: &str, region: &str) -> String {
     match url.trim_end_matches('/').to_ascii_lowercase() {
         url if url.is_empty() => format!("s3.{region}.amazonaws.com"),

@@ -67,7 +67,7 @@ impl Info {
         Ok(info)
     }
 
-    /// The command's exit code is 0 also when it cannot read the repository.
+    /// The repository's status. The command exits with 0 even if it cannot read the repository.
     pub fn status(&self) -> &Status {
         &self.repo[0].status
     }

@@ -57,7 +57,7 @@ pub fn segments(files: &str) -> impl Iterator<Item = Segment> {
     files.lines().filter_map(segment)
 }
 
-/// The start of an error, in one line. What follows `***` in pgBackRest's is a dump of an HTTP exchange.
+/// The start of an error, on one line. pgBackRest's dump of the HTTP exchange, which follows `***`, is omitted.
 pub fn summary(error: &str, chars_max: usize) -> String {
     let start = error.split("***").next().unwrap_or_default();
     let words = start.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -28,7 +28,8 @@ impl Stop {
 
 /// `pgbackrest` is the start of a shell command, with the configuration file and the stanza.
 pub fn restore_command(pgbackrest: &str) -> String {
-    // PostgreSQL would take a store that is down for the end of the archive. Only exit code 1 means that.
+    // Only exit code 1 means that the segment is not in the archive. Map other failures to 255, or PostgreSQL would
+    // treat a store outage as the end of the archive.
     format!("{pgbackrest} --pg1-path=\"$(pwd -P)\" archive-get %f %p || exit $(($? == 1 ? 1 : 255))")
 }
 

@@ -9,10 +9,10 @@ use crate::NodeContext;
 use crate::node::peer_rpc::fetch_changes;
 use reeve_consensus::NodeRole;
 
-/// A look without being told, for what a peer could not give the last time.
+/// How often to look for gaps without a notification, to retry what no peer could supply.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Fills gaps until told to stop.
+/// Fills gaps until `stop` is cancelled.
 pub async fn run(node: NodeContext, stop: CancellationToken) {
     loop {
         tokio::select! {
@@ -24,7 +24,7 @@ pub async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Fetches a piece of the first gap from any peer; false when there is none, nobody had it, or it could not be kept.
+/// Fetches part of the first gap from any peer. Returns false if there is no gap, no peer has it, or the write fails.
 async fn fill_once(node: &NodeContext) -> bool {
     let archive = node.archive.clone();
     let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.wanted()).await else {

@@ -8,22 +8,22 @@ use std::time::{Duration, Instant};
 
 use super::coverage::Coverage;
 
-/// How long a shard's records gather. What a crash takes is written to the block file once more.
+/// How long a shard's index entries collect in memory. After a crash, their blocks are appended to the file again.
 pub(super) const GATHERING: Duration = Duration::from_secs(2);
-/// Records that wait at the most: about 50 bytes each, and 300 where each is of another shard.
+/// The most index entries kept in memory. Each takes about 50 bytes, or 300 if it is the only one of its shard.
 const RECORDS_MAX: usize = 32_768;
 
-/// One write.
+/// A write whose index entries are not on disk yet.
 pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
-    /// Those that had no record waiting before it. The others are written down with an earlier write.
+    /// The shards that had no pending entries before this write. Other shards are written with an earlier write.
     pub shards: Vec<String>,
-    /// What is true on the disk once these are written down.
+    /// The coverage to store once these shards' entries are written.
     pub known: Coverage,
 }
 
-/// Oldest first, so that the work of writing down is spread as the writes were.
+/// The pending writes, oldest first, so that index writes are spread over time as the original writes were.
 #[derive(Default)]
 pub(super) struct Backlog {
     owed: VecDeque<PendingWrite>,
@@ -40,13 +40,13 @@ impl Backlog {
         self.owed.front()
     }
 
-    /// Whether the oldest has waited long enough, or too many wait.
+    /// Whether the oldest write has waited for `GATHERING`, or too many entries are pending.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let has_waited = |owed: &PendingWrite| now.saturating_duration_since(owed.at) >= GATHERING;
         self.records > RECORDS_MAX || self.oldest().is_some_and(has_waited)
     }
 
-    /// The oldest is written down.
+    /// Removes the oldest write, after its entries were written.
     pub(super) fn pop(&mut self) {
         self.records -= self.owed.pop_front().map_or(0, |owed| owed.records);
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_due_by_its_age_or_by_how_many_wait() {
+    fn a_write_is_due_when_it_is_old_or_too_many_entries_are_pending() {
         let (at, mut backlog) = (Instant::now(), Backlog::default());
         let owed = |records| PendingWrite { at, records, shards: Vec::new(), known: Coverage::default() };
         assert!(!backlog.is_due(at + GATHERING));

@@ -4,10 +4,10 @@ use reeve_codec::archive as codec;
 
 use super::{ArchiveError, Change};
 
-/// Larger ones are begun anew: who wants one record opens all of its block.
+/// The size at which a new block is started. Reading one record decrypts its whole block, so blocks stay small.
 const BYTES_MAX: usize = 6 << 10;
 
-/// A run of revisions without a hole, as it is sealed: its changes, one after the other.
+/// The encoded changes of consecutive revisions, concatenated. A block is the unit of encryption.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     pub first: u64,
@@ -36,7 +36,7 @@ pub(super) fn pack<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Result<
     Ok(blocks)
 }
 
-/// The changes of a block that begins at this revision; nothing when it is not what it should be.
+/// Decodes a block. Returns `None` unless it holds consecutive revisions that start at `first`.
 pub(super) fn unpack(first: u64, bytes: &[u8]) -> Option<Vec<Change>> {
     let changes = codec::decode_all(bytes).ok()?;
     let in_order = (first..).zip(&changes).all(|(revision, change)| change.revision.0 == revision);
@@ -59,13 +59,13 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_a_run_without_a_hole_and_not_too_large() {
+    fn a_block_holds_consecutive_revisions_up_to_a_size_limit() {
         let changes: Vec<Change> = [1, 2, 3, 7, 8].map(|revision| change(revision, 1)).into();
         let blocks = pack(&changes).unwrap();
         let runs: Vec<_> = blocks.iter().map(|block| (block.first, block.last)).collect();
         assert_eq!(runs, [(1, 3), (7, 8)]);
         assert_eq!(unpack(1, &blocks[0].bytes).unwrap(), changes[..3]);
-        assert_eq!(unpack(2, &blocks[0].bytes), None, "it does not begin there");
+        assert_eq!(unpack(2, &blocks[0].bytes), None, "the block starts at revision 1");
         assert_eq!(unpack(1, &blocks[0].bytes[1..]), None);
         assert_eq!(unpack(1, &[]), None);
 

@@ -1,9 +1,9 @@
 //! The append-only file of blocks. Each is written once, and the store records its extent.
 //!
 //! ```text
-//! append ─► write behind the end ─► fdatasync ─► only now an extent, for the store
+//! append ─► write at the end ─► fdatasync ─► return the extent for the store to record
 //! ```
-//! So no extent names bytes that a power cut can take. What a crash leaves that no extent names is never read.
+//! An extent therefore never points to bytes that a power cut can lose. Bytes that no extent points to are never read.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 pub(super) const NAME: &str = "blocks";
 
-/// Where a sealed block lies.
+/// The position and length of an encrypted block in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) offset: u64,
@@ -28,19 +28,19 @@ impl Extent {
         [&self.offset.to_be_bytes()[..], &self.len.to_be_bytes()].concat()
     }
 
-    /// None of a block itself: no change is as short as an extent.
+    /// Returns `None` if `bytes` is an inline block. A block is always longer than an extent's 12 bytes.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
         let (offset, len) = bytes.split_first_chunk()?;
         Some(Extent { offset: u64::from_be_bytes(*offset), len: u32::from_be_bytes(len.try_into().ok()?) })
     }
 }
 
-/// One thread appends, and any may read.
+/// The block file. One thread appends, and any thread may read.
 pub(super) struct BlockFile {
     dir: PathBuf,
     file: File,
     end: AtomicU64,
-    /// The disk has failed under a sync. The next one might succeed, and would say nothing.
+    /// A write or sync failed with a disk error. A later sync could succeed without the data being on disk.
     has_failed: AtomicBool,
 }
 
@@ -61,7 +61,7 @@ impl BlockFile {
         self.end.load(Ordering::Acquire) == 0
     }
 
-    /// Holds room for what comes next, or says why nothing can.
+    /// Preallocates space for the next appends. Fails if the disk is full or has failed.
     pub(super) fn reserve_space(&self) -> io::Result<()> {
         self.check_sound()?;
         files::hold_ahead(&self.file)
@@ -74,7 +74,7 @@ impl BlockFile {
         }
     }
 
-    /// Returns when they are on the disk. After a failure the next ones are written where these began.
+    /// Appends blocks and syncs them. After a failure, the next append starts at the same offset.
     pub(super) fn append(&self, blocks: &[Vec<u8>]) -> io::Result<Vec<Extent>> {
         self.check_sound()?;
         let begin = self.end.load(Ordering::Acquire);
@@ -98,7 +98,7 @@ impl BlockFile {
         self.file.sync_data()
     }
 
-    /// None when the file ends before it does, or the disk has lost a sector of it.
+    /// Reads a block. Returns `None` if the file is too short, or if the disk cannot read one of the block's sectors.
     pub(super) fn read(&self, extent: Extent) -> io::Result<Option<Vec<u8>>> {
         if extent.offset.saturating_add(extent.len.into()) > self.end.load(Ordering::Acquire) {
             return Ok(None);
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_read_where_they_were_put_and_never_beyond_the_end() {
+    fn blocks_are_read_by_extent_and_never_past_the_end_of_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let blocks = [b"one".to_vec(), b"second".to_vec(), b"3".to_vec()];
         let mut extents = BlockFile::open(dir.path()).unwrap().append(&blocks[..2]).unwrap();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extent_is_twelve_bytes_and_nothing_else_is_one() {
+    fn an_extent_is_exactly_twelve_bytes() {
         let (extent, bytes) = (Extent { offset: 258, len: 7 }, [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 7]);
         assert_eq!(extent.to_bytes(), bytes);
         assert_eq!(Extent::from_bytes(&bytes), Some(extent));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_may_have_room_again_and_one_that_failed_is_not_asked_again() {
+    fn appends_resume_after_a_full_disk_but_not_after_an_io_error() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = BlockFile::open(dir.path()).unwrap();
         let full = File::options().write(true).open("/dev/full").unwrap();
@@ -153,7 +153,7 @@ mod tests {
         file.file = real;
         assert_eq!(file.append(&[vec![2]]).unwrap(), [Extent { offset: 0, len: 1 }]);
 
-        // To read or write where nothing is mapped is answered with EIO.
+        // Reading or writing an unmapped address through this file fails with EIO.
         let failing = File::options().read(true).write(true).open("/proc/self/mem").unwrap();
         let real = std::mem::replace(&mut file.file, failing);
         assert!(files::has_failed(&file.append(&[vec![3]]).unwrap_err()));

@@ -2,7 +2,7 @@
 //!
 //! sled was seen to drop entries silently when a bit of its file flips.
 //!
-//! What is gone is missing from then on and fetched from a peer; an index entry is made again from its block.
+//! Lost revisions are recorded as gaps and fetched from a peer. A lost index entry is rebuilt from its block.
 
 use imbl::OrdMap;
 use reeve_domain::digest::Hash;
@@ -10,15 +10,15 @@ use reeve_domain::digest::Hash;
 use super::store::Store;
 use super::{ArchiveError, Change};
 
-/// Blocks in one step: the archive's writer waits for no more than this.
+/// The blocks checked in one step. Writes to the archive wait for at most one step.
 const BLOCKS_AT_ONCE: usize = 8;
 
-/// Where a check stands. It begins with the default, and goes on until it is done.
+/// The progress of a check. Start with the default, and repeat until `is_done`.
 #[derive(Clone, Debug, Default)]
 pub struct CheckCursor {
     next: u64,
-    /// The last record of each shard, as far as the revisions were read without a hole. Each step works on a copy, and
-    /// there is a shard for each tenant.
+    /// Each shard's last record since the most recent gap. Each step clones the map, and every tenant has a shard, so
+    /// it must be cheap to clone.
     chains: OrdMap<String, (u64, Hash)>,
     pub bytes: u64,
     pub is_done: bool,
@@ -28,9 +28,9 @@ pub struct CheckCursor {
 #[derive(Debug, Default)]
 pub(super) struct CheckOutcome {
     pub(super) reading: CheckCursor,
-    /// Revisions that are missing, and nobody knew.
+    /// Ranges of missing revisions that were not recorded as gaps.
     pub(super) missing: Vec<(u64, u64)>,
-    /// What is damaged, and where in the block file when it is there.
+    /// Each damage found: its offset in the block file, if it has one, and a description.
     pub(super) damages: Vec<(Option<u64>, String)>,
 }
 
@@ -48,7 +48,7 @@ impl CheckOutcome {
 }
 
 impl Store {
-    /// Reads a few blocks on.
+    /// Checks the next few blocks.
     pub(super) fn check(&self, reading: CheckCursor) -> Result<CheckOutcome, ArchiveError> {
         let mut found = CheckOutcome { reading, ..CheckOutcome::default() };
         for _ in 0..BLOCKS_AT_ONCE {
@@ -89,7 +89,7 @@ impl Store {
         found.reading.bytes += bytes;
         let last = first + changes.len() as u64 - 1;
         for inside in self.keys_within(first + 1, last)? {
-            // It was removed when this one was written, and would be found before it.
+            // That block was deleted when this one was written. If it stayed, lookups would find it instead.
             let location = hex::encode(&inside);
             found.tell(format!("deleted block {location} has reappeared inside block {first}"));
             self.forget_block(&inside)?;

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::gaps::Gaps;
 
-/// Blocks, and one entry of the index for each record. Layout 1 had no blocks.
+/// The layout with blocks, and one index entry for each record. Layout 1 had no blocks.
 pub(super) const SINGLES: u32 = 2;
-/// The index has pages, too.
+/// The layout that adds index pages.
 pub(super) const PAGES: u32 = 3;
 
 #[derive(Clone, Debug)]
@@ -15,11 +15,11 @@ pub(super) struct Coverage {
     pub layout: u32,
     pub last: u64,
     pub gaps: Gaps,
-    /// Revisions that never were: they are neither here nor missing.
+    /// Revisions that a restore skipped. They never existed, so they do not count as missing.
     pub leaps: Gaps,
 }
 
-/// The same as it is kept.
+/// The stored form of `Coverage`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StoredCoverage {
@@ -62,7 +62,7 @@ impl Coverage {
         }
     }
 
-    /// A revision has come; whether it was not here before.
+    /// Marks a revision as present. Returns false if it already was.
     pub(super) fn take(&mut self, revision: u64) -> bool {
         if revision <= self.last && !self.gaps.holds(revision) {
             return false;
@@ -86,7 +86,7 @@ impl Coverage {
         }
     }
 
-    /// The first revision from one on that ever was.
+    /// Returns `revision`, or the next revision that exists if a restore skipped it.
     pub(super) fn real(&self, revision: u64) -> u64 {
         self.leaps.end_of(revision).map_or(revision, |to| to + 1)
     }

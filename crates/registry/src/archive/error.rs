@@ -7,25 +7,25 @@ use reeve_storage::files;
 use reeve_consensus::damage::chain;
 use reeve_consensus::release::NEXT;
 
-/// What went wrong.
+/// An error from the archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// Something is missing here and being fetched; another node may have it.
+    /// A range is missing on this node and is being fetched. Another node may have it.
     #[error(
         "{what} {from} to {to} are missing on this node and being fetched; try another node, or retry later"
     )]
     Incomplete { what: String, from: u64, to: u64 },
-    /// A value does not open, or is not what its key says; it is being fetched again.
+    /// A value cannot be decrypted, or does not match its key. It is being fetched again.
     #[error("archived {what} is damaged on this node and being fetched; try another node, or retry later")]
     Damaged {
         what: String,
-        /// In the block file; none when it is in the store's own.
+        /// The offset in the block file, or `None` if the damage is in sled's files.
         offset: Option<u64>,
     },
-    /// The folder or a file of ours failed.
+    /// An I/O error on the archive's folder, or on a file that sled does not manage.
     #[error("archive: {what} failed")]
     Disk { what: &'static str, source: io::Error },
-    /// The disk failed under a write or a flush, and what it has is not known.
+    /// A write or flush failed, so the contents of the disk are unknown.
     #[error("archive accepts no more writes because its disk has failed")]
     Failed(#[source] io::Error),
     /// The store failed.
@@ -34,27 +34,27 @@ pub enum ArchiveError {
     /// The store panicked; it is being replaced.
     #[error("archive's store panicked and is being replaced: {0}")]
     Panicked(String),
-    /// Less is there than was once durable.
+    /// The store ends before the durable watermark.
     #[error("archive ends at revision {found}, but revision {durable} had been flushed to disk")]
     Short { found: u64, durable: u64 },
-    /// An older program wrote it.
+    /// The archive has an obsolete layout.
     #[error("archive has an older layout ({0})")]
     Earlier(u32),
-    /// A newer program wrote it, and will find it as it left it.
+    /// A newer release wrote the archive. It is left untouched, so that release can still open it.
     #[error("archive was written by a newer release")]
     Later(#[source] io::Error),
-    /// A value could not be sealed or encoded.
+    /// A value could not be encrypted or encoded.
     #[error("archive cannot encrypt a value: {0}")]
     Seal(String),
-    /// It was not read whole yet since the node started: what is not found may have been lost.
+    /// The first check since startup has not finished, so an item that was not found may have been lost.
     #[error(
         "this node has not finished checking its archive since it started; try another node, or retry later"
     )]
     Unchecked,
-    /// The disk does not take what was handed in: what is not found may be among that.
+    /// Writes are failing, so an item that was not found may still be waiting in memory.
     #[error("this node cannot write its archive; try another node, or retry later")]
     Behind,
-    /// The node has started a moment ago.
+    /// The node has just started, and the store is not open yet.
     #[error("this node is still opening its archive; try another node, or retry later")]
     Opening,
     /// The node is stopping.
@@ -67,7 +67,7 @@ impl ArchiveError {
         move |source| ArchiveError::Disk { what, source }
     }
 
-    /// Whether another node may answer, or this one later.
+    /// Whether a retry may succeed, later or on another node.
     pub fn passes(&self) -> bool {
         matches!(
             self,
@@ -79,7 +79,7 @@ impl ArchiveError {
         )
     }
 
-    /// Whether the store as a whole cannot be trusted any more; a new one is begun.
+    /// Whether the store can no longer be trusted, and must be replaced with a new one.
     pub(super) fn is_distrust(&self) -> bool {
         match self {
             ArchiveError::Store(error) => !matches!(error, sled::Error::Io(_)),
@@ -99,7 +99,7 @@ impl ArchiveError {
         }
     }
 
-    /// Whether the store failed in the middle of its work in a way that it will not come back from.
+    /// Whether an open store has failed beyond recovery, for a reason other than an I/O error.
     pub(super) fn is_broken_store(&self) -> bool {
         match self {
             ArchiveError::Store(error) => !matches!(error, sled::Error::Io(_)),
@@ -108,14 +108,14 @@ impl ArchiveError {
         }
     }
 
-    /// Whether the disk failed under it. sled takes nothing more after that until it is opened again, and of what a flush
-    /// that failed left behind nobody knows.
+    /// Whether this is a permanent disk failure. sled then accepts no writes until it is reopened, and it is unknown
+    /// what a failed flush left on disk.
     pub fn is_for_good(&self) -> bool {
         matches!(self, ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_)))
             || files::has_failed(self)
     }
 
-    /// Of the kind that ends a node for good.
+    /// The error for a layout from a newer release. Its kind, `Unsupported`, stops the node permanently.
     pub(super) fn later(layout: u32) -> ArchiveError {
         let why = format!("this program does not know its layout {layout}; {NEXT}");
         ArchiveError::Later(io::Error::new(io::ErrorKind::Unsupported, why))
@@ -126,7 +126,7 @@ impl ArchiveError {
     }
 }
 
-/// With the kind that the disk gave it: a full one may have room again.
+/// Keeps the original `ErrorKind`, so that callers can recognise a full disk, which may recover.
 impl From<ArchiveError> for io::Error {
     fn from(error: ArchiveError) -> io::Error {
         let kind = match &error {

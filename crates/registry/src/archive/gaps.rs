@@ -19,7 +19,7 @@ impl Gaps {
         self.0.iter().map(|(from, to)| (*from, *to)).collect()
     }
 
-    /// Adds a range; what touches or overlaps becomes one.
+    /// Adds a range, and merges it with adjacent and overlapping ones.
     pub(super) fn add(&mut self, mut from: u64, mut to: u64) {
         if from > to {
             return;
@@ -37,7 +37,7 @@ impl Gaps {
         self.0.insert(from, to);
     }
 
-    /// A revision has arrived.
+    /// Removes one revision from the ranges.
     pub(super) fn fill(&mut self, revision: u64) {
         let Some((&from, &to)) = self.0.range(..=revision).next_back() else {
             return;
@@ -54,7 +54,7 @@ impl Gaps {
         }
     }
 
-    /// A range is not missing after all.
+    /// Removes a range, splitting any range that extends past it.
     pub(super) fn remove(&mut self, from: u64, to: u64) {
         let touched: Vec<(u64, u64)> =
             self.0.range(..=to).filter(|(_, end)| **end >= from).map(|(begin, end)| (*begin, *end)).collect();
@@ -69,7 +69,7 @@ impl Gaps {
         }
     }
 
-    /// The end of the range that a revision lies in.
+    /// The end of the range that contains a revision.
     pub(super) fn end_of(&self, revision: u64) -> Option<u64> {
         let (_, to) = self.0.range(..=revision).next_back()?;
         Some(*to).filter(|to| revision <= *to)
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_cut_out_of_what_is_missing() {
+    fn removing_a_range_trims_and_splits_gaps() {
         let mut gaps = Gaps::from_pairs(vec![(1, 10), (20, 30), (40, 41)]);
         gaps.remove(5, 25);
         assert_eq!(gaps.to_pairs(), [(1, 4), (26, 30), (40, 41)]);

@@ -1,11 +1,11 @@
 //! The audit index: maps a shard and sequence number to the revision that holds the record.
 //!
 //! ```text
-//! note ─► memory ─ write_down, a shard at a time ─► `pages`: (shard, sequence / 64) → 64 revisions at the most
-//! find ◄─ memory, else its page, else `audit`: (shard, sequence) → revision, as earlier programs write it
+//! note ─► memory ─ write_down, one shard at a time ─► `pages`: (shard, sequence / 64) → up to 64 revisions
+//! find ◄─ memory, then `pages`, then `audit`: (shard, sequence) → revision, the format of older releases
 //! ```
-//! What changes a tenant comes in bursts: an onboarding is some nine records within seconds, and one write to sled.
-//! Nothing here is sealed or believed: a record that is found is held against what was asked for.
+//! A tenant's records come in bursts. Onboarding writes about nine within seconds, and they cost one write to sled.
+//! The index is neither encrypted nor trusted: readers verify the shard and sequence of each record they find.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,18 +14,17 @@ use sled::{Db, Tree};
 
 use super::ArchiveError;
 
-/// Sequences of a page.
+/// The number of sequence numbers in a page.
 const PAGE: u64 = 64;
 const REVISION_BYTES: usize = 8;
 
-/// Revisions by sequence.
 type RevisionsBySequence = BTreeMap<u64, u64>;
 
-/// One thread writes, and any may read.
+/// The audit index. One thread writes, and any thread may read.
 pub(super) struct AuditIndex {
     singles: Tree,
     pages: Tree,
-    /// By shard: what is not in a page yet.
+    /// The entries that are not in a page yet, by shard.
     noted: Mutex<HashMap<String, RevisionsBySequence>>,
 }
 
@@ -38,13 +37,13 @@ impl AuditIndex {
         })
     }
 
-    /// Writes an entry that every program can read.
+    /// Writes one entry in the unpaged format, which older releases can read.
     pub(super) fn write_single(&self, shard: &str, sequence: u64, revision: u64) -> Result<(), ArchiveError> {
         self.singles.insert(key(shard, sequence), &revision.to_be_bytes())?;
         Ok(())
     }
 
-    /// It is found from now on. Whether it is the first of its shard that waits to be written down.
+    /// Adds an entry in memory, where `find` sees it at once. Returns true if it is the shard's first pending entry.
     pub(super) fn note(&self, shard: &str, sequence: u64, revision: u64) -> bool {
         let mut noted = self.noted.lock();
         if let Some(others) = noted.get_mut(shard) {
@@ -55,7 +54,7 @@ impl AuditIndex {
         true
     }
 
-    /// Writes all that was noted of a shard into its pages; how many bytes these have.
+    /// Writes a shard's pending entries to its pages. Returns the size of those pages in bytes.
     pub(super) fn write_down(&self, shard: &str) -> Result<usize, ArchiveError> {
         let noted: Vec<(u64, u64)> = match self.noted.lock().get(shard) {
             Some(noted) => noted.iter().map(|(sequence, at)| (*sequence, *at)).collect(),
@@ -65,12 +64,12 @@ impl AuditIndex {
         for together in noted.chunk_by(|one, next| one.0 / PAGE == next.0 / PAGE) {
             written += self.write_page(shard, together)?;
         }
-        // Only now: a reader looks here first.
+        // Remove them only after the pages are written, so that a reader finds each entry in one place or the other.
         self.noted.lock().remove(shard);
         Ok(written)
     }
 
-    /// Writes revisions by sequence into the one page that they belong to; how many bytes it has.
+    /// Writes `(sequence, revision)` pairs that all belong to one page. Returns the page's size in bytes.
     pub(super) fn write_page(&self, shard: &str, records: &[(u64, u64)]) -> Result<usize, ArchiveError> {
         let Some((first, _)) = records.first() else {
             return Ok(0);
@@ -99,7 +98,7 @@ impl AuditIndex {
         Ok(single.and_then(|revision| get(&revision, 0)))
     }
 
-    /// Loses a record's entry, or all of its page, as sled does: without a word.
+    /// Deletes a record's entry, or its whole page, to simulate sled losing it silently.
     #[cfg(test)]
     pub(super) fn lose(&self, shard: &str, sequence: u64) {
         let single = self.singles.remove(key(shard, sequence)).unwrap();
@@ -128,7 +127,7 @@ fn offset(sequence: u64) -> usize {
     (sequence % PAGE) as usize * REVISION_BYTES
 }
 
-/// A page ends with its last revision, and has 0 where it knows of none.
+/// Reads one slot of a page. A page ends after its last used slot, and an unused slot holds 0.
 fn get(page: &[u8], sequence: u64) -> Option<u64> {
     let bytes = page.get(offset(sequence)..)?.first_chunk()?;
     Some(u64::from_be_bytes(*bytes)).filter(|revision| *revision > 0)
@@ -145,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_revisions_of_eight_bytes_with_zeroes_between() {
+    fn a_page_holds_eight_byte_revisions_and_zeroes_in_unused_slots() {
         let mut page = Vec::new();
         set(&mut page, PAGE + 2, 0x0102);
         set(&mut page, PAGE, 7);
@@ -157,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_found_wherever_it_stands_and_in_whatever_order_it_came() {
+    fn entries_are_found_in_memory_pages_and_singles_in_any_insertion_order() {
         let db = sled::Config::new().temporary(true).open().unwrap();
         let index = AuditIndex::open(&db).unwrap();
         let found = |shard| (1..=200).map(|at| index.find(shard, at).unwrap()).collect::<Vec<_>>();
         let expected: Vec<_> = (1..=200).map(|at| (at <= 150).then_some(1_000 + at)).collect();
         (1..10).for_each(|at| index.write_single("a", at, 1_000 + at).unwrap());
-        // The end first, as a node has it that began with a snapshot.
+        // The newest entries arrive first, as on a node that started from a snapshot.
         let firsts = (100..=150).filter(|at| index.note("a", *at, 1_000 + at));
         assert_eq!(firsts.count(), 1);
         index.write_down("a").unwrap();

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use super::block_file;
 
-/// Bytes behind what the sum is of: the sum, and in a snapshot the length before it.
+/// The length of the trailer that the checksum does not cover: the checksum, preceded in a snapshot by the length.
 const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
 
-/// Names a place in the block file, or else the store's large file.
+/// Describes where damage is: at an offset in the block file, or else in sled's main file.
 pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     match offset {
         Some(offset) => format!("{}, from byte {offset}", dir.join(block_file::NAME).display()),
@@ -18,7 +18,7 @@ pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     }
 }
 
-/// Names the small file whose sum does not match; else it is in the large one.
+/// Names sled's config or snapshot file if its checksum is wrong, and otherwise sled's main file.
 pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
@@ -47,7 +47,7 @@ fn first_odd(inside: &Path) -> io::Result<Option<(String, usize)>> {
     Ok(None)
 }
 
-/// CRC-32 as in zip files: the store's own sum, which is not the one that we use.
+/// CRC-32 as in zip files, which sled uses. Reeve's own files use CRC-32C.
 fn crc32(bytes: &[u8]) -> u32 {
     const POLYNOMIAL: u32 = 0xedb8_8320;
     let mut sum = !0u32;
@@ -63,7 +63,7 @@ fn crc32(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_sum_is_the_one_of_zip_files() {
+    fn crc32_matches_the_standard_check_value() {
         assert_eq!(super::crc32(b"123456789"), 0xcbf4_3926);
     }
 }

@@ -5,11 +5,11 @@
 //! api ───► records, operation, events ◄──────────┘ ▲
 //!                                       gaps ──────┴── backfill (from peers, in the background)
 //! ```
-//! All of it follows from the log, so the store never holds the only copy of an acknowledged change. A missing range is
-//! recorded as a gap and fetched from a peer; a read across a gap fails. A `check` reads the whole archive after each
-//! open and periodically, and finds gaps that were not recorded.
+//! Everything here is derived from the log, so the store never holds the only copy of an acknowledged change. A missing
+//! range is recorded as a gap and fetched from a peer; a read across a gap fails. `check` reads the whole archive after
+//! each open and periodically, and finds gaps that were not recorded.
 //!
-//! Opening the store reads everything written since it was last opened, so a node does not wait for a large one.
+//! Opening the store reads everything written since it was last opened, so a large store is opened in the background.
 
 pub mod backfill;
 mod backlog;
@@ -52,14 +52,14 @@ use worker::{Job, JobSender, Worker};
 
 use reeve_consensus::damage::{DamageList, chain};
 
-/// Times that something was applied, and may wait to be written; a full queue slows applying down.
+/// The most batches of applied changes that may wait to be written. A full queue blocks the state machine.
 const QUEUE_MAX: usize = 8_192;
-/// A store up to this size is open in less time than an election takes.
+/// A store up to this size opens faster than an election completes.
 const SMALL_BYTES_MAX: u64 = 32 << 20;
-/// Most records or changes in one answer.
+/// The most records or changes in one response.
 pub const LIMIT_MAX: usize = 1_000;
 
-/// What watchers were told of one revision.
+/// A revision, and the events that watchers received for it.
 pub type RevisionEvents = (Revision, Arc<[Event]>);
 
 type StateSource = Box<dyn Fn() -> Arc<State> + Send + Sync>;
@@ -74,24 +74,24 @@ pub struct Archive {
 struct Shared {
     dir: PathBuf,
     cipher: Arc<dyn Cipher>,
-    /// Once it is open.
+    /// Set when the store has been opened.
     store: OnceLock<ArcSwap<Store>>,
     opened: CancellationToken,
-    /// How many changes were handed in, and how many of them the store knows of.
+    /// The number of changes submitted. `written` counts those that have reached the store.
     queued: AtomicU64,
     written: AtomicU64,
-    /// The last write failed: its changes wait for the next.
+    /// The last write failed. Its changes are retried with the next write.
     is_behind: AtomicBool,
-    /// A gap was filled, or is being, and the store has not been flushed since: no log would bring that again.
+    /// Changes that fill a gap are not flushed yet. This node's log cannot replay them after a crash.
     owes_flush: AtomicBool,
-    /// How often a State came whose gaps the store does not know yet.
+    /// The number of calls to `reach` whose gaps the store has not recorded yet.
     reaching: AtomicU64,
-    /// The cluster version of the newest State that was reached.
+    /// The highest cluster version passed to `reach`.
     version: AtomicU32,
-    /// The published State, whose heads say what must be here.
+    /// Returns the published State, whose audit heads determine which records the archive must hold.
     heads: RwLock<Option<StateSource>>,
     missing: Notify,
-    /// A hole was met that nobody knew of.
+    /// Notified when a read finds damage, or a gap that was not recorded.
     doubted: Notify,
     damages: DamageList,
 }
@@ -126,13 +126,13 @@ impl Shared {
         self.heads.read().as_ref().map(|state| state())
     }
 
-    /// The cluster's version, as far as it is known here.
+    /// The highest cluster version that this archive has seen.
     fn version(&self) -> u32 {
         let published = self.state().map_or(0, |state| state.cluster.version);
         published.max(self.version.load(Ordering::SeqCst))
     }
 
-    /// Whether the last gap has closed, and what filled it is not on the disk yet.
+    /// Whether all gaps are filled, but the fetched changes are not flushed yet.
     fn is_flush_due(&self) -> bool {
         self.owes_flush.load(Ordering::SeqCst) && self.store().is_ok_and(|store| store.gap().is_none())
     }
@@ -143,7 +143,7 @@ impl Shared {
 }
 
 impl Archive {
-    /// Opens the archive in a folder of its own. One that cannot be trusted is set aside and begun anew.
+    /// Opens the archive in `dir`. An archive that cannot be trusted is set aside and replaced with an empty one.
     pub fn open(dir: PathBuf, cipher: Arc<dyn Cipher>) -> Result<Archive, ArchiveError> {
         Archive::open_now(dir, cipher, drop)
     }
@@ -159,8 +159,10 @@ impl Archive {
         Archive::start(shared, |worker| worker.run(failed))
     }
 
-    /// The same, without waiting for one that is large: that is opened once `follow` was called. Until it is open changes
-    /// wait in memory, and readers hear `Opening`; `failed` hears why it never will be, or later that its disk has failed.
+    /// Like `open`, but opens a large archive in the background, once `follow` has been called.
+    ///
+    /// Until then, changes wait in memory and reads fail with `Opening`. `failed` is called if the background open
+    /// fails, or if the disk fails later.
     pub fn open_soon(
         dir: PathBuf,
         cipher: Arc<dyn Cipher>,
@@ -181,7 +183,7 @@ impl Archive {
         Archive::start(Shared::closed(dir, cipher), |worker| {
             match worker.open() {
                 Ok(worker) => worker.run(failed),
-                // Nobody needs it any more.
+                // Every handle has been dropped.
                 Err(ArchiveError::Stopped) => {}
                 Err(error) => failed(error),
             }
@@ -198,35 +200,36 @@ impl Archive {
         Ok(Archive { shared, jobs })
     }
 
-    /// Whether the store is open, and has what came meanwhile.
+    /// Whether the store is open, and has processed the writes that were buffered while it opened.
     pub fn is_open(&self) -> bool {
         self.shared.opened.is_cancelled()
     }
 
-    /// Returns when it is.
+    /// Waits until `is_open` is true.
     pub async fn opened(&self) {
         self.shared.opened.cancelled().await;
     }
 
-    /// Tells where the published State is; from now on what it names and this archive lacks counts as missing.
+    /// Sets the source of the published State. From now on, any revision up to the State's that is absent is a gap.
     pub fn follow(&self, state: impl Fn() -> Arc<State> + Send + Sync + 'static) -> Result<(), ArchiveError> {
         let now = state();
         *self.shared.heads.write() = Some(Box::new(state));
         self.reach(&now)
     }
 
-    /// Takes what a change left behind. It is durable once `flush_durable` returns.
+    /// Queues a change for writing. It is durable once `flush_durable` returns.
     pub fn write(&self, change: Change) -> Result<(), ArchiveError> {
         self.write_all(vec![change])
     }
 
-    /// Takes what several changes left behind, in order.
+    /// Queues several changes for writing, in order.
     pub fn write_all(&self, changes: Vec<Change>) -> Result<(), ArchiveError> {
         self.shared.queued.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.jobs.write(changes)
     }
 
-    /// A snapshot brought this State: what lies between is missing here, unless it never was.
+    /// Extends the archive to the revision of a State from a snapshot. Absent revisions become gaps, except those that
+    /// a restore skipped.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
         let leaps =
             state.leaps.iter().map(|revision_bump| (revision_bump.from.0, revision_bump.to.0)).collect();
@@ -236,14 +239,14 @@ impl Archive {
         self.jobs.ask(Job::Reach(state.revision, leaps))
     }
 
-    /// Returns when everything taken so far is on the disk.
+    /// Waits until everything queued so far is on disk.
     pub fn flush_durable(&self) -> Result<(), ArchiveError> {
         let (done, wait) = sync_channel(1);
         self.jobs.ask(Job::Flush(done))?;
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// A shard's records from a sequence on. Fewer than `limit` means that there are no more.
+    /// A shard's records, starting at sequence `from`. Fewer than `limit` means that there are no more.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let head = self.shared.state().map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
         self.settle()?;
@@ -261,10 +264,10 @@ impl Archive {
         Ok(found)
     }
 
-    /// An ended operation that has left State.
+    /// Looks up a finished operation that is no longer in the State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
-        // Before the look, too: the gap that it was in may close right behind it.
+        // Check for gaps before the lookup too: the operation's gap may be filled just after the lookup misses it.
         let (is_behind, was_whole) = (self.is_behind(), self.whole());
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
@@ -274,17 +277,17 @@ impl Archive {
         }
     }
 
-    /// The events of the revisions after one, in order. Fewer than `limit` means that there are no more.
+    /// The events of the revisions after `after`, in order. Fewer than `limit` means that there are no more.
     pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<RevisionEvents>, ArchiveError> {
         let changes = self.changes(after.next(), limit)?;
         Ok(changes.into_iter().map(|change| (change.revision, change.events)).collect())
     }
 
-    /// All that was left behind from a revision on: what a peer needs to fill its gaps.
+    /// The changes starting at revision `from`. Peers use this to fill their gaps.
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let from = from.max(Revision(1));
         let limit = limit.min(LIMIT_MAX);
-        // Who reads what is long written lets the writer go on gathering.
+        // If the range is already stored, do not make the writer end its batch early.
         if self.is_open() && self.shared.store()?.holds(from.0, limit as u64) {
             let found = self.read(|store| store.changes(from, limit))?;
             if found.len() == limit {
@@ -306,54 +309,54 @@ impl Archive {
         Ok(found)
     }
 
-    /// The first revisions that are missing, if any are.
+    /// The first range of missing revisions, if any.
     pub fn gap(&self) -> Result<Option<(Revision, Revision)>, ArchiveError> {
         self.settle()?;
         Ok(self.shared.store()?.gap())
     }
 
-    /// What to fetch next. Nothing while it could not be kept: it would pile up in memory.
+    /// The next range to fetch. `None` while writes fail, because fetched changes would pile up in memory.
     pub fn wanted(&self) -> Result<Option<(Revision, Revision)>, ArchiveError> {
         Ok(self.gap()?.filter(|_| !self.is_behind()))
     }
 
-    /// Whether nothing is missing, and what was fetched is on the disk: only then does this node count as caught up.
+    /// Whether nothing is missing and all fetched changes are on disk. Only then does this node count as caught up.
     pub fn is_whole(&self) -> bool {
         self.settle().is_ok() && self.seems_whole()
     }
 
-    /// The same as far as it is known, without waiting for what is being written. Who gave what was fetched may be let go on
-    /// this word.
+    /// Like `is_whole`, but does not wait for pending writes. It must never return true too early: the peer that
+    /// supplied the fetched changes may then be removed.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
-            // Last: it is set before a gap closes.
+            // Read this flag last, because the writer sets it before it fills a gap.
             && !self.shared.owes_flush.load(Ordering::SeqCst)
     }
 
-    /// Whether changes wait because the last write failed. Whatever else is handed in waits with them, in memory.
+    /// Whether the last write failed. Its changes, and all later ones, wait in memory.
     pub fn is_behind(&self) -> bool {
         self.shared.is_behind.load(Ordering::SeqCst)
     }
 
-    /// Returns when something was found to be missing since the last time.
+    /// Waits until a gap is noticed. Returns at once if one was noticed since the last call.
     pub async fn missing(&self) {
         self.shared.missing.notified().await;
     }
 
-    /// Reads on where a check stands; what it finds to be gone is missing from then on, and fetched.
+    /// Runs the next step of a check. Revisions that it finds lost become gaps, and are fetched.
     pub fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let (done, wait) = sync_channel(1);
         self.jobs.ask(Job::Check(reading, done))?;
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// Returns when somebody met damage since the last time: a check will say where all of it is.
+    /// Waits until a read has found damage since the last call. The caller should then run a check to locate all of it.
     pub async fn doubted(&self) {
         self.shared.doubted.notified().await;
     }
 
-    /// What was found damaged.
+    /// The damage found so far.
     pub fn damages(&self) -> &DamageList {
         &self.shared.damages
     }
@@ -373,7 +376,7 @@ impl Archive {
         Err(ArchiveError::Incomplete { what: "revisions".to_owned(), from: from.0, to: to.0 })
     }
 
-    /// Waits until everything that was handed in before is in the store, but not for that to be opened.
+    /// Waits until everything queued so far is in the store. Fails with `Opening` if the store is not open yet.
     fn settle(&self) -> Result<(), ArchiveError> {
         if !self.is_open() {
             return Err(ArchiveError::Opening);
@@ -388,7 +391,7 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)
     }
 
-    /// Reads with an eye on the store: one that breaks is replaced, and damage is looked into.
+    /// Runs a query. Has the store replaced if it breaks, and requests a check if the query finds damage.
     fn read<T>(&self, query: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         let store = self.shared.store()?;
         let result = open::guarded(|| query(&store));

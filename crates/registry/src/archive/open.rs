@@ -16,10 +16,10 @@ use super::locate_damage::{damage_location, odd_file};
 use super::store::{Cipher, Store};
 use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
-/// Archives that were set aside and are kept for inspection; older ones go, or they would fill the disk.
+/// How many quarantined archives are kept for inspection. Older ones are deleted, or they would fill the disk.
 const ASIDE_MAX: usize = 2;
 
-/// Opens the archive; when it cannot be trusted, keeps it for inspection beside a new, empty one.
+/// Opens the archive. If it cannot be trusted, sets it aside for inspection and creates an empty one.
 pub(super) fn open_or_set_aside(
     dir: &Path,
     cipher: &Arc<dyn Cipher>,
@@ -45,7 +45,7 @@ pub(super) fn open_or_set_aside(
             set_aside(dir)?;
             open(dir, cipher)
         }
-        // Another process has it, or the disk fails: a new archive would not help.
+        // Another process has locked the archive, or the disk is failing. A new archive would not help.
         Err(error) => Err(error),
     }
 }
@@ -72,13 +72,13 @@ fn prune(dir: &Path, prefix: &str) -> io::Result<()> {
             aside.push(entry.path());
         }
     }
-    // Their names end with the time, which has as many digits for centuries.
+    // The names end with a timestamp of constant width, so this sorts them by age.
     aside.sort();
     let old = aside.len().saturating_sub(ASIDE_MAX);
     aside.iter().take(old).try_for_each(fs::remove_dir_all)
 }
 
-/// Opens on a thread of its own, which may panic without taking the node with it.
+/// Opens the store on its own thread, so that a panic in sled does not stop the node.
 pub(super) fn open(dir: &Path, cipher: &Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
     let (dir, cipher) = (dir.to_owned(), cipher.clone());
     let opening = thread::Builder::new()
@@ -88,7 +88,7 @@ pub(super) fn open(dir: &Path, cipher: &Arc<dyn Cipher>) -> Result<Store, Archiv
     opening.join().unwrap_or_else(|panic| Err(panicked(&*panic)))
 }
 
-/// Runs something against the store and turns its panic into an error.
+/// Runs a store operation, and turns a panic into an error.
 pub(super) fn guarded<T>(read: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|panic| Err(panicked(&*panic)))
 }

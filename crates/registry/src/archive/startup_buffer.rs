@@ -6,10 +6,10 @@ use std::thread;
 use super::ArchiveError;
 use super::worker::{Job, LINGER};
 
-/// Changes that wait for the store to be opened; beyond them the queue fills, and then applying waits.
+/// The most changes buffered while the store opens. Further ones fill the queue, which then blocks the state machine.
 pub(super) const EARLY_MAX: usize = if cfg!(test) { 10_000 } else { 200_000 };
 
-/// What came before the store was open.
+/// The jobs that arrived before the store was open.
 #[derive(Default)]
 pub(super) struct StartupBuffer {
     pub(super) jobs: Vec<Job>,
@@ -21,12 +21,12 @@ impl StartupBuffer {
         self.changes >= EARLY_MAX
     }
 
-    /// Whether somebody cannot go on before the store is open.
+    /// Whether a caller is blocked until the store is open.
     pub(super) fn keeps_waiting(&self) -> bool {
         self.is_full() || matches!(self.jobs.last(), Some(Job::Flush(_)))
     }
 
-    /// Takes the next job, or waits a moment.
+    /// Buffers the next job, or sleeps briefly if there is none or the buffer is full.
     pub(super) fn take(&mut self, inbox: &Receiver<Job>) -> Result<(), ArchiveError> {
         match (!self.is_full()).then(|| inbox.try_recv()) {
             Some(Ok(job)) => {

@@ -10,18 +10,20 @@ use reeve_storage::files::AtomicWrite;
 
 const NAME: &str = "durable";
 
-/// Where the mark lies.
+/// The path of the watermark's file.
 fn path(dir: &Path) -> PathBuf {
     let own = dir.join(NAME);
     if own.is_dir() { own.join("revision") } else { own }
 }
 
-/// Moves the mark into a folder of its own name. A program that knows no block file would take every extent for damage and
-/// set the archive aside, also one of another layout; at a mark that it cannot read it stops, and touches nothing.
+/// Replaces the watermark's file with a folder of the same name, so that older releases refuse to open the archive.
+///
+/// A release without the block file would mistake extents, or a newer layout, for damage, and set the archive aside.
+/// When it cannot read the watermark, it stops without changing anything.
 pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     let own = dir.join(NAME);
     if !own.is_dir() {
-        // A crash in between leaves no mark, which promises nothing.
+        // A crash between these steps leaves no watermark. That is safe, because it reads as 0.
         let mark = read(dir)?.unwrap_or_default();
         if own.exists() {
             fs::remove_file(&own)?;
@@ -32,7 +34,7 @@ pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Reads the mark; none was set in a new archive. What was changed afterwards is told, and not believed.
+/// Reads the watermark, which is 0 in a new archive. The inner error describes a checksum mismatch.
 pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
     let path = path(dir);
     let bytes = match fs::read(&path) {
@@ -50,7 +52,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
     }))
 }
 
-/// Sets the mark; it is on the disk when this returns.
+/// Writes the watermark, and syncs it to disk.
 pub(super) fn write(dir: &Path, revision: u64) -> io::Result<()> {
     let path = path(dir);
     let revision = revision.to_string();

@@ -20,30 +20,30 @@ use super::{ArchiveError, Change, Shared};
 use reeve_consensus::damage::{DataDirPart, chain};
 use reeve_consensus::mutant::Mutant;
 
-/// Changes written at once.
+/// The most changes to collect for one write.
 const BATCH_MAX: usize = 512;
-/// How long the first of them waits for others: what is written together fills whole blocks, and whoever asks for it
-/// meanwhile is not kept waiting. Those others wake nobody: who applies them has callers that wait for an answer.
+/// How long a batch waits for more changes, so that it fills whole blocks. A read of pending changes ends the wait.
+/// Further writes do not wake the thread, which keeps them cheap for the state machine.
 pub(super) const LINGER: Duration = Duration::from_millis(50);
-/// Between two tries to flush what was fetched. Each write and each look at the archive would try, and say that it failed.
+/// The pause between attempts to flush fetched changes. Without it, every read and write would retry and log an error.
 pub(super) const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) enum Job {
     Write(Vec<Change>),
-    /// The State is at this revision, and these never were.
+    /// The State's revision, and the ranges that restores skipped.
     Reach(Revision, Vec<(u64, u64)>),
     Flush(SyncSender<Result<(), ArchiveError>>),
     Settle(SyncSender<()>),
-    /// Reads a few blocks on.
+    /// Checks the next few blocks.
     Check(CheckCursor, SyncSender<Result<CheckCursor, ArchiveError>>),
-    /// This store panicked, or says itself that it is broken.
+    /// Replaces a store that panicked or reported corruption.
     Replace(Arc<Store>, String),
 }
 
-/// The way to the thread.
+/// Sends jobs to the writer thread.
 pub(super) struct JobSender {
     queue: SyncSender<Job>,
-    // Behind the queue: when that is gone, the thread is woken once more, and ends.
+    // Declared after `queue`, so it is dropped later: it then wakes the thread, which sees the closed queue and exits.
     bell: Unparker,
 }
 
@@ -60,13 +60,13 @@ impl JobSender {
         JobSender { queue, bell: Unparker(thread) }
     }
 
-    /// Hands changes in, for when the thread looks.
+    /// Queues changes without ending the thread's wait for a full batch.
     pub(super) fn write(&self, changes: Vec<Change>) -> Result<(), ArchiveError> {
         let handed = self.queue.send(Job::Write(changes));
         handed.map_err(|_| ArchiveError::Stopped)
     }
 
-    /// Hands in what is to be done at once.
+    /// Queues a job and wakes the thread at once.
     pub(super) fn ask(&self, job: Job) -> Result<(), ArchiveError> {
         self.queue.send(job).map_err(|_| ArchiveError::Stopped)?;
         self.bell.0.unpark();
@@ -94,18 +94,19 @@ pub(super) fn spawn(
 pub(super) struct Worker {
     shared: Arc<Shared>,
     inbox: Receiver<Job>,
-    /// Taken and not in the store yet; kept while the store fails, and tried again with the next job.
+    /// Changes received but not stored yet. If the write fails, they are retried with the next job.
     batch: Vec<Change>,
-    /// When what was fetched could not be flushed the last time.
+    /// When a flush of fetched changes last failed.
     flush_failed: Option<Instant>,
     is_whole_before_flush: bool,
 }
 
 impl Worker {
-    /// Opens the store, and does what has come meanwhile. That is taken off the queue: a node that votes must go on applying.
+    /// Opens the store, then runs the jobs that arrived meanwhile. They are buffered to keep the queue from filling,
+    /// because a voter must keep applying entries.
     pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
         let (mut early, shared) = (StartupBuffer::default(), &self.shared);
-        // The State is read first: callers wait for that, and both need the disk and the processor.
+        // Let the State load first. Clients are waiting for it, and it competes with this for disk and CPU.
         while shared.heads.read().is_none() && !early.keeps_waiting() {
             early.take(&self.inbox)?;
         }
@@ -128,7 +129,7 @@ impl Worker {
         Ok(self)
     }
 
-    /// Ends when the last handle is gone. `failed` hears of a disk that has failed, as soon as it has.
+    /// Runs until the last handle is dropped. Calls `failed` as soon as the disk fails.
     pub(super) fn run(mut self, failed: impl FnOnce(ArchiveError)) {
         let mut failed = Some(failed);
         while let Ok(first) = self.inbox.recv() {
@@ -147,13 +148,13 @@ impl Worker {
         self.on_store(|store| store.write_down(|_| true)).unwrap_or_else(log_failure);
     }
 
-    /// Not one that was full: reads go on there, and who flushes next hears of it.
+    /// The store's disk failure, unless the disk is only full. Then reads continue, and the next flush reports it.
     fn failure(&self) -> Option<ArchiveError> {
         let failure = self.shared.store().ok()?.check_sound().err();
         failure.filter(|failure| !matches!(failure, ArchiveError::Failed(cause) if files::is_full(cause)))
     }
 
-    /// Gathers changes, and does any other job behind those that have gathered; whether more of them may gather.
+    /// Adds a write to the batch, or writes the batch and then runs any other job. Returns whether to keep batching.
     fn take(&mut self, job: Job) -> bool {
         match job {
             Job::Write(changes) => {
@@ -174,7 +175,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Once the last gap has closed. After a failure, whoever asks for gaps a while later has it tried again.
+    /// Flushes fetched changes once no gap is left. After a failure, the first job after `AGAIN` retries.
     fn flush_fetched(&mut self) {
         if !self.shared.is_flush_due() || self.flush_failed.is_some_and(|at| at.elapsed() < AGAIN) {
             return;
@@ -206,11 +207,11 @@ impl Worker {
 
     fn work(&mut self, job: Job, written: Result<(), ArchiveError>) {
         match job {
-            // The loop keeps these for itself.
+            // `take` normally handles writes itself.
             Job::Write(changes) => self.batch.extend(changes),
             Job::Flush(done) => {
                 let flushed = written.and_then(|()| self.on_store(Store::flush));
-                // Whoever asked may have left.
+                // The caller may have stopped waiting.
                 done.send(flushed).ok();
             }
             Job::Settle(done) => {
@@ -219,15 +220,15 @@ impl Worker {
             }
             Job::Reach(revision, leaps) => {
                 written.unwrap_or_else(log_failure);
-                // Whatever has failed: an archive that did not know what it lacks would say that it is whole.
+                // Record the gaps even if the write failed. Otherwise the archive would report that it is complete.
                 self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
-                // In this order: who has seen it written looks at the other next.
+                // The order matters: a reader that sees `written` catch up reads `reaching` next.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
             }
             Job::Check(reading, done) => {
                 let read = written.and_then(|()| self.check(reading));
-                // Whoever asked may have left.
+                // The caller may have stopped waiting.
                 done.send(read).ok();
             }
             Job::Replace(broken, cause) => self.replace(&broken, &cause).unwrap_or_else(log_failure),
@@ -238,7 +239,7 @@ impl Worker {
         }
     }
 
-    /// Reads on. What it finds to be gone is missing from now on, before anybody can ask for it again.
+    /// Runs one step of a check, and records the lost revisions as gaps before it returns.
     fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let found = self.on_store(|store| store.check(reading.clone()))?;
         for (offset, what) in found.damages {
@@ -252,7 +253,7 @@ impl Worker {
         Ok(found.reading)
     }
 
-    /// Works on the store; one that breaks is replaced, and the work is done on the new one.
+    /// Runs `work` on the store. If the store breaks, replaces it and runs `work` again on the new one.
     fn on_store<T>(&self, work: impl Fn(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         let store = self.shared.store()?;
         match guarded(|| work(&store)) {
@@ -265,15 +266,15 @@ impl Worker {
         }
     }
 
-    /// Sets the folder aside and begins a new one in which everything so far is missing. Several may have met the same
-    /// damage: only the first of them counts.
+    /// Sets the store aside, and creates a new one with a gap over all revisions so far. Does nothing if `broken` was
+    /// already replaced, because several readers may report the same damage.
     fn replace(&self, broken: &Arc<Store>, cause: &str) -> Result<(), ArchiveError> {
         let before = self.shared.store()?;
         if !Arc::ptr_eq(&before, broken) {
             return Ok(());
         }
-        // Its disk has failed, and what it could not write is gone from under it. The node ends of that, and the log brings
-        // it again; a new store would lack all that was ever durable, and hide the failure.
+        // Do not replace a store whose disk has failed. The node stops on that failure, and the log replays the lost
+        // writes. A new store would lack everything that was durable, and would hide the failure.
         broken.check_sound()?;
         let location = odd_file(&self.shared.dir);
         self.shared
@@ -281,14 +282,14 @@ impl Worker {
             .found(DataDirPart::Archive, format!("{location}: {cause}; it is set aside and fetched again"));
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
-        // It knows what it lacks also where it has no room to say so, and the broken one must go.
+        // Continue if this fails: the new store keeps its gaps in memory, and the broken store must not stay in use.
         store.reach(before.last(), &before.leaps()).unwrap_or_else(log_failure);
         self.shared.store.get().ok_or(ArchiveError::Opening)?.store(Arc::new(store));
         Ok(())
     }
 }
 
-/// The next job, when one is there in time or somebody asks.
+/// Returns the next job, or `None` if none has arrived by `until`. `JobSender::ask` ends the wait early.
 fn linger(inbox: &Receiver<Job>, until: Instant) -> Option<Job> {
     loop {
         match inbox.try_recv() {
@@ -314,7 +315,7 @@ mod tests {
 
     use super::*;
 
-    /// What a thread hears that would linger for a minute, once it does.
+    /// Starts a thread that lingers for a minute, calls `tell`, and returns the job that the thread received.
     fn received_job(tell: impl FnOnce(JobSender)) -> Option<Job> {
         let (queue, inbox) = sync_channel(1);
         let (begins, begun) = sync_channel(0);
@@ -328,11 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_is_not_kept_waiting_and_nor_is_the_end() {
+    fn an_urgent_job_or_a_dropped_sender_wakes_the_thread() {
         let (began, minute) = (Instant::now(), Duration::from_secs(60));
         let job = received_job(|jobs| jobs.ask(Job::Settle(sync_channel(1).0)).unwrap());
         assert!(matches!(job, Some(Job::Settle(_))));
         assert!(received_job(drop).is_none());
-        assert!(began.elapsed() < minute, "it looked only when its time was over");
+        assert!(began.elapsed() < minute, "the thread woke only at its timeout");
     }
 }

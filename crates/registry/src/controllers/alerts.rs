@@ -16,7 +16,7 @@ use crate::{NodeContext, controllers, policy};
 const EVERY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one term of leading remembers.
+/// What the leader keeps between rounds. It is reset in each term.
 struct TermState {
     number: u64,
     memory: AlertHistory,
@@ -47,7 +47,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
             led.insert(TermState { number, memory: AlertHistory::default(), census: TenantCounts::default() })
         }
     };
-    // Most looks find nothing new, and ask nobody whether this node leads.
+    // Most rounds find no change, and so skip the cost of confirming leadership.
     let mut memory = term.memory.clone();
     if news(node, &mut memory, &mut term.census).await.is_none() {
         term.memory = memory;
@@ -57,7 +57,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation waits"),
     };
-    // Looked at again behind the confirmation: all that an earlier leader has written is in it.
+    // Evaluate again after the confirmation: the State now includes all that earlier leaders committed.
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
@@ -82,7 +82,7 @@ fn log(state: &State, changed: &[AlertId]) {
     }
 }
 
-/// What the State does not know yet.
+/// Evaluates the alerts, and returns the changes that the State does not have yet.
 async fn news(
     node: &NodeContext,
     memory: &mut AlertHistory,
@@ -97,7 +97,8 @@ async fn news(
     let liveness = node.liveness.own();
     let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
     let mut counted = std::mem::take(census);
-    // It may read every tenant, so it has a thread of its own; but not behind the others, for it holds the board's lock.
+    // This may read every tenant, so it runs on a blocking thread. It keeps normal priority, because it holds the lock
+    // on the database statistics.
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {

@@ -1,4 +1,4 @@
-//! Renews the issuing CA at half of its life.
+//! Renews the issuing CA when half of its lifetime has passed.
 
 use std::time::{Duration, SystemTime};
 

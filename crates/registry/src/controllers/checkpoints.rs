@@ -24,12 +24,12 @@ const EVERY: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(120);
-/// Expiry lists the whole store.
+/// Expiry runs rarely, because it lists every object in the store.
 const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let (send, receive) = watch::channel(Checkpoint::default());
-    // A verification would report what expires meanwhile as missing.
+    // Expiry and verification exclude each other: a verification would report records that expire meanwhile as missing.
     let reading = tokio::sync::Mutex::new(());
     let all = futures::future::join3(
         write_when_due(&node, send),
@@ -121,7 +121,7 @@ async fn write_one(node: &NodeContext) -> anyhow::Result<Checkpoint> {
     Ok(signed.checkpoint)
 }
 
-/// Creates the key if there is none.
+/// Returns the checkpoint signer. Creates the signing key if there is none.
 async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
     if node.consensus.published().state.checkpoints.key.is_none() {
         let seed = node.authority.new_key_sealed(KEY_AAD)?;
@@ -134,7 +134,7 @@ async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
     Signer::from_seed(&node.authority.open(&seed, KEY_AAD)?).map_err(|why| anyhow!(why))
 }
 
-/// Runs apart from the writing, so that a long expiry delays no checkpoint.
+/// Removes expired records after a checkpoint. It has its own loop, so that a long expiry delays no checkpoint.
 async fn expire_after_each(
     node: &NodeContext,
     mut written: watch::Receiver<Checkpoint>,
@@ -170,7 +170,7 @@ async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> 
         if known.0 != published.state.revision {
             *known = (published.state.revision, write::held_shards(&checkpoint::held(&published.state)));
         }
-        // Only the leader is sure to know the newest holds.
+        // Only the leader is sure to know the newest legal holds, so any other node treats every shard as held.
         !node.consensus.is_leader() || known.1.contains(shard)
     };
     let removed = reeve_audit::expire::run(&stores, newest, &is_held).await;

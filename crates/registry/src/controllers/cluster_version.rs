@@ -25,7 +25,7 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// `waits` is what was last said to hold the version: it is said once.
+/// `waits` is the last logged reason why the version cannot be raised, so that a reason is not logged repeatedly.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     if !node.consensus.is_leader() {
         *waits = None;

@@ -14,14 +14,14 @@ use super::{Shared, wall};
 use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
 use reeve_consensus::Consensus;
 
-/// A leader that takes longer to answer has other worries.
+/// The timeout of a request to the leader.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// What was said longer ago is forgotten.
+/// Statistics older than this are dropped.
 const KEPT_MS: u64 = 600_000;
-/// That is seen to no more often: it reads all of them, on the thread of calls.
+/// The minimum time between sweeps for old statistics. A sweep reads every entry, on the thread that serves calls.
 const SWEEP_MS: u64 = 60_000;
 
-/// What an agent measured of one database, without a time of its own: whoever hears it knows when.
+/// An agent's measurements of one database. Times are relative; the leader adds the timestamp on arrival.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseSample {
@@ -32,14 +32,14 @@ pub struct DatabaseSample {
     pub vitals: DatabaseMeasurements,
 }
 
-/// A cloneable handle on the board of one node.
+/// A cloneable handle on one node's database statistics.
 #[derive(Clone)]
 pub struct DatabaseStatsTracker {
     consensus: Consensus,
     own: Shared<TermStats>,
 }
 
-/// What this node heard while it led in this term.
+/// The statistics that this node received as the leader of one term.
 #[derive(Default)]
 struct TermStats {
     term: u64,
@@ -52,7 +52,7 @@ impl DatabaseStatsTracker {
         DatabaseStatsTracker { consensus, own: Shared::default() }
     }
 
-    /// Passes what was measured on to the leader. When nobody leads it is lost, and said again in the next round.
+    /// Sends measurements to the leader. Without a leader they are dropped; the agent reports again in its next round.
     pub async fn report(&self, measured: Vec<DatabaseSample>) {
         if self.consensus.is_leader() {
             return self.note(measured);
@@ -64,7 +64,7 @@ impl DatabaseStatsTracker {
         }
     }
 
-    /// What was last measured of a tenant's database, as the leader knows it.
+    /// The leader's latest measurements of a tenant's database.
     pub async fn read(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
         if self.consensus.is_leader() {
             return self.own(tenant);
@@ -77,17 +77,17 @@ impl DatabaseStatsTracker {
         }
     }
 
-    /// What this node itself heard as the leader of the present term.
+    /// A tenant's measurements that this node received as the leader of the current term.
     pub fn own(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
         self.this_term(|own| own.stats.get(tenant).cloned())
     }
 
-    /// Looks at all that this node heard as the leader of the present term.
+    /// Calls `f` with all measurements that this node received as the leader of the current term.
     pub fn with_stats<T>(&self, f: impl FnOnce(&BTreeMap<TenantId, DatabaseMeasurements>) -> T) -> T {
         self.this_term(|own| f(&own.stats))
     }
 
-    /// Writes it down in this node's own memory.
+    /// Records measurements in this node's memory.
     pub fn note(&self, measured: Vec<DatabaseSample>) {
         let now = wall();
         self.this_term(|own| {
@@ -110,7 +110,7 @@ impl DatabaseStatsTracker {
         });
     }
 
-    /// Adds when primaries last checked their databases for damage.
+    /// Records when primaries last checked their databases for damage.
     pub fn note_integrity<'a>(&self, checked: impl Iterator<Item = (&'a TenantId, Option<Stamp>)>) {
         self.this_term(|own| {
             for (tenant, checked) in checked {
@@ -121,7 +121,7 @@ impl DatabaseStatsTracker {
         });
     }
 
-    /// Adds what a primary has reported for its tenants' quotas.
+    /// Records each tenant's size, and whether its quota blocks growth, as its primary reported them.
     pub fn note_growth<'a>(&self, loads: impl Iterator<Item = (&'a TenantId, &'a Load)>) {
         let at = wall();
         self.this_term(|own| {

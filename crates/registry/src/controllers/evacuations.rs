@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::{NodeContext, policy};
 
 const PAUSE_IDLE: Duration = Duration::from_millis(250);
-/// After a step forward, the next tenant may be able to start at once.
+/// The pause after progress. It is short, because the next tenant may be able to start at once.
 const PAUSE_BUSY: Duration = Duration::from_millis(10);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 

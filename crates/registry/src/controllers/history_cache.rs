@@ -1,4 +1,4 @@
-//! Keeps agents' answers about the history of load for a short time, so that a live page does not ask at each refresh.
+//! Caches agents' load history briefly, so that a live page does not query the agents at each refresh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use tokio::time::{Instant, timeout_at};
 use super::Shared;
 
 const KEEP: Duration = Duration::from_secs(30);
-/// Agents call every second.
+/// How long to wait for an agent's answer. Agents poll for questions every second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// About 23 MB. Further answers are not kept.
+/// A full cache takes about 23 MB. Further answers are not cached.
 const ENTRIES_MAX: usize = 1_000;
 
 /// A member's points, or `None` if it sent none in time. All callers wait for the same answer.
 type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
-/// A member, and a tenant or else all of its tenants.
+/// A member and a tenant. `None` means all of the member's tenants.
 type Key = (Name, Option<TenantId>);
 
 /// A cloneable handle.
@@ -32,7 +32,7 @@ type Key = (Name, Option<TenantId>);
 pub struct HistoryCache(Shared<BTreeMap<Key, (Instant, Answer)>>);
 
 impl HistoryCache {
-    /// A recent or pending answer, or else the one that `ask` requests.
+    /// Returns the cached or pending answer. If there is none, calls `ask` to request one.
     pub fn get(
         &self,
         key: Key,
@@ -59,7 +59,7 @@ impl HistoryCache {
         answer
     }
 
-    /// Removes old answers, and questions that got none.
+    /// Removes expired answers and failed requests.
     pub(super) fn expire(&self, now: Instant) {
         let is_good = |asked: &Instant, answer: &Answer| now < *asked + KEEP && answer.peek() != Some(&None);
         self.0.lock().retain(|_, (asked, answer)| is_good(asked, answer));
@@ -90,7 +90,7 @@ mod tests {
             })
         };
         assert!(get(0, false).await.is_none());
-        // A caller that gives up leaves the answer to the next one.
+        // If a caller stops waiting, the next caller gets the pending answer.
         drop(get(1, true));
         assert!(get(30, true).await.is_some());
         assert_eq!(questions.get(), 2);

@@ -1,4 +1,4 @@
-//! Holds members' reports of integrity checks and the requests that wait for them, and records damage.
+//! Holds members' integrity reports and the pending requests for checks, and commits the damage that they report.
 //!
 //! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
 
@@ -28,7 +28,7 @@ pub struct IntegrityTracker {
 #[derive(Default)]
 struct Requests {
     unsent: BTreeSet<String>,
-    /// Its next report shows these as pending, or has their results.
+    /// The member's next report shows these as pending, or has their results.
     sent: BTreeSet<String>,
 }
 
@@ -37,13 +37,13 @@ impl IntegrityTracker {
         read(&self.reports.lock())
     }
 
-    /// Keeps a request for a member's next call.
+    /// Queues a request, to be delivered with the member's next call.
     pub fn request(&self, member: Name, databases: impl IntoIterator<Item = String>) {
         let mut requests = self.requests.lock();
         requests.entry(member).or_default().unsent.extend(databases);
     }
 
-    /// Whether a request is not in the member's report yet.
+    /// Whether a check was requested and is not in the member's report yet.
     pub fn is_requested(&self, member: &Name, database: &str) -> bool {
         let requests = self.requests.lock();
         let own = requests.get(member);

@@ -16,7 +16,8 @@ use crate::policy::{self, Intent};
 /// Also the pause between two batches, which leaves the nodes time for reads.
 const EVERY: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A request that was on its way during a rotation may add a secret under the old key.
+/// The pause after a pass that re-encrypted secrets. A request in flight during the rotation may still add a secret
+/// under the old key.
 const RESCAN_SOON: Duration = Duration::from_secs(1);
 const RESCAN: Duration = Duration::from_secs(20);
 const SCHEDULE_RETRY: Duration = Duration::from_secs(60);
@@ -25,7 +26,7 @@ const SCHEDULE_RETRY: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Progress {
     generation: u64,
-    /// The last tenant of this pass.
+    /// The last tenant that the current pass has processed.
     after: Option<TenantId>,
     has_changed: bool,
     next_pass: Option<Instant>,

@@ -15,14 +15,14 @@ use super::{Shared, wall};
 use crate::node::peer_rpc::{LeaderHeartbeats, LeaderRequest, LeaderResponse, ask_leader};
 use reeve_consensus::Consensus;
 
-/// What a heartbeat says.
+/// The contents of an agent's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentHeartbeat {
     pub agent: Name,
     pub lag_bytes: u64,
     pub connections: u32,
-    /// Since its isolation audit last came to the end of a round.
+    /// The time since the agent last completed a round of isolation checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_audit_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -31,13 +31,13 @@ pub struct AgentHeartbeat {
 
 /// How old a follower's copy may be.
 const COPY_AGE_MAX: Duration = Duration::from_millis(900);
-/// How long after somebody last asked a follower keeps its copy fresh.
+/// How long a follower keeps refreshing its copy after the last call to `snapshot`.
 const WANTED_FOR: Duration = Duration::from_secs(30);
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
-/// A leader that takes longer to answer has other worries.
+/// The timeout of a request to the leader.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A cloneable handle on the board of one node.
+/// A cloneable handle on one node's record of heartbeats.
 #[derive(Clone)]
 pub struct LivenessTracker {
     consensus: Consensus,
@@ -46,14 +46,14 @@ pub struct LivenessTracker {
     wanted: std::sync::Arc<Notify>,
 }
 
-/// What this node heard while it led in this term.
+/// The heartbeats that this node received as the leader of one term.
 #[derive(Default)]
 struct TermHeartbeats {
     term: u64,
     liveness: AgentLiveness,
 }
 
-/// What the leader last told a follower.
+/// A follower's copy of the leader's heartbeats.
 #[derive(Default)]
 struct FollowerCopy {
     liveness: AgentLiveness,
@@ -71,7 +71,7 @@ impl LivenessTracker {
         }
     }
 
-    /// Passes a heartbeat on to the leader; false when no leader heard it.
+    /// Sends a heartbeat to the leader. Returns false if no leader acknowledged it.
     pub async fn report(&self, beat: AgentHeartbeat) -> bool {
         if self.consensus.is_leader() {
             self.note(beat);
@@ -82,7 +82,7 @@ impl LivenessTracker {
         matches!(response, Ok(Ok(LeaderResponse::Heard)))
     }
 
-    /// Who was heard: the leader's memory, or on a follower a copy of it.
+    /// Each agent's last heartbeat. A follower returns its copy, after trying to refresh it if it is stale.
     pub async fn read(&self) -> AgentLiveness {
         if self.consensus.is_leader() {
             return self.own();
@@ -94,7 +94,7 @@ impl LivenessTracker {
         self.copy.lock().liveness.clone()
     }
 
-    /// The same without waiting: on a follower the last copy, which is kept fresh while somebody asks.
+    /// Like `read`, but never waits. A follower returns its last copy, and refreshes it in the background.
     pub fn snapshot(&self) -> AgentLiveness {
         if self.consensus.is_leader() {
             return self.own();
@@ -105,12 +105,12 @@ impl LivenessTracker {
         copy.liveness.clone()
     }
 
-    /// What this node itself heard as the leader of the present term.
+    /// The heartbeats that this node received as the leader of the current term.
     pub fn own(&self) -> AgentLiveness {
         self.this_term(|own| own.liveness.clone())
     }
 
-    /// Writes a heartbeat down in this node's own memory.
+    /// Records a heartbeat in this node's memory.
     pub fn note(&self, beat: AgentHeartbeat) {
         let AgentHeartbeat { agent, lag_bytes, connections, last_audit_ms, progress } = beat;
         let seen = wall();
@@ -124,7 +124,8 @@ impl LivenessTracker {
         self.this_term(|own| own.liveness.agents.insert(agent, heartbeat));
     }
 
-    /// What was heard in an earlier term is forgotten: who was silent since cannot be told.
+    /// Calls `f` with the current term's heartbeats. Older ones are dropped, because another leader may have received
+    /// newer ones since.
     fn this_term<T>(&self, f: impl FnOnce(&mut TermHeartbeats) -> T) -> T {
         let term = self.consensus.term();
         let mut own = self.own.lock();
@@ -149,7 +150,7 @@ impl LivenessTracker {
     }
 }
 
-/// Keeps a follower's copy fresh while somebody asks for it.
+/// Refreshes a follower's copy for as long as `snapshot` is being called.
 pub(super) async fn refresh(board: LivenessTracker, stop: CancellationToken) {
     loop {
         tokio::select! {

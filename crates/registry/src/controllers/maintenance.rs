@@ -1,4 +1,4 @@
-//! Advances the maintenance runs, on the leader only: begins with waiting tenants, and follows their checks.
+//! Advances maintenance runs, on the leader only: starts work on waiting tenants, and tracks their integrity checks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -
             };
             let key = (run.id.clone(), tenant.id.clone());
             let mut since = before.get(&key).copied();
-            // First, so that a request that ends meanwhile is in the report.
+            // Read the pending requests before the reports, so that a request that completes meanwhile is not missed.
             let members = group.members.iter().map(|member| &member.name);
             let unanswered: Vec<_> =
                 members.filter(|name| node.integrity.is_requested(name, tenant.id.as_str())).collect();

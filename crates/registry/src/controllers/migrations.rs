@@ -14,9 +14,9 @@ use tracing::warn;
 
 use crate::{NodeContext, controllers, policy};
 
-/// Between two rounds, unless the state changes sooner.
+/// The pause between rounds, unless the State changes sooner.
 const EVERY: Duration = Duration::from_millis(250);
-/// At least this long between two idle rounds, so that a busy registry does not wake this loop for every command.
+/// The minimum pause between idle rounds, so that a busy registry does not wake this loop for every command.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
 const SCHEDULE_EVERY: Duration = Duration::from_secs(60);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ enum Round {
     Idle,
     /// An order was not carried out.
     Failed,
-    /// For operations to end.
+    /// Running operations must end first.
     Waiting,
     Advanced,
 }
@@ -64,7 +64,7 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
     if !context.consensus.is_leader() || !(is_busy || with_schedule) {
         return Round::Idle;
     }
-    // It may read every tenant.
+    // Planning may read every tenant, so it runs on a blocking thread.
     let (seen, liveness) = (published.clone(), context.liveness.own());
     let planning = tokio::task::spawn_blocking(move || plan(&seen.state, &liveness, with_schedule));
     let orders = planning.await.unwrap_or_default();

@@ -4,7 +4,7 @@
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
 //! ```
 //! A controller only proposes, except that `checkpoints` also writes to the store, and `sessions` asks the identity
-//! provider. Audit records name it as the actor `pilot`.
+//! provider. In audit records, the controllers appear as the actor `pilot`.
 
 mod alerts;
 mod backups;
@@ -46,7 +46,7 @@ pub use usage::UsageTracker;
 use crate::NodeContext;
 use crate::config::Rotation;
 
-/// Starts all loops; they end with the token.
+/// Starts all controllers. They stop when `stop` is cancelled.
 pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: &CancellationToken) {
     tasks.spawn(alerts::run(node.clone(), stop.clone()));
     tasks.spawn(backups::run(node.clone(), stop.clone()));
@@ -68,12 +68,12 @@ pub fn spawn(node: &NodeContext, rotation: Rotation, tasks: &TaskTracker, stop: 
     tasks.spawn(liveness::refresh(node.liveness.clone(), stop.clone()));
 }
 
-/// The leader's time: this machine's clock, never behind the log's.
+/// The leader's time: the system clock, or the State's clock if that is later.
 pub fn now(state: &State) -> Stamp {
     wall().max(state.clock)
 }
 
-/// This machine's clock.
+/// The system clock.
 pub fn wall() -> Stamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Stamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

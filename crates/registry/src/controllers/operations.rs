@@ -1,4 +1,4 @@
-//! Times out step attempts, and starts queued operations where State alone cannot decide that.
+//! Times out step attempts, and starts queued operations that are blocked only by unresponsive agents.
 //!
 //! Agents report all other progress.
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// A proposal that takes longer is made anew from what is true then.
+/// The timeout of a proposal. After it, the next round plans again from the current State.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
@@ -28,7 +28,8 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Since when this node leads, and in which term: who was not heard by a leader that has just begun is not silent.
+/// When this node became the leader, and in which term. A new leader has no heartbeats yet, so it must wait before it
+/// treats an agent as unresponsive.
 #[derive(Default)]
 struct LeaderTenure {
     term: u64,
@@ -66,7 +67,7 @@ async fn round(node: &NodeContext, led: &mut LeaderTenure) {
     if due.is_empty() {
         return;
     }
-    // Whoever believes to lead and does not must not act on it.
+    // Confirm leadership first: a deposed leader may not know yet that it was replaced.
     let permit = match policy::for_controller(&node.consensus).await {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; operations wait"),

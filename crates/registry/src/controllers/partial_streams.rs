@@ -7,7 +7,7 @@ use reeve_domain::cdc::status;
 use reeve_domain::ids::Stamp;
 use reeve_domain::plan::alerts::AlertEvaluation;
 
-/// A group has one such alert, and its streams that send nothing come first.
+/// A group has only one `StreamDown` alert. If streams that send nothing have already raised it, their detail is kept.
 pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     for view in status::views(state, None) {
         if view.status(observations, now).is_partial() {

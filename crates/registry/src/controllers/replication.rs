@@ -1,4 +1,6 @@
-//! Commits what the failover and handover planners decide: after each report, and on a timer so that silence is noticed.
+//! Commits the decisions of the failover and handover planners.
+//!
+//! The planners run after each report, and also on a timer, to notice members that have stopped reporting.
 
 use std::time::Duration;
 
@@ -15,11 +17,11 @@ use tracing::{debug, info, warn};
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(100);
-/// Giving up sooner would only propose the same transition again, behind the first.
+/// A shorter timeout would only queue the same transition again after the first proposal.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A slow disk must not hold up the answer that renews a lease for longer.
+/// How long a report's response waits for commits. The response renews a lease, so a slow disk must not delay it long.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
-/// Transitions in a row; the next report or tick continues.
+/// The most transitions committed in a row. The next report or tick continues.
 const TRANSITIONS_MAX: usize = 8;
 
 pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
@@ -40,7 +42,7 @@ pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Commits what is due for a group, and waits briefly for that.
+/// Commits the transitions that are due for a group. Waits at most `CALLER_WAIT_MAX` for them.
 pub async fn advance_replication(context: &NodeContext, group: &Name) {
     if next_transition(context, group).is_none() {
         return;
@@ -116,7 +118,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
             Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate { target: target.clone() },
-            // Its agent learns of that with a heartbeat.
+            // The member's agent gets the order to restart in the response to a heartbeat.
             Step::Restart(_) => return None,
         },
         Decision::Wait(_) => return None,

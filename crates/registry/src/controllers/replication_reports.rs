@@ -21,7 +21,7 @@ use crate::node::peer_rpc::{LeaderRequest, LeaderResponse, ask_leader};
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A cloneable handle on one node's memory.
+/// A cloneable handle on one node's replication reports.
 #[derive(Clone)]
 pub struct ReplicationTracker {
     consensus: Consensus,
@@ -33,26 +33,26 @@ pub struct ReplicationTracker {
 
 struct TermReports {
     term: u64,
-    /// No earlier than this node's election, and so later than any lease that another leader granted began.
+    /// When this node noticed that it leads. Every lease that an earlier leader granted began before this.
     since: Instant,
     members: BTreeMap<Name, LastReport>,
 }
 
 struct LastReport {
     arrived: Instant,
-    /// Since when it has reported this role without a gap.
+    /// Since when the member has reported this role without a gap.
     role_since: Instant,
     report: Report,
     details: ReportDetails,
-    /// When it last renewed its lease as the primary, and where its WAL ended then.
+    /// When the member last renewed its lease as the primary, and its WAL position at that time.
     as_primary: Option<(Instant, u64)>,
 }
 
-/// What became of a report.
+/// The result of recording a report.
 #[derive(Clone, Copy, Debug)]
 pub struct Receipt {
     pub term: u64,
-    /// The planner counts a lease from this report's arrival, so one may be granted.
+    /// Whether a lease may be granted. If so, the planner counts the lease from this report's arrival.
     pub renews_lease: bool,
 }
 
@@ -66,7 +66,7 @@ impl ReplicationTracker {
         }
     }
 
-    /// Remembers a report. `None` unless this node leads.
+    /// Records a report. Returns `None` unless this node is the leader.
     pub fn note(&self, member: &Name, report: Report, details: ReportDetails) -> Option<Receipt> {
         // An old primary that cannot be stopped goes on reporting, and must not hold up its own replacement.
         let state = &self.consensus.published().state;
@@ -84,7 +84,7 @@ impl ReplicationTracker {
         self.in_this_term(|memory| memory.term)
     }
 
-    /// What is known of a group. Read State first: then this includes every lease that was granted before that State.
+    /// The leader's view of a group. Read the State first, so that the view includes every lease granted before it.
     pub fn view(&self, group: &Group) -> Option<LeaderView> {
         let mut view = self.in_this_term(|memory| memory.view(group, Instant::now()))?;
         let state = &self.consensus.published().state;
@@ -100,7 +100,7 @@ impl ReplicationTracker {
         Some(view)
     }
 
-    /// How much WAL a member last said that its standbys must keep. `None` unless it reports as the primary.
+    /// How much WAL the standbys must keep, from the member's last report. `None` unless it reports as the primary.
     pub fn needed_wal_mb(&self, primary: &Name) -> Option<u64> {
         self.in_this_term(|memory| {
             let last = memory.members.get(primary)?;
@@ -109,7 +109,7 @@ impl ReplicationTracker {
         })?
     }
 
-    /// The number that changes whenever the group's admission does.
+    /// A version number that changes whenever the group's `Admission` changes.
     pub fn admission_version(&self, state: &State, group: &Group) -> u64 {
         self.admissions.lock().version(state, group)
     }
@@ -121,7 +121,7 @@ impl ReplicationTracker {
         matches!(response, Ok(Ok(LeaderResponse::MayRestart(true))))
     }
 
-    /// The leader's answer to that.
+    /// Answers `may_restart` on the leader.
     pub fn is_next_to_restart(&self, member: &Name) -> bool {
         let state = &self.consensus.published().state;
         let next = state.group_of_agent(member).and_then(|group| {
@@ -155,7 +155,7 @@ impl ReplicationTracker {
 }
 
 impl TermReports {
-    /// Returns false for a report that one of a newer epoch has overtaken, and drops it.
+    /// Records a report. Drops it and returns false if a recent report from the member has a newer epoch.
     fn note(&mut self, member: &Name, report: Report, details: ReportDetails, renews_lease: bool) -> bool {
         let (last, now) = (self.members.get(member), Instant::now());
         if last.is_some_and(|last| last.is_fresh(now) && last.report.epoch > report.epoch) {

@@ -41,7 +41,8 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     let published = node.consensus.published();
     let state = &published.state;
     let schedule = Schedule { every_ms: settings.every_ms, at_once_max: settings.at_once };
-    // It may read every tenant, and no call shall wait for that. Without a thread the next round looks again.
+    // This may read every tenant, so it runs in the background and delays no call. If the thread cannot start, the next
+    // round tries again.
     let (seen, liveness) = (published.clone(), node.liveness.own());
     let due = threads::in_background(move || {
         counted.take(&seen.state);
@@ -76,7 +77,7 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     }
 }
 
-/// Drawn and sealed on the leader, before anything is proposed.
+/// Builds the rotation command. The leader generates and encrypts the new credential before it proposes.
 fn order(node: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Option<Rotate> {
     let tenant = state.tenants.get(id)?;
     match node.authority.next_credential(id, &tenant.credential) {

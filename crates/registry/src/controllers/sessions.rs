@@ -1,4 +1,4 @@
-//! Asks the identity provider again about open sessions, on the leader only, because a refresh token may work only once.
+//! Rechecks open sessions with the identity provider. Only the leader does so, as a refresh token may work only once.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -51,7 +51,8 @@ async fn round(node: &NodeContext, tried: &mut HashMap<SessionId, Instant>) -> R
     {
         return Ok(());
     }
-    // A new leader must have applied its predecessor's last refresh, and a former one could not store the next token.
+    // Confirm leadership before using a token. A new leader must have applied the previous leader's last refresh, and a
+    // deposed leader could not store the next token.
     policy::for_controller(&node.consensus).await?;
     let published = node.consensus.published();
     let state = &published.state;
@@ -116,7 +117,7 @@ async fn check(
     Ok(account.map(drop)?)
 }
 
-/// Policies can name any group, so each change counts.
+/// Describes a change of the person's role or groups. Policies can name any group, so every change counts.
 fn change_of_rights(state: &State, principal: &str, account: &Account) -> Option<String> {
     let role = state.principals.get(principal).map(|known| known.role);
     let has_same_groups = state.identities.people.get(principal) == Some(&account.person);

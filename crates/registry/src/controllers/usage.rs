@@ -1,4 +1,4 @@
-//! Holds agents' reports of usage and the questions that wait for agents, and records groups' shortages.
+//! Holds agents' usage reports and the questions queued for agents, and commits groups' shortages.
 //!
 //! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
 
@@ -54,7 +54,7 @@ impl UsageTracker {
         read(Measurements { reports: &reports, averages: &averages, now: wall() })
     }
 
-    /// Keeps a question for a member's next call. Dropping the receiver withdraws it.
+    /// Queues a question, to be delivered with the member's next call. Dropping the receiver withdraws it.
     pub fn ask(&self, member: Name, mut question: ActivityQuestion) -> oneshot::Receiver<MemberActivity> {
         let (answer, receiver) = oneshot::channel();
         let id = rand::random();
@@ -78,7 +78,7 @@ impl UsageTracker {
             if questions.get(&id).is_some_and(|open| open.member == *member)
                 && let Some(open) = questions.remove(&id)
             {
-                // The caller may have left just now.
+                // The caller may have just dropped the receiver.
                 let _ = open.answer.send(answer);
             }
         }

@@ -12,7 +12,7 @@ use crate::archive::{ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
 
 impl Store {
-    /// Returns when all that was written is on the disk.
+    /// Waits until everything written is on disk.
     pub fn flush(&self) -> Result<(), ArchiveError> {
         self.unless_failed(|| self.sync())
     }
@@ -24,7 +24,7 @@ impl Store {
         let last = self.last();
         self.db.flush()?;
         self.sync_with(File::sync_data, &self.file)?;
-        // sled syncs neither its large values nor their folder.
+        // sled syncs neither its blob files, which hold large values, nor their folder.
         let inside = self.dir.join("sled");
         for path in with_folder(&inside.join("blobs")).map_err(disk("listing the blobs"))? {
             self.sync_with(File::sync_all, &File::open(path).map_err(disk("opening a blob"))?)?;
@@ -33,7 +33,7 @@ impl Store {
         watermark::write(&self.dir, last).map_err(disk("setting the durable watermark"))
     }
 
-    /// Whatever it fails with, a lack of room too, the kernel has given those pages up.
+    /// Syncs a file. Any failure is permanent, even a full disk, because the kernel has discarded the dirty pages.
     pub(super) fn sync_with(
         &self,
         sync: fn(&File) -> io::Result<()>,
@@ -48,8 +48,8 @@ impl Store {
         })
     }
 
-    /// What is written reaches the disk a little at a time. Left until the next snapshot it would all go at once: the log's
-    /// flushes would wait behind it, and applying behind a full queue.
+    /// Counts written bytes, and syncs after every `UNSYNCED_MAX`. One large sync at the next snapshot would delay the
+    /// log's flushes, and fill the queue until the state machine blocks.
     pub(super) fn wrote(&self, bytes: usize) -> Result<(), ArchiveError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes < UNSYNCED_MAX {
             return Ok(());
@@ -58,8 +58,8 @@ impl Store {
         self.sync_with(File::sync_data, &self.file)
     }
 
-    /// Once the disk has failed nothing is tried again: blocks would be appended that nobody can be told of, and a sync
-    /// might succeed without having written anything.
+    /// Runs `work` unless the disk has failed. After a failure, the store could not record newly appended blocks, and a
+    /// sync might succeed without having written anything.
     pub(super) fn unless_failed(
         &self,
         work: impl FnOnce() -> Result<(), ArchiveError>,
@@ -71,19 +71,19 @@ impl Store {
         })
     }
 
-    /// Says how the disk has failed, if it has.
+    /// Returns the disk's failure, if there was one.
     pub fn check_sound(&self) -> Result<(), ArchiveError> {
         self.failure.get().map_or(Ok(()), |first| Err(failed(first)))
     }
 
-    /// The first cause is the one that counts.
+    /// Records a disk failure. Only the first cause is kept.
     pub fn fail(&self, cause: io::Error) -> ArchiveError {
         let first = self.failure.get_or_init(|| cause);
         files::forget_cached(&self.file);
         failed(first)
     }
 
-    /// One write that finds no room, and sled takes nothing more until it is opened again: it gets room first.
+    /// Preallocates space. After one write hits a full disk, sled accepts no more until it is reopened.
     pub(super) fn reserve_space(&self) -> Result<(), ArchiveError> {
         files::hold_ahead(&self.file).map_err(ArchiveError::disk("preallocating space for the store"))
     }
@@ -93,7 +93,7 @@ fn failed(cause: &io::Error) -> ArchiveError {
     ArchiveError::Failed(io::Error::new(cause.kind(), cause.to_string()))
 }
 
-/// The files in a folder, and then the folder; nothing where there is none.
+/// Lists a folder's files, and then the folder itself. The list is empty if the folder does not exist.
 fn with_folder(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,7 +1,9 @@
 //! The archive's sled trees. Every value except index entries is encrypted and bound to its tree and key.
 //!
-//! `blocks` first revision → all that a run of revisions left behind, or its extent in the block file ·
-//! `audit` and `pages` (shard, sequence) → revision · `operations` id → revision · `meta` last revision, gaps
+//! - `blocks`: first revision → the changes of consecutive revisions, or their extent in the block file
+//! - `audit` and `pages`: (shard, sequence) → revision
+//! - `operations`: id → revision
+//! - `meta`: the last revision, and the gaps
 
 mod flush;
 mod read;
@@ -26,10 +28,10 @@ use super::index::AuditIndex;
 use super::{ArchiveError, watermark};
 
 const CACHE_BYTES: u64 = 16 << 20;
-/// Written between two syncs.
+/// The bytes written between two syncs.
 pub(super) const UNSYNCED_MAX: usize = 1 << 20;
 
-/// Seals values at rest; `place` binds a value to where it lies.
+/// Encrypts values at rest. `aad` binds a value to its tree and key.
 pub trait Cipher: Send + Sync {
     fn seal(&self, aad: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
     fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String>;
@@ -38,9 +40,9 @@ pub trait Cipher: Send + Sync {
 pub(super) struct Store {
     pub(super) dir: PathBuf,
     db: Db,
-    /// Our own descriptor: the store's flush does not reach the disk.
+    /// A second descriptor of sled's file, used to sync it, because sled's own flush does not reach the disk.
     file: File,
-    /// Bytes that were written to it since its last sync.
+    /// The bytes written to `file` since its last sync.
     pub(super) unsynced: AtomicUsize,
     block_file: BlockFile,
     cipher: Arc<dyn Cipher>,
@@ -48,21 +50,21 @@ pub(super) struct Store {
     operations: Tree,
     blocks: Tree,
     meta: Tree,
-    /// What readers go by. On the disk it is behind by the backlog.
+    /// The coverage that readers use. The stored coverage lags it by the writes in `backlog`.
     known: Mutex<Coverage>,
     backlog: Mutex<Backlog>,
-    /// How the disk has failed under a write or a flush.
+    /// The first disk failure in a write or flush.
     failure: OnceLock<io::Error>,
-    /// Where the last block begins, also one that `known` does not know of: a power cut or a full disk may leave it.
+    /// The first revision of the last block. After a power cut or a full disk, that block may be beyond `known`.
     end: AtomicU64,
-    /// Whether all of it was read once since it was opened: only then is what is not found not there.
+    /// Whether a check has finished since the store was opened. Until then, a failed lookup may mean lost data.
     is_checked: AtomicBool,
-    /// What was odd about it when it was opened, though it can be used.
+    /// Damage found while opening that does not prevent use.
     oddity: Option<String>,
 }
 
 impl Store {
-    /// Opens the trees and checks the tail: nothing that was durable may be gone, and the last change opens.
+    /// Opens the trees, and verifies that the store reaches the durable watermark and its last change decrypts.
     pub fn open(dir: &Path, cipher: Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
         let disk = ArchiveError::disk;
         let inside = dir.join("sled");
@@ -101,7 +103,7 @@ impl Store {
             SINGLES..=PAGES => {}
             later => return Err(ArchiveError::later(later)),
         }
-        // A mark that cannot be read says nothing; the check that follows each opening reads all there is.
+        // A damaged watermark is treated as 0. The check that follows each open reads the whole archive anyway.
         let durable = match watermark::read(dir).map_err(disk("reading the durable watermark"))? {
             Ok(durable) => durable,
             Err(odd) => {
@@ -116,7 +118,7 @@ impl Store {
         if last > 0 && !known.gaps.holds(last) {
             store.change(last)?.ok_or(ArchiveError::Short { found: last - 1, durable: last })?;
         }
-        // A process that was killed may have left what it fetched in the machine's memory alone.
+        // A killed process may have left fetched changes only in the page cache.
         store.sync_with(File::sync_data, &store.file)?;
         *store.known.lock() = known;
         store.is_checked.store(last == 0, Ordering::Relaxed);
@@ -139,12 +141,12 @@ impl Store {
         self.known.lock().leaps.to_pairs()
     }
 
-    /// The first revision from one on that ever was.
+    /// Returns `revision`, or the next revision that exists if a restore skipped it.
     pub fn real(&self, revision: u64) -> u64 {
         self.known.lock().real(revision)
     }
 
-    /// The end of the gap that a revision lies in.
+    /// The end of the gap that contains a revision.
     pub fn gap_end(&self, revision: u64) -> Option<u64> {
         self.known.lock().gaps.end_of(revision)
     }
@@ -155,7 +157,7 @@ impl Store {
         Some((Revision(from), Revision(to)))
     }
 
-    /// Whether so many revisions from one on were written, and nothing is missing.
+    /// Whether the store has no gaps, and holds `count` revisions starting at `from`.
     pub fn holds(&self, from: u64, count: u64) -> bool {
         let known = self.known.lock();
         known.gaps.first().is_none() && from.saturating_add(count) <= known.last + 1
@@ -185,7 +187,7 @@ impl Store {
     }
 }
 
-/// How large the store in this folder is; nothing where none can be seen.
+/// The size of sled's file in this folder, or 0 if it cannot be read.
 pub(super) fn bytes_in(dir: &Path) -> u64 {
     fs::metadata(dir.join("sled").join("db")).map_or(0, |file| file.len())
 }

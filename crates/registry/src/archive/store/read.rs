@@ -8,7 +8,7 @@ use crate::archive::block_file::Extent;
 use crate::archive::{ArchiveError, Change, block};
 
 impl Store {
-    /// A shard's records up to the first hole.
+    /// A shard's records, up to the first one that is missing.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), BlockReader::new(self));
         for expected in (from..=u64::MAX).take(limit) {
@@ -44,7 +44,7 @@ impl Store {
         retired.map(Some).ok_or_else(damaged)
     }
 
-    /// Whole revisions, up to the first that is missing.
+    /// The changes starting at `from`, up to the first one that is missing.
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let known = self.known.lock().clone();
         let (mut found, mut blocks) = (Vec::new(), BlockReader::new(self));
@@ -63,7 +63,7 @@ impl Store {
         Ok(BlockReader::new(self).change(revision)?.cloned())
     }
 
-    /// The block that a revision is in, should it be here, and how large it lies there.
+    /// The last block that starts at or before `revision`: its first revision, its changes and its stored size.
     pub fn block(&self, revision: u64) -> Result<Option<(u64, Vec<Change>, u64)>, ArchiveError> {
         let Some(nearest) = self.blocks.range(..=revision.to_be_bytes()).next_back() else {
             return Ok(None);
@@ -86,7 +86,7 @@ impl Store {
         Ok(Some((first, changes, sealed.len() as u64)))
     }
 
-    /// Where what is missing from a revision on ends: before the next block, or with the archive.
+    /// The end of a missing range that starts at `from`: the revision before the next block, or the archive's last.
     pub fn end_of_hole(&self, from: u64) -> Result<u64, ArchiveError> {
         let behind = self.blocks.range((from + 1).to_be_bytes()..).next();
         let next = behind.transpose()?.and_then(|(key, _)| revision(&key));
@@ -102,14 +102,14 @@ impl Store {
         Ok(within.keys().collect::<Result<_, _>>()?)
     }
 
-    /// After a crash the indexes may name more than is known to be here.
+    /// Whether the coverage includes a revision. After a crash, the indexes may point to revisions outside it.
     fn has(&self, revision: u64) -> bool {
         let known = self.known.lock();
         revision <= known.last && !known.gaps.holds(revision)
     }
 }
 
-/// Reads change after change, and opens each block once.
+/// Reads changes in sequence, and decrypts each block only once.
 struct BlockReader<'a> {
     store: &'a Store,
     open: Option<(u64, Vec<Change>)>,
@@ -129,7 +129,7 @@ impl<'a> BlockReader<'a> {
         Ok(at.and_then(|at| self.open.as_ref()?.1.get(at)))
     }
 
-    /// Where it is in the open block.
+    /// The position of a revision in the current block.
     fn index(&self, revision: u64) -> Option<usize> {
         let (first, changes) = self.open.as_ref()?;
         let at = usize::try_from(revision.checked_sub(*first)?).ok()?;

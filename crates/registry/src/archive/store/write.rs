@@ -13,11 +13,11 @@ use crate::archive::coverage::{Coverage, PAGES};
 use crate::archive::{ArchiveError, Change, watermark};
 use reeve_consensus::mutant::Mutant;
 
-/// About what the store writes for an entry of an index.
+/// Roughly how many bytes sled writes for one index entry.
 const INDEXED_BYTES: usize = 128;
 
 impl Store {
-    /// Writes changes as a cluster of this version may; the ones that are here already are passed over.
+    /// Writes changes in the format that this cluster version allows. Skips those that are already present.
     pub fn write(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
         self.unless_failed(|| self.append(changes, version, now))
     }
@@ -38,12 +38,12 @@ impl Store {
         if fresh.is_empty() {
             return Ok(());
         }
-        // One by one and in this order, `known` last: a power cut leaves a beginning of it. A batch of sled's would seal
-        // and write half a megabyte each time.
+        // Write entries one by one, with the coverage last: a power cut keeps only a prefix of them. A sled batch would
+        // write half a megabyte each time.
         let blocks = block::pack(fresh.iter().copied())?;
         let mut written = 0;
         for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
-            // An older block that begins inside of this one would be found before it.
+            // Remove older blocks that start inside this one, or lookups would find them instead.
             for inside in
                 self.keys_within(block.first + 1, block.last.min(self.end.load(Ordering::Relaxed)))?
             {
@@ -63,7 +63,7 @@ impl Store {
         self.index(&fresh, known, now)
     }
 
-    /// Has the records of these changes found, and knows of them from then on.
+    /// Indexes the audit records of these changes, and makes `known` the coverage that readers use.
     fn index(&self, changes: &[&Change], known: Coverage, now: Instant) -> Result<(), ArchiveError> {
         let records =
             changes.iter().filter_map(|change| Some((change.record.as_deref()?, change.revision.0)));
@@ -84,7 +84,7 @@ impl Store {
         Ok(())
     }
 
-    /// Brings the index's pages up to date, oldest writes first and while more are wanted, and then what is known.
+    /// Writes out the backlog, oldest first, while `is_wanted` holds: each write's index pages, then its coverage.
     pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
@@ -103,7 +103,7 @@ impl Store {
         Ok(())
     }
 
-    /// Before anything is packed: while this fails, more and more changes wait, and each that comes tries again.
+    /// Prepares the block file. Call it before packing: while it fails, every new change retries an ever larger batch.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;
@@ -114,7 +114,7 @@ impl Store {
         Ok(())
     }
 
-    /// What the tree holds of each block: all of it, or its extent in the block file.
+    /// The value to store in the tree for each block: the encrypted block, or its extent in the block file.
     fn values(&self, blocks: &[Block], is_apart: bool) -> Result<Vec<Vec<u8>>, ArchiveError> {
         let seal = |block: &Block| self.seal("blocks", &block.first.to_be_bytes(), &block.bytes);
         let sealed: Vec<_> = blocks.iter().map(seal).collect::<Result<_, _>>()?;
@@ -126,13 +126,13 @@ impl Store {
         Ok(extents.into_iter().map(Extent::to_bytes).collect())
     }
 
-    /// Takes a block away that should not be there.
+    /// Removes a stale block.
     pub fn forget_block(&self, key: &[u8]) -> Result<(), ArchiveError> {
         self.blocks.remove(key)?;
         Ok(())
     }
 
-    /// Sees to it that a record is found at its revision; true when it was not.
+    /// Makes sure that the index maps a record to its revision. Returns true if the entry had to be repaired.
     pub fn index_audit(&self, record: &Record, revision: u64) -> Result<bool, ArchiveError> {
         let (shard, sequence) = (record.shard.as_str(), record.sequence);
         if self.audit.find(shard, sequence)? == Some(revision) {
@@ -146,7 +146,7 @@ impl Store {
         Ok(true)
     }
 
-    /// The same for an operation.
+    /// Like `index_audit`, for an operation.
     pub fn index_operation(&self, id: &OperationId, revision: u64) -> Result<bool, ArchiveError> {
         let at = revision.to_be_bytes();
         if self.operations.get(id.as_str())?.is_some_and(|there| *there == at) {
@@ -156,7 +156,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Everything up to a revision belongs here, but for what never was; what is not, is missing.
+    /// Extends the coverage to `revision`. Absent revisions become gaps, except those in `leaps`, which never existed.
     pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
         let mut known = self.known.lock().clone();
         let before = known.leaps.clone();
@@ -174,7 +174,7 @@ impl Store {
         self.know(known)
     }
 
-    /// These are damaged or gone: they are fetched again, over what is here.
+    /// Marks damaged or lost ranges as gaps, so that they are fetched again and overwritten.
     pub fn miss(&self, ranges: &[(u64, u64)]) -> Result<(), ArchiveError> {
         if ranges.is_empty() {
             return Ok(());
@@ -186,7 +186,7 @@ impl Store {
         self.know(known)
     }
 
-    /// Knows this from now on, and says so on the disk, or else as soon as it can.
+    /// Replaces the coverage and stores it. If that fails, it stays in the backlog and is stored later.
     pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
         self.owe(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
         self.write_down(|_| true)

@@ -1,6 +1,6 @@
 //! Backfilled ranges must be durable before the archive reports that it is complete.
 //!
-//! They are in no log of this node, and the peer that had them may then be removed.
+//! This node's log cannot replay them, and the peer that supplied them may be removed once the archive is complete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,8 +15,8 @@ use crate::archive::{Archive, ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::mutant::simulated::PLANTED;
 
-/// A new node gets a snapshot, fetches all before it, and says that it is whole. How far it has synced then, and what it
-/// lacks when it is started again at that moment.
+/// Backfills a new node's archive until it reports that it is complete. Returns the durable watermark at that moment,
+/// and the gap that a crash at that moment would leave.
 fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(40);
@@ -25,7 +25,7 @@ fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
     write(&archive, &changes);
     let began = Instant::now();
     while !archive.seems_whole() {
-        assert!(began.elapsed() < TIMEOUT, "it never says so");
+        assert!(began.elapsed() < TIMEOUT, "the archive never became complete");
         std::thread::yield_now();
     }
     let synced = watermark::read(&dir.path().join("archive")).unwrap().unwrap();
@@ -36,20 +36,20 @@ fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
 }
 
 #[test]
-fn an_archive_says_that_it_is_whole_only_when_what_it_fetched_is_on_the_disk() {
+fn an_archive_is_complete_only_after_fetched_changes_are_flushed() {
     assert_eq!(when_it_says_whole(), (40, None));
 }
 
 #[test]
-fn an_archive_that_is_whole_in_memory_alone_is_found() {
+fn the_mutant_that_reports_complete_before_flushing_is_caught() {
     PLANTED.set(Some(Mutant::WholeBeforeFlush));
     let found = when_it_says_whole();
     PLANTED.set(None);
     assert_eq!(found, (0, Some((Revision(1), Revision(40)))));
 }
 
-/// An operation is asked for that lies in a gap. The gap closes when the asker waits for the writer this many times;
-/// whether it came to that is told, too.
+/// Looks up an operation that is in a gap, and fills the gap during the lookup's `at`-th wait for the writer. Also
+/// returns whether the lookup waited that often.
 fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveError>, bool) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(3);
@@ -57,7 +57,7 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
     let archive = open(dir.path());
     write(&archive, &[changes[0].clone(), changes[2].clone()]);
     follow(&archive, &fleet);
-    // The same store, whose writer is played here. It seems to lag, so it is waited for at every chance.
+    // A second handle on the store, with this test acting as its writer. It appears to lag, so reads always wait.
     archive.shared.queued.fetch_add(1, Ordering::SeqCst);
     let (queue, inbox) = sync_channel(0);
     let asker = Archive {
@@ -68,7 +68,7 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
     let mut waits = 0;
     for job in inbox {
         let Job::Settle(done) = job else {
-            panic!("a reader only waits");
+            panic!("a read sends only Settle jobs");
         };
         waits += 1;
         if waits == at {
@@ -81,7 +81,7 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
 }
 
 #[test]
-fn an_operation_in_a_gap_that_closes_just_then_is_not_said_never_to_have_been() {
+fn a_lookup_that_races_with_backfill_never_returns_not_found() {
     let (mut found, mut missed) = (0, 0);
     for at in 1.. {
         match asked_while_its_gap_closes(at) {
@@ -91,5 +91,5 @@ fn an_operation_in_a_gap_that_closes_just_then_is_not_said_never_to_have_been() 
             other => panic!("closed at wait {at}: {other:?}"),
         }
     }
-    assert!(found > 0 && missed > 0, "{found} before the look, {missed} after");
+    assert!(found > 0 && missed > 0, "{found} before the lookup, {missed} after");
 }

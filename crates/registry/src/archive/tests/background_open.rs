@@ -13,7 +13,7 @@ fn open_behind(dir: &Path, cipher: Arc<dyn Cipher>) -> Archive {
     Archive::open_behind(dir.join("archive"), cipher, |error| panic!("{error}")).unwrap()
 }
 
-/// Opens nothing before it is let.
+/// Blocks decryption until its cell is set.
 struct BlockingCipher(std::sync::OnceLock<()>);
 
 impl Cipher for BlockingCipher {
@@ -28,7 +28,7 @@ impl Cipher for BlockingCipher {
 }
 
 #[test]
-fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_whole() {
+fn an_opening_archive_accepts_writes_fails_reads_at_once_and_is_incomplete() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(5);
     let archive = open(dir.path());
@@ -39,7 +39,7 @@ fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_who
     let slow = Arc::new(BlockingCipher(Default::default()));
     let archive = open_behind(dir.path(), slow.clone());
     assert!(!archive.seems_whole() && !archive.is_whole());
-    // More than the queue holds.
+    // More changes than the queue holds.
     changes.extend(fleet.changes(QUEUE_MAX + 5));
     write(&archive, &changes[3..]);
     follow(&archive, &fleet);
@@ -55,10 +55,10 @@ fn one_that_is_being_opened_takes_changes_keeps_no_reader_waiting_and_is_not_who
 }
 
 #[test]
-fn a_large_one_that_cannot_be_opened_says_so_later_and_nothing_of_it_is_durable() {
+fn a_failed_background_open_calls_back_and_fails_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("archive");
-    // Somebody else has it.
+    // Another handle holds the lock.
     let _other = open(dir.path());
     assert!(Archive::open_soon(folder.clone(), Arc::new(ChecksumCipher), drop).is_err());
 
@@ -73,9 +73,9 @@ fn a_large_one_that_cannot_be_opened_says_so_later_and_nothing_of_it_is_durable(
     assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));
 }
 
-/// A snapshot may be due while the log is replayed, before any State is followed.
+/// A snapshot may become due while the log is replayed, before `follow` is called.
 #[test]
-fn who_needs_it_durable_has_it_opened_at_once() {
+fn a_flush_opens_the_archive_at_once() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(700);
     let archive = open_behind(dir.path(), Arc::new(ChecksumCipher));
@@ -85,9 +85,9 @@ fn who_needs_it_durable_has_it_opened_at_once() {
     assert_eq!(open(dir.path()).changes(Revision(1), 1_000).unwrap(), changes);
 }
 
-/// Else a log that is longer than all that may wait would never be replayed to its end.
+/// Otherwise, replaying a log that is longer than the buffer and the queue together would block forever.
 #[test]
-fn more_changes_than_may_wait_have_it_opened_and_none_is_lost() {
+fn a_full_startup_buffer_opens_the_archive_and_loses_no_change() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(EARLY_MAX + QUEUE_MAX + 5);
     let archive = open_behind(dir.path(), Arc::new(ChecksumCipher));
@@ -100,7 +100,7 @@ fn more_changes_than_may_wait_have_it_opened_and_none_is_lost() {
 }
 
 #[test]
-fn what_waited_when_its_node_stopped_is_taken_from_the_log_again_and_leaves_no_gap() {
+fn changes_buffered_at_shutdown_are_replayed_from_the_log_without_a_gap() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());
@@ -115,7 +115,7 @@ fn what_waited_when_its_node_stopped_is_taken_from_the_log_again_and_leaves_no_g
     while Arc::strong_count(&shared) > 1 {
         std::thread::yield_now();
     }
-    assert!(!shared.opened.is_cancelled(), "it was opened for nobody");
+    assert!(!shared.opened.is_cancelled(), "the archive was opened after its last handle was dropped");
 
     let archive = open(dir.path());
     assert_eq!(archive.changes(Revision(1), 20).unwrap(), changes[..5]);

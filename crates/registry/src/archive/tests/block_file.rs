@@ -1,4 +1,4 @@
-//! Blocks in a file of their own: since when, and what a crash, a short file and another program make of it.
+//! Tests of the block file: when it comes into use, and how it handles a crash, truncation and a newer release.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -31,16 +31,16 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 }
 
 #[test]
-fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
+fn the_block_file_is_used_from_its_cluster_version_and_older_blocks_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(90);
-    // As a program of before reads it, before it looks at any block.
+    // An older release reads the watermark like this, before it reads any block.
     let old_mark = || fs::read(dir.path().join("archive/durable")).map_err(|error| error.kind());
     let archive = open_at(dir.path(), BLOCK_FILE - 1);
     keep(&archive, &changes[..30]);
     assert!(bytes(dir.path()) == 0 && old_mark().is_ok());
 
-    // A raise is only published: nothing is reached.
+    // A new cluster version arrives only through the published State, without a call to `reach`.
     *archive.shared.heads.write() = Some(Box::new(|| Arc::new(at(BLOCK_FILE))));
     write(&archive, &changes[30..60]);
     archive.settle().unwrap();
@@ -50,7 +50,7 @@ fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
     archive.flush_durable().unwrap();
     close(archive);
 
-    // A start, before any State is known.
+    // Restart, with no State known yet.
     let archive = open_at(dir.path(), 0);
     keep(&archive, &changes[60..]);
     assert!(bytes(dir.path()) > raised);
@@ -58,7 +58,7 @@ fn it_is_used_once_every_program_knows_it_and_what_was_written_before_stays() {
 }
 
 #[test]
-fn what_a_power_cut_left_at_its_end_is_never_read() {
+fn a_torn_tail_after_a_power_cut_is_never_read() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(60);
     let archive = open(dir.path());
@@ -75,14 +75,14 @@ fn what_a_power_cut_left_at_its_end_is_never_read() {
         fs::write(file(cut.path()), left).unwrap();
         let archive = open(cut.path());
         assert!(is_sound(&archive, &changes[..30]));
-        // From the log again.
+        // Replay the log.
         keep(&archive, &changes[25..]);
         assert!(is_sound(&archive, &changes));
     }
 }
 
 #[test]
-fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
+fn a_truncated_or_missing_block_file_is_reported_and_not_served() {
     for is_gone in [false, true] {
         let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
         let archive = open(dir.path());
@@ -102,12 +102,12 @@ fn one_that_has_lost_its_end_or_is_gone_is_named_and_nothing_of_it_is_served() {
 }
 
 #[test]
-fn the_archive_of_a_later_program_is_refused_and_left_where_it_is() {
+fn an_archive_from_a_newer_release_is_refused_and_left_in_place() {
     let dir = tempfile::tempdir().unwrap();
     let archive = open(dir.path());
     archive.shared.store().unwrap().claim_layout(PAGES + 1);
     close(archive);
     let refused = Archive::open(dir.path().join("archive"), Arc::new(ChecksumCipher)).err();
     assert!(matches!(refused, Some(ArchiveError::Later(_))), "{refused:?}");
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "it was set aside");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "the archive must not be set aside");
 }

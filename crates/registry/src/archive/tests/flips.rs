@@ -1,5 +1,5 @@
-//! Bits flip in every file of an archive: what comes back is what was written, or it is known to be missing, with the
-//! file and the place, and is whole again once a peer has filled it.
+//! Flips bits in every file of an archive. Each read must return what was written, or else the damage must be reported
+//! with its file and position. After a backfill, the archive must be complete again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use crate::archive::{Archive, ArchiveError, Change};
 
 const CHANGES: usize = 400;
 const LARGE_CHANGES: usize = 8;
-/// Hundreds of kilobytes.
+/// Enough events to make a change hundreds of kilobytes long.
 const LARGE_EVENTS: usize = 60_000;
-/// Files of large values that are tried, and places in each.
+/// How many of sled's blob files are tested. `BLOB_OFFSETS` is the number of offsets in each.
 const BLOBS: usize = 3;
 const BLOB_OFFSETS: usize = 16;
-/// Places that are tried in a file that is too large for all of them.
+/// How many offsets are tested in a file that is too large to test them all.
 const OFFSETS: usize = 300;
 
-/// An archive on the disk, written in several sessions, the first of them before there was a block file and the second
-/// before there were pages; and what is in it.
+/// Writes an archive in four sessions, and returns it with its changes. The first session predates the block file, and
+/// the second predates index pages.
 fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);
     stored(fleet, changes, [BLOCK_FILE - 1, BLOCK_FILE, INDEX_PAGES, INDEX_PAGES])
 }
 
-/// The same of few changes that are so large that the store keeps each in a file of its own.
+/// Like `written`, with a few changes so large that sled keeps each in its own blob file.
 fn written_large() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let mut changes = fleet.changes(LARGE_CHANGES);
@@ -58,7 +58,7 @@ fn stored(
     (dir, fleet, changes)
 }
 
-/// Everything is there, as it was written.
+/// Whether every change, record and operation reads back as it was written.
 fn is_all_there(archive: &Archive, changes: &[Change]) -> Result<bool, ArchiveError> {
     let read = archive.changes(Revision(1), 1_000)?;
     let records = archive.records("fleet", 1, 1_000)?;
@@ -69,17 +69,17 @@ fn is_all_there(archive: &Archive, changes: &[Change]) -> Result<bool, ArchiveEr
     Ok(read == changes && records.iter().eq(changes.iter().filter_map(|c| c.record.as_deref())) && operations)
 }
 
-/// What became of one flipped bit.
+/// The effect of one flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum FlipOutcome {
     Harmless,
     SetAside,
     Missing,
-    /// Whatever stood in the index alone.
+    /// The damage was repaired locally, for example by rebuilding an index entry.
     MadeAgain,
 }
 
-/// Opens a copy with one bit flipped, as a node does, and holds it to the promise.
+/// Opens a copy with one bit flipped, as a node would, and asserts that no damage goes unreported.
 fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, at: usize) -> FlipOutcome {
     let copy = tempfile::tempdir().unwrap();
     copy_folder(&from.join("archive"), &copy.path().join("archive"));
@@ -91,14 +91,14 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     let what = format!("{} byte {at}", file.display());
     let archive = open(copy.path());
     follow(&archive, fleet);
-    // What is asked before everything was read is right, or it is not answered.
+    // Before the check has finished, a read must either be correct or fail.
     for operation in changes.iter().flat_map(|change| &change.retired) {
         if let Ok(found) = archive.operation(&operation.id) {
             assert_eq!(found.as_ref(), Some(operation), "{what}");
         }
     }
     if let Ok(records) = archive.records("fleet", 1, 1_000) {
-        assert_eq!(records.len(), changes.len(), "{what}: it ended early, and said nothing");
+        assert_eq!(records.len(), changes.len(), "{what}: records are missing without an error");
     }
     checked(&archive).unwrap_or_else(|error| panic!("{what}: {error}"));
     let gap = archive.gap().unwrap();
@@ -116,20 +116,20 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
         let named = locations
             .iter()
             .all(|location| is_sleds(location) && is_sleds(&name) || location.contains(&name));
-        assert!(named && !locations.is_empty(), "{what}: {became:?}, and it is told of {locations:?}");
+        assert!(named && !locations.is_empty(), "{what}: {became:?}, with damage reported at {locations:?}");
     }
-    // A peer has it all.
+    // Backfill the gaps, as a peer would.
     while let Some((from, to)) = archive.gap().unwrap() {
         let missing = changes.iter().filter(|c| (from..=to).contains(&c.revision));
         write(&archive, &missing.cloned().collect::<Vec<_>>());
     }
     checked(&archive).unwrap_or_else(|error| panic!("{what}, filled: {error}"));
-    assert!(archive.gap().unwrap().is_none(), "{what}: it is not whole when it was filled");
+    assert!(archive.gap().unwrap().is_none(), "{what}: a gap remains after the backfill");
     assert!(is_all_there(&archive, changes).unwrap(), "{what}: {became:?}, {locations:?}");
     became
 }
 
-/// All places of a small file; of a large one its beginning, its end, and a seeded choice of what lies between.
+/// The offsets to test: all of a small file; for a large one, its start, its end and a seeded sample in between.
 fn flip_offsets(path: &Path) -> Vec<usize> {
     let bytes = std::fs::read(path).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -147,7 +147,7 @@ fn flip_offsets(path: &Path) -> Vec<usize> {
 }
 
 #[test]
-fn no_flipped_bit_of_any_file_is_lost_in_silence() {
+fn no_flipped_bit_in_any_file_loses_data_silently() {
     let (dir, fleet, changes) = written();
     let archive = open(dir.path());
     follow(&archive, &fleet);
@@ -175,7 +175,7 @@ fn no_flipped_bit_of_any_file_is_lost_in_silence() {
 }
 
 #[test]
-fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
+fn no_flipped_bit_in_a_blob_file_loses_data_silently() {
     let (dir, fleet, changes) = written_large();
     let mut blobs = files(&dir.path().join("archive/sled/blobs"));
     blobs.sort();
@@ -185,13 +185,16 @@ fn no_flipped_bit_of_a_value_in_a_file_of_its_own_is_lost_in_silence() {
         let last = std::fs::metadata(blob).unwrap().len() as usize - 1;
         let blob = blob.strip_prefix(dir.path()).unwrap();
         for index in 0..BLOB_OFFSETS {
-            // The head of the file, its end, and what lies between.
+            // The first 8 bytes, then evenly spaced offsets up to the last byte.
             let at = if index < 8 { index } else { last * (index - 7) / (BLOB_OFFSETS - 8) };
             *became.entry(flip(dir.path(), &fleet, &changes, blob, at)).or_default() += 1;
         }
     }
     println!("{became:?}");
-    assert!(became.keys().any(|became| *became != FlipOutcome::Harmless), "nobody reads these files");
+    assert!(
+        became.keys().any(|became| *became != FlipOutcome::Harmless),
+        "no flip had an effect, so the blobs are not being read"
+    );
 }
 
 fn files(folder: &Path) -> Vec<PathBuf> {
@@ -206,18 +209,18 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_check_finds_what_vanished_and_nothing_else() {
+fn a_check_reports_lost_blocks_and_index_entries_and_nothing_else() {
     let (dir, fleet, changes) = written();
     let archive = open(dir.path());
     follow(&archive, &fleet);
     checked(&archive).unwrap();
     assert!(archive.damages().locations().is_empty());
 
-    // As sled loses them: without a word.
+    // Simulate sled losing a block silently.
     let store = archive.shared.store().unwrap();
     let keys = store.keys_within(100, 200).unwrap();
     store.forget_block(&keys[1]).unwrap();
-    assert_eq!(archive.gap().unwrap(), None, "nobody knows yet");
+    assert_eq!(archive.gap().unwrap(), None, "the loss is undetected before a check");
     checked(&archive).unwrap();
     let (from, to) = archive.gap().unwrap().expect("a hole");
     assert!(Revision(100) < from && to < Revision(200), "{from} to {to}");
@@ -234,7 +237,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
         locations.contains("lost record 150 of shard fleet") && locations.contains(gone.as_str()),
         "{locations}"
     );
-    // With all of its page.
+    // Lose a whole index page.
     store.audit.lose("fleet", 319);
     checked(&archive).unwrap();
     let locations = archive.damages().locations().join("\n");
@@ -243,7 +246,7 @@ fn a_check_finds_what_vanished_and_nothing_else() {
 }
 
 #[test]
-fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it() {
+fn a_stale_block_from_a_power_cut_is_removed_when_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(12);
     let archive = open(dir.path());
@@ -258,7 +261,7 @@ fn a_block_that_a_power_cut_left_behind_makes_room_for_what_is_written_over_it()
     archive.flush_durable().unwrap();
     let store = archive.shared.store().unwrap();
     assert_eq!(store.keys_within(1, 4).unwrap().len(), 1);
-    assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "one run, and nothing inside of it");
+    assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "one block, with no stale block inside it");
     let read = archive.events(Revision(7), 1).unwrap();
     assert_eq!(read, [(Revision(8), changes[7].events.clone())]);
 }

@@ -5,7 +5,7 @@ use reeve_domain::{Command, Event, Revision, State, apply, version};
 use crate::archive::{Change, block};
 use crate::gold;
 
-/// The changes of a founding and of what came behind it, from the golden log of the domain.
+/// The changes of a cluster's bootstrap and of the next command, built from the domain's golden log entries.
 fn changes() -> Vec<Change> {
     let mut state = State::default();
     let found = include_str!("../../../../domain/tests/golden/v1/Found.hex");
@@ -21,7 +21,7 @@ fn changes() -> Vec<Change> {
         let applied = apply(&mut state, &entry);
         changes.extend(Change::of(&applied));
     }
-    // Ended operations leave State with a change.
+    // Add finished operations, which a change carries when they are removed from the State.
     let busy = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");
     let busy: String = busy.split_whitespace().collect();
     let busy: State = reeve_codec::state::decode(&hex::decode(busy).unwrap()).unwrap();

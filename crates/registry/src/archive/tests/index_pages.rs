@@ -16,7 +16,7 @@ use crate::archive::{Archive, Change};
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::mutant::simulated::PLANTED;
 
-/// All records are found, and a check has nothing to mend.
+/// Whether all records are found, and a check has nothing to repair.
 fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
     let records = archive.records("fleet", 1, 1_000).unwrap();
     checked(archive).unwrap();
@@ -25,10 +25,10 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 }
 
 #[test]
-fn pages_are_used_once_every_program_knows_them_and_what_was_written_before_stays() {
+fn pages_are_used_from_their_cluster_version_and_older_entries_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(300);
-    // The last is a start, before any State is known.
+    // The last session is a restart with no State known yet.
     let sessions = [(INDEX_PAGES - 1, (100, 0)), (INDEX_PAGES, (100, 3)), (0, (100, 4))];
     for (upto, (version, entries)) in (100..).step_by(100).zip(sessions) {
         let archive = open_at(dir.path(), version);
@@ -40,7 +40,7 @@ fn pages_are_used_once_every_program_knows_them_and_what_was_written_before_stay
     }
 }
 
-/// Of three shards in turns, so that writes of ten share some and not others.
+/// Changes that rotate through three shards, so that batches of ten share some shards but not all.
 fn mixed() -> Vec<Change> {
     let mut shards = ["fleet", "a", "b"].map(|name| (name, ChangeGenerator::default()));
     let mut change = |revision: u64| {
@@ -52,7 +52,7 @@ fn mixed() -> Vec<Change> {
 }
 
 #[test]
-fn the_disk_never_says_that_it_has_what_its_index_lacks() {
+fn stored_coverage_never_includes_records_that_the_stored_index_lacks() {
     let (dir, changes) = (tempfile::tempdir().unwrap(), mixed());
     let store = Store::open(&dir.path().join("archive"), Arc::new(ChecksumCipher)).unwrap();
     let began = Instant::now();
@@ -66,7 +66,7 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
         checked(&archive).unwrap();
         assert_eq!(archive.damages().locations(), [""; 0], "step {step}");
 
-        // From the log again, in other portions. Its pages may name records whose block the first has replaced.
+        // Replay the log in different batches. The pages may then point to records whose block this write has replaced.
         archive.write(changes[has].clone()).unwrap();
         for shard in ["fleet", "a", "b"] {
             archive.records(shard, 1, 1_000).unwrap();
@@ -78,8 +78,8 @@ fn the_disk_never_says_that_it_has_what_its_index_lacks() {
     }
 }
 
-/// A power cut leaves any beginning of what sled was given. How often it was told how far the store reaches, and how
-/// often a record up to there was in no page at that moment.
+/// Counts how often the coverage was stored, and how often it then included a record that was in no page yet.
+/// The order matters, because a power cut can keep any prefix of sled's writes.
 fn reported_and_too_early() -> [u32; 2] {
     let dir = tempfile::tempdir().unwrap();
     let watched: Arc<OnceLock<Weak<Store>>> = Arc::default();
@@ -106,12 +106,12 @@ fn reported_and_too_early() -> [u32; 2] {
 }
 
 #[test]
-fn within_a_write_the_pages_come_before_the_word_that_they_are_there() {
+fn pages_are_stored_before_the_coverage_that_includes_them() {
     assert_eq!(reported_and_too_early(), [6, 0]);
 }
 
 #[test]
-fn a_word_that_comes_before_its_pages_is_found() {
+fn the_mutant_that_stores_coverage_before_pages_is_caught() {
     PLANTED.set(Some(Mutant::KnownBeforePages));
     let [_, early] = reported_and_too_early();
     PLANTED.set(None);

@@ -27,7 +27,7 @@ mod index_pages;
 mod snapshot_order;
 mod write_failures;
 
-/// Binds to the place and finds every flip, without keeping anything secret.
+/// A cipher that authenticates a value and its `aad`, but does not encrypt.
 struct ChecksumCipher;
 
 impl Cipher for ChecksumCipher {
@@ -43,7 +43,7 @@ impl Cipher for ChecksumCipher {
     }
 }
 
-/// The same, and before each value is sealed somebody sees its place and its bytes, and may refuse it.
+/// A `ChecksumCipher` with a hook that sees each `aad` and value before `seal`, and returns false to fail it.
 struct HookedCipher<F>(F);
 
 impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
@@ -59,11 +59,11 @@ impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
     }
 }
 
-/// Where a store says how far it reaches.
+/// The `aad` of the store's coverage.
 const KNOWN: &[u8] = b"archive/meta/known";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A fleet that changes: the changes, and the State whose heads name them.
+/// Generates changes, and a State whose audit head matches them.
 #[derive(Default)]
 struct ChangeGenerator {
     head: Head,
@@ -153,7 +153,7 @@ fn open(dir: &Path) -> Archive {
     open_at(dir, Versions::KNOWN.max)
 }
 
-/// In a cluster of this version.
+/// Opens the archive with the given cluster version.
 fn open_at(dir: &Path, version: u32) -> Archive {
     let archive = Archive::open(dir.join("archive"), Arc::new(ChecksumCipher)).unwrap();
     archive.reach(&at(version)).unwrap();
@@ -167,7 +167,7 @@ fn at(version: u32) -> State {
     state
 }
 
-/// Reads all of it, as after a start.
+/// Runs a full check, as a node does after it starts.
 fn checked(archive: &Archive) -> Result<(), ArchiveError> {
     let mut reading = CheckCursor::default();
     while !reading.is_done {
@@ -187,7 +187,7 @@ fn write(archive: &Archive, changes: &[Change]) {
     }
 }
 
-/// Waits until the archive's thread has let go of the store, then closes it, so that it can be opened again.
+/// Waits until the archive's thread has released the store, then closes it, so that it can be opened again.
 fn close(archive: Archive) {
     let Archive { shared, jobs } = archive;
     drop(jobs);
@@ -196,7 +196,7 @@ fn close(archive: Archive) {
     }
     let locked = shared.store().unwrap().dir.join("sled/db");
     drop(shared);
-    // Threads of the store's own, and children that others begin just now, may hold its lock for a moment longer.
+    // sled's threads, and child processes that other tests are just forking, may hold the lock a moment longer.
     let locked = std::fs::File::open(locked).unwrap();
     while locked.try_lock().is_err() {
         std::thread::yield_now();
@@ -204,7 +204,7 @@ fn close(archive: Archive) {
 }
 
 #[test]
-fn what_was_flushed_is_there_after_a_restart() {
+fn flushed_changes_survive_a_restart() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(700);
     let archive = open(dir.path());
@@ -225,7 +225,7 @@ fn what_was_flushed_is_there_after_a_restart() {
 }
 
 #[test]
-fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
+fn writes_are_synced_without_waiting_for_a_snapshot() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let archive = open_at(dir.path(), BLOCK_FILE - 1);
     let mut changes = fleet.changes(600);
@@ -235,18 +235,18 @@ fn what_is_written_does_not_wait_for_a_snapshot_to_reach_the_disk() {
     write(&archive, &changes);
     assert!(archive.is_whole());
     let unsynced = archive.shared.store().unwrap().unsynced.load(Ordering::Relaxed);
-    assert!(unsynced < UNSYNCED_MAX, "{unsynced} bytes wait");
+    assert!(unsynced < UNSYNCED_MAX, "{unsynced} bytes are not synced");
 }
 
 #[test]
-fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
+fn reading_stored_changes_does_not_wait_for_the_writer() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());
     write(&archive, &changes[..10]);
     archive.flush_durable().unwrap();
     write(&archive, &changes[10..]);
-    // The same store, whose writer hears nothing.
+    // A second handle on the store, with no writer thread.
     let nobody = JobSender::new(std::sync::mpsc::sync_channel(0).0, std::thread::current());
     let deaf = Archive { shared: archive.shared.clone(), jobs: Arc::new(nobody) };
     deaf.shared.queued.fetch_add(1, Ordering::SeqCst);
@@ -256,7 +256,7 @@ fn who_reads_what_is_long_written_needs_nothing_of_the_writer() {
 }
 
 #[test]
-fn a_hole_is_never_served_and_closes_when_it_is_filled() {
+fn reads_across_a_gap_fail_until_it_is_filled() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(30);
     let archive = open(dir.path());
@@ -281,7 +281,7 @@ fn a_hole_is_never_served_and_closes_when_it_is_filled() {
 }
 
 #[test]
-fn a_tail_that_the_state_names_and_the_archive_lacks_is_missing() {
+fn an_archive_that_ends_before_the_state_has_a_gap() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(9);
     let archive = open(dir.path());
@@ -292,7 +292,7 @@ fn a_tail_that_the_state_names_and_the_archive_lacks_is_missing() {
 }
 
 #[test]
-fn what_a_restore_leapt_over_is_not_missing() {
+fn revisions_that_a_restore_skipped_are_not_a_gap() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let before = fleet.changes(4);
     fleet.revision += 1_000_000;
@@ -322,14 +322,14 @@ fn what_a_restore_leapt_over_is_not_missing() {
     assert!(archive.is_whole());
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
 
-    // The store reaches far enough by its numbers, and holds fewer than are asked for: the rest is with the writer.
+    // The store's last revision covers the range, but it holds fewer changes than requested. The rest are still queued.
     let later = fleet.changes(2);
     write(&archive, &later);
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), [all, later].concat());
 }
 
 #[test]
-fn a_lost_tail_is_found_out_and_the_archive_set_aside() {
+fn a_lost_tail_is_detected_and_the_archive_is_set_aside() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let archive = open(dir.path());
     write(&archive, &fleet.changes(5));
@@ -351,7 +351,7 @@ fn a_lost_tail_is_found_out_and_the_archive_set_aside() {
 }
 
 #[test]
-fn what_was_fetched_again_in_other_portions_hides_what_was_there() {
+fn changes_fetched_again_in_different_batches_replace_the_old_blocks() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(40);
     let archive = open(dir.path());
@@ -384,14 +384,14 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
+fn an_archive_behind_an_installed_snapshot_never_reports_complete() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());
     write(&archive, &changes[..5]);
     assert!(archive.seems_whole());
     archive.reach(&fleet.state()).unwrap();
-    assert!(!archive.seems_whole(), "the store may not know yet what is missing");
+    assert!(!archive.seems_whole(), "incomplete even before the store has recorded the gap");
     assert!(archive.gap().unwrap().is_some());
     assert!(!archive.seems_whole());
     write(&archive, &changes[5..]);
@@ -399,7 +399,7 @@ fn an_archive_that_lacks_what_a_snapshot_spoke_of_never_seems_whole() {
     assert!(archive.seems_whole());
 }
 
-/// The folder as a process would leave it that ends now.
+/// Copies the folder as it would be if the process were killed now.
 fn after_a_kill(dir: &Path) -> tempfile::TempDir {
     let left = tempfile::tempdir().unwrap();
     copy_folder(&dir.join("archive"), &left.path().join("archive"));

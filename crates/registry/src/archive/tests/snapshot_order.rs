@@ -87,13 +87,13 @@ fn copy(from: &Path) -> TempDir {
     to
 }
 
-/// What the archive says of itself, and says only once it has synced its file.
+/// Reads the durable watermark, which the archive advances only after a sync.
 fn synced_upto(folder: &Path) -> Revision {
     let text = std::fs::read_to_string(folder.join("archive/durable/revision")).unwrap();
     Revision(text.split_once(' ').unwrap().0.parse().unwrap())
 }
 
-/// Makes a snapshot, cuts the power, and says what of the archive is missing then: the log was purged up to there.
+/// Takes a snapshot, simulates a power cut, and returns the archive's gap. The purged log could not fill that gap.
 async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
     let folder = tempfile::tempdir().unwrap();
     let (archive, mut machine) = open(folder.path());
@@ -102,13 +102,13 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
     let synced = copy(folder.path());
 
     apply(&mut machine, 10..30).await;
-    // In the store, and in the machine's memory alone.
+    // The changes are in the store, but not yet synced to disk.
     assert!(archive.is_whole());
     machine.snapshot().await.unwrap();
     let revision = machine.state_reader()().revision;
     let after = match synced_upto(folder.path()) == revision {
         true => copy(folder.path()),
-        // What was not synced is gone, as sled would have lost it; the snapshot was.
+        // Discard the archive's unsynced writes, as a power cut would. The snapshot was synced, so it stays.
         false => {
             let cut = copy(folder.path());
             std::fs::remove_dir_all(cut.path().join("archive")).unwrap();
@@ -123,12 +123,12 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
 }
 
 #[tokio::test]
-async fn a_snapshot_never_stands_before_its_archive_does() {
+async fn the_archive_is_durable_before_a_snapshot_is() {
     assert_eq!(missing_after_a_cut().await, None);
 }
 
 #[tokio::test]
-async fn an_archive_that_is_behind_its_snapshot_is_found() {
+async fn the_mutant_that_snapshots_before_flushing_the_archive_is_caught() {
     PLANTED.set(Some(Mutant::ArchiveBehind));
     let missing = missing_after_a_cut().await;
     PLANTED.set(None);

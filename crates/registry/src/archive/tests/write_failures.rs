@@ -11,7 +11,7 @@ use super::{ChangeGenerator, HookedCipher, KNOWN, TIMEOUT, at, follow, write};
 use crate::archive::worker::{AGAIN, Job};
 use crate::archive::{Archive, ArchiveError};
 
-/// Refuses what is written to some places while it is full, and counts how often.
+/// Simulates a full disk: while `is_full` is set, selected writes fail and are counted.
 #[derive(Default)]
 struct FullDiskCipher {
     is_full: AtomicBool,
@@ -24,7 +24,7 @@ impl FullDiskCipher {
     }
 }
 
-/// An archive, and its disk, which has room so far.
+/// Opens an archive on a disk that is not full yet. Once it is, writes whose `aad` starts with `refuses` fail.
 fn open(dir: &Path, refuses: &'static [u8]) -> (Archive, Arc<FullDiskCipher>) {
     let disk = Arc::new(FullDiskCipher::default());
     let below = disk.clone();
@@ -42,7 +42,7 @@ fn open(dir: &Path, refuses: &'static [u8]) -> (Archive, Arc<FullDiskCipher>) {
 const EVERYTHING: &[u8] = b"";
 
 #[test]
-fn while_changes_cannot_be_written_nobody_is_told_that_an_operation_never_was() {
+fn while_writes_fail_an_operation_lookup_never_returns_not_found() {
     let dir = tempfile::tempdir().unwrap();
     let (archive, disk) = open(dir.path(), EVERYTHING);
     let id = OperationId::from_random(1);
@@ -53,7 +53,7 @@ fn while_changes_cannot_be_written_nobody_is_told_that_an_operation_never_was() 
 }
 
 #[test]
-fn while_nothing_can_be_written_an_archive_knows_what_it_lacks_and_asks_for_none_of_it() {
+fn while_writes_fail_gaps_are_tracked_but_not_fetched() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let (archive, disk) = open(dir.path(), EVERYTHING);
     disk.fill(true);
@@ -67,7 +67,7 @@ fn while_nothing_can_be_written_an_archive_knows_what_it_lacks_and_asks_for_none
 }
 
 #[test]
-fn a_store_that_breaks_is_replaced_though_the_new_one_cannot_say_what_it_lacks() {
+fn a_broken_store_is_replaced_even_if_the_new_one_cannot_store_its_gaps() {
     let dir = tempfile::tempdir().unwrap();
     let (archive, disk) = open(dir.path(), EVERYTHING);
     write(&archive, &ChangeGenerator::default().changes(10));
@@ -82,7 +82,7 @@ fn a_store_that_breaks_is_replaced_though_the_new_one_cannot_say_what_it_lacks()
 }
 
 #[test]
-fn what_was_fetched_and_cannot_be_flushed_is_tried_again_after_a_pause_and_until_it_can() {
+fn a_failed_flush_of_fetched_changes_is_retried_with_pauses_until_it_succeeds() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let (archive, disk) = open(dir.path(), KNOWN);
     let changes = fleet.changes(10);
@@ -97,7 +97,7 @@ fn what_was_fetched_and_cannot_be_flushed_is_tried_again_after_a_pause_and_until
 
     disk.fill(false);
     while !archive.is_whole() {
-        assert!(began.elapsed() < TIMEOUT, "it was given up");
+        assert!(began.elapsed() < TIMEOUT, "the flush was not retried");
     }
 }
 

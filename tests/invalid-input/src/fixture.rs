@@ -17,7 +17,7 @@ use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
 use crate::fields;
-use crate::table::agents;
+use crate::table::{FleetValues, agents};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The table knocks more often than any joiner, and begins more sessions than any agent.
@@ -112,7 +112,18 @@ impl TestFleet {
         })
     }
 
-    /// A connection to the node that is asked.
+    /// This fleet's values for the sample requests.
+    pub fn values(&self) -> FleetValues {
+        FleetValues {
+            tenant: self.tenant.clone(),
+            operation: self.operation.clone(),
+            csr: self.csr.clone(),
+            token_id: self.token.id().to_owned(),
+            token_secret: self.token.secret_text().to_string(),
+        }
+    }
+
+    /// A connection to the target node.
     pub fn channel(&self, who: Caller) -> Result<Channel> {
         let credentials = match who {
             Caller::Admin => self.fleet.admin(),

@@ -199,7 +199,11 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown("BackupService/CreateBackup", json!({}), Vec::new()),
         unknown("BackupService/ExportTenant", json!({}), Vec::new()),
         unknown("BackupService/UndeleteTenant", json!({}), vec![("accept_differences", ANY)]),
-        unknown("BackupService/SetLegalHold", json!({}), vec![("hold", ANY), ("reason", REASON)]),
+        unknown(
+            "BackupService/SetLegalHold",
+            json!({"hold": true, "reason": "why"}),
+            vec![("hold", ANY), ("reason", REASON)],
+        ),
         unknown("BackupService/VerifyBackup", json!({}), vec![("backup", EMPTY_OR_NOT), ("drill", ANY)]),
         confirmed(
             "BackupService/RemoveBackup",

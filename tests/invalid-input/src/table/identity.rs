@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
+pub(super) fn specs(values: &FleetValues) -> Vec<RpcSpec> {
     let spec = |call, who, base, ends, fields| RpcSpec { call, who, base, ends, fields };
     let refused = BaselineOutcome::Refused;
     let change = |field| vec![field, ("request_id", REQUEST_ID), ("reason", REASON), ("validate_only", ANY)];
@@ -136,7 +136,7 @@ pub(super) fn specs(world: &TestFleet) -> Vec<RpcSpec> {
         spec(
             "IdentityService/FinishDeviceSignIn",
             Caller::Nobody,
-            json!({"token": "unknown", "csrPem": world.csr}),
+            json!({"token": "unknown", "csrPem": values.csr}),
             refused(Reason::WrongState),
             vec![
                 ("token", FieldKind::Text(|text| !text.is_empty() && is_line(text, 4 << 10))),

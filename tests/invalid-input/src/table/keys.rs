@@ -60,13 +60,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         ),
         admin(
             "KeyService/SetRecoveryKey",
-            json!({"requestId": "bad-1"}),
+            json!({"requestId": "bad-1", "publicKey": ""}),
             BaselineOutcome::Field("public_key"),
             change(vec![("public_key", FieldKind::OnlyBad(&ANY)), ("proof", ANY), ("replace", ANY)]),
         ),
         admin(
             "KeyService/SetKeySchedule",
-            json!({"requestId": "bad-1", "validateOnly": true}),
+            json!({"requestId": "bad-1", "rotateEvery": null, "validateOnly": true}),
             BaselineOutcome::Done,
             change(vec![(
                 "rotate_every",

@@ -1,8 +1,10 @@
-//! The table of RPCs: for each, the caller, a base request, its outcome and the kind of each field.
+//! The table of RPCs. Each row has a caller, a sample request, that request's outcome, and the kind of each field.
 //!
-//! A base request that would change something is built to fail at the last possible check, such as a stale etag or an
-//! unknown region. So an invalid value must be rejected earlier, and a valid one reaches that check and changes
-//! nothing.
+//! This crate puts invalid values into the samples. The registry's tests of dry runs and roles send them too.
+//!
+//! A sample must not change the fleet. The sample of a write either sets `validateOnly`, or fails the last possible
+//! check, for example with a stale etag or an unknown region. The registry must reject an invalid value before that
+//! check.
 
 pub mod agents;
 mod backups;
@@ -26,7 +28,7 @@ use anyhow::{Result, ensure};
 use reeve_proto::error::Reason;
 use serde_json::Value;
 
-use crate::fixture::{Caller, TestFleet};
+use crate::fixture::Caller;
 use crate::invalid_values::FieldKind;
 use crate::rejection::{self, BaselineOutcome};
 
@@ -46,10 +48,36 @@ pub const NOT_CALLED: [(&str, &str); 2] = [
     ("ClusterService/SaveSnapshot", "empty; who may not is refused as everywhere"),
 ];
 
-/// All calls.
-pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
-    let mut all = tenants::rpc_specs(world);
-    all.extend(registry::rpc_specs(world));
+/// The values in the samples that exist only in a running fleet.
+pub struct FleetValues {
+    /// The id of the tenant cho-ray.
+    pub tenant: String,
+    /// The id of an operation that has ended.
+    pub operation: String,
+    /// A valid certificate signing request.
+    pub csr: String,
+    /// The id of an auditor's unused join token.
+    pub token_id: String,
+    pub token_secret: String,
+}
+
+impl FleetValues {
+    /// Values for tests without a fleet. The ids are well formed, and name nothing.
+    pub fn placeholders() -> FleetValues {
+        FleetValues {
+            tenant: "t_0123456789ab".to_owned(),
+            operation: "op_0123456789abcdef".to_owned(),
+            csr: String::new(),
+            token_id: String::new(),
+            token_secret: String::new(),
+        }
+    }
+}
+
+/// The rows of all RPCs, except those in `NOT_CALLED`.
+pub fn rpc_specs(values: &FleetValues) -> Vec<RpcSpec> {
+    let mut all = tenants::rpc_specs(values);
+    all.extend(registry::rpc_specs(values));
     all.extend(schemas::rpc_specs());
     all.extend(maintenance::specs());
     all.extend(migrations::specs());
@@ -62,7 +90,7 @@ pub fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
     all.extend(webhooks::specs());
     all.extend(keys::specs());
     all.extend(security::specs());
-    all.extend(identity::specs(world));
+    all.extend(identity::specs(values));
     all.extend(logins::specs());
     all.extend(masks::specs());
     all
@@ -174,7 +202,38 @@ fn all(parts: impl IntoIterator<Item = Fields>) -> Fields {
 
 #[cfg(test)]
 mod tests {
+    use prost_reflect::DynamicMessage;
+
     use super::*;
+    use crate::fields::{methods, name, paths, pool};
+
+    #[test]
+    fn every_rpc_has_a_sample_and_every_field_has_a_kind() {
+        let specs = rpc_specs(&FleetValues::placeholders());
+        let methods = methods(&pool().unwrap());
+        let mut problems = Vec::new();
+        for method in &methods {
+            let name = name(method);
+            let own: Vec<&RpcSpec> = specs.iter().filter(|spec| spec.rpc() == name).collect();
+            match (own.is_empty(), NOT_CALLED.iter().any(|(call, _)| *call == name)) {
+                (true, false) => problems.push(format!("{name} has no sample")),
+                (false, true) => problems.push(format!("{name} has a sample, but is in NOT_CALLED")),
+                _ => {}
+            }
+            let paths = paths(&method.input());
+            let covered: Vec<&String> = own.iter().flat_map(|spec| spec.own(&paths)).collect();
+            let uncovered = paths.iter().filter(|path| !own.is_empty() && !covered.contains(path));
+            problems.extend(uncovered.map(|path| format!("{name}: no sample covers {path}")));
+            for spec in own {
+                problems.extend(spec.hold(&spec.own(&paths)).err().map(|error| error.to_string()));
+                let sample = DynamicMessage::deserialize(method.input(), &spec.base);
+                problems.extend(sample.err().map(|error| format!("{}: {error}", spec.call)));
+            }
+        }
+        let unknown = specs.iter().filter(|spec| !methods.iter().any(|method| name(method) == spec.rpc()));
+        problems.extend(unknown.map(|spec| format!("{} is not an RPC", spec.call)));
+        assert!(problems.is_empty(), "correct tests/invalid-input/src/table:\n{}", problems.join("\n"));
+    }
 
     fn spec(fields: Fields) -> RpcSpec {
         RpcSpec {

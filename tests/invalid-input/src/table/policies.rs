@@ -60,7 +60,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "PolicyService/DecideApproval",
             who: Caller::Admin,
-            base: json!({"requestId": "bad-1", "approval": "ap_0123456789ab"}),
+            base: json!({"requestId": "bad-1", "approval": "ap_0123456789ab", "approve": true}),
             ends: BaselineOutcome::Refused(Reason::ApprovalNotFound),
             fields: all([change(), vec![("approval", NEVER), ("approve", ANY), ("reason", REASON)]]),
         },

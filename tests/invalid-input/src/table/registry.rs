@@ -3,10 +3,10 @@
 use super::*;
 use serde_json::json;
 
-pub(super) fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
-    let csr = world.csr.as_str();
+pub(super) fn rpc_specs(values: &FleetValues) -> Vec<RpcSpec> {
+    let csr = values.csr.as_str();
     let mut all = nodes(csr);
-    all.extend(joins(world.token.id(), &world.token.secret_text(), csr));
+    all.extend(joins(&values.token_id, &values.token_secret, csr));
     all.extend(groups());
     all.extend(access(csr));
     all.extend(alerts());
@@ -269,7 +269,7 @@ fn groups() -> Vec<RpcSpec> {
         RpcSpec {
             call: "GroupService/CordonGroup",
             who: Caller::Admin,
-            base: nowhere.clone(),
+            base: json!({"requestId": "bad-1", "group": "nowhere", "cordoned": true}),
             ends: BaselineOutcome::Refused(Reason::GroupNotFound),
             fields: all([fence(), vec![("cordoned", ANY)]]),
         },

@@ -5,8 +5,8 @@ use serde_json::json;
 
 const NOBODY: &str = "nobody";
 
-pub(super) fn rpc_specs(world: &TestFleet) -> Vec<RpcSpec> {
-    let (tenant, operation) = (world.tenant.as_str(), world.operation.as_str());
+pub(super) fn rpc_specs(values: &FleetValues) -> Vec<RpcSpec> {
+    let (tenant, operation) = (values.tenant.as_str(), values.operation.as_str());
     let mut all = lifecycle();
     all.extend(databases());
     all.extend(resolver(tenant));

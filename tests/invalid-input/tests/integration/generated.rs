@@ -1,6 +1,6 @@
 //! Sends every generated invalid value in every field of every RPC.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use prost::Message;
 use prost_reflect::{DynamicMessage, Kind as Wire, MethodDescriptor, Value};
 use reeve_invalid_input::fields;
@@ -8,7 +8,7 @@ use reeve_invalid_input::fixture::{Caller, TestFleet};
 use reeve_invalid_input::invalid_values::{self, Expect};
 use reeve_invalid_input::raw_call::{self, DEADLINE, DEADLINE_SHORT, Outcome};
 use reeve_invalid_input::rejection::{self, BaselineOutcome};
-use reeve_invalid_input::table::{self, NOT_CALLED, RpcSpec};
+use reeve_invalid_input::table::{self, RpcSpec};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
@@ -36,24 +36,11 @@ const REQUEST_ID: &str = "bad-1";
 
 pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
     let pool = fields::pool()?;
-    let rpc_specs = table::rpc_specs(world);
+    let rpc_specs = table::rpc_specs(&world.values());
     for method in fields::methods(&pool) {
         let name = fields::name(&method);
-        let own: Vec<&RpcSpec> = rpc_specs.iter().filter(|spec| spec.rpc() == name).collect();
-        let is_left_out = NOT_CALLED.iter().any(|(call, _)| *call == name);
-        ensure!(
-            own.is_empty() == is_left_out,
-            "{name} is not in the table, or is said not to be asked and is"
-        );
         let paths = fields::paths(&method.input());
-        let covered: Vec<&String> = own.iter().flat_map(|spec| spec.own(&paths)).collect();
-        let missing = paths.iter().find(|path| !covered.contains(path));
-        ensure!(is_left_out || missing.is_none(), "{name}: {missing:?} is in no part of the table");
-        for spec in own.into_iter().filter(|spec| crate::is_selected(spec.call)) {
-            if let Err(error) = spec.hold(&spec.own(&paths)) {
-                tally.faults.push(error.to_string());
-                continue;
-            }
+        for spec in rpc_specs.iter().filter(|spec| spec.rpc() == name && crate::is_selected(spec.call)) {
             let mut asking = RpcRunner {
                 channel: world.channel(spec.who)?,
                 method: &method,
@@ -156,7 +143,7 @@ impl RpcRunner<'_> {
 
     async fn fields(&mut self, unnamed: &DynamicMessage, paths: &[&String]) -> Result<()> {
         for path in paths {
-            let kind = self.spec.kind(path).context("a row")?;
+            let kind = self.spec.kind(path).with_context(|| format!("{path} has no row in the table"))?;
             for mut row in invalid_values::rows(unnamed, path, kind)? {
                 self.renew(&mut row.message);
                 let bytes = row.message.encode_to_vec();
@@ -254,7 +241,7 @@ fn shown(outcome: &Result<Outcome>) -> String {
     match outcome {
         Ok(Outcome::Refused(status)) => {
             let info = reeve_proto::error::info(status);
-            let message: String = status.message().chars().take(160).collect();
+            let message: String = status.message().chars().take(600).collect();
             format!("{:?} {:?} {:?} {message:?}", status.code(), info.reason, info.metadata.get("field"))
         }
         other => format!("{other:?}"),

@@ -11,7 +11,7 @@ mod stateful;
 use std::future::Future;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use reeve_invalid_input::fingerprint::{self, Fingerprint};
 use reeve_invalid_input::fixture::TestFleet;
 
@@ -76,11 +76,13 @@ async fn what_is_bad_is_refused_by_name_and_changes_nothing() -> Result<()> {
     let world = TestFleet::start().await?;
     let mut tally = Tally::default();
     let mut watch = ChangeDetector::begin(&world).await?;
-    part("fields", generated::play(&world, &mut watch, &mut tally)).await?;
-    part("stories", stateful::play(&world, &mut watch, &mut tally)).await?;
-    part("certificates", certificates::play(&world, &mut watch, &mut tally)).await?;
-    part("headers", headers::play(&world, &mut watch, &mut tally)).await?;
-    part("program", cli::play(&world, &mut watch, &mut tally)).await?;
+    let mut errors = Vec::new();
+    errors.extend(part("fields", generated::play(&world, &mut watch, &mut tally)).await.err());
+    errors.extend(part("stories", stateful::play(&world, &mut watch, &mut tally)).await.err());
+    errors.extend(part("certificates", certificates::play(&world, &mut watch, &mut tally)).await.err());
+    errors.extend(part("headers", headers::play(&world, &mut watch, &mut tally)).await.err());
+    errors.extend(part("program", cli::play(&world, &mut watch, &mut tally)).await.err());
+    tally.faults.extend(errors.iter().map(|error| format!("{error:#}")));
     for (path, log) in world.logs()? {
         let odd = log.lines().find(|line| line.contains("panicked at"));
         tally.faults.extend(odd.map(|line| format!("{}: {line}", path.display())));
@@ -106,7 +108,7 @@ async fn part(name: &str, plays: impl Future<Output = Result<()>>) -> Result<()>
         return Ok(());
     }
     let began = Instant::now();
-    plays.await?;
+    plays.await.with_context(|| format!("the part {name} stopped early"))?;
     eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f32());
     Ok(())
 }

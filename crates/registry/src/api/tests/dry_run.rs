@@ -1,12 +1,8 @@
 //! A dry run changes nothing, reports what would change, and leaves its request id usable.
 
-use std::collections::BTreeSet;
-
-use prost::Message;
-use prost_types::FileDescriptorSet;
+use prost_reflect::Value;
 use reeve_proto::Rpc;
 use reeve_proto::v1::alert_service_client::AlertServiceClient;
-use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
@@ -14,8 +10,11 @@ use reeve_proto::v1::operation_service_client::OperationServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;
 use reeve_proto::v1::step_report::Outcome;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
+use serde_json::json;
 
 use super::fake_agent::{ONBOARD, onboarding, wait_for};
+use super::policies::bypass;
+use super::samples::{self, name};
 use super::*;
 use crate::policy;
 
@@ -23,126 +22,160 @@ use crate::policy;
 const READ_VERBS: [&str; 9] =
     ["Get", "List", "Resolve", "BatchResolve", "Watch", "Wait", "Tail", "WhoAmI", "Empty"];
 /// Writes that have no dry run, and why.
-const NOT_TRIED: &[(&str, &str)] = &[
-    ("AgentService/SyncReplication", "a program's: what its PostgreSQL is doing"),
-    ("AgentService/SyncAuditLog", "a program's: what happened in its PostgreSQL"),
-    ("LoginService/SyncLogins", "a program's: which logins work"),
+const NO_DRY_RUN: &[(&str, &str)] = &[
+    ("AgentService/SyncReplication", "an agent reports its replication status"),
+    ("AgentService/SyncAuditLog", "an agent reports PostgreSQL's audit log"),
+    ("LoginService/SyncLogins", "an agent reports which logins work"),
     ("LoginService/CreateReadOnlyLogin", "only the primary knows whether it would work"),
     ("LoginService/CreateReadWriteLogin", "only the primary knows whether it would work"),
-    ("LoginService/ReleaseLogin", "it ends only what the caller has asked for"),
-    ("AgentService/SyncStreams", "a program's: what its streams have sent"),
+    ("LoginService/ReleaseLogin", "it ends only the caller's own login"),
+    ("AgentService/SyncStreams", "an agent reports its streams' progress"),
     ("KeyService/ExportKeyRing", "it changes nothing"),
-    ("KeyService/SyncStoreKeys", "a program's: what it wrote to a store"),
-    ("KeyService/RewrapBackupKeys", "a program's: it changes nothing"),
-    ("CaService/CheckCertificate", "a program's: which roots it trusts"),
-    ("IntegrityService/SyncIntegrity", "a program's: what it has found"),
+    ("KeyService/SyncStoreKeys", "an agent reports the keys that it wrote to a store"),
+    ("KeyService/RewrapBackupKeys", "it changes nothing"),
+    ("CaService/CheckCertificate", "a program reports which roots it trusts"),
+    ("IntegrityService/SyncIntegrity", "an agent reports the results of its checks"),
     ("IntegrityService/CheckIntegrity", "a check only reads"),
     ("UsageService/ReadErrors", "it only reads"),
-    ("UsageService/SyncUsage", "a program's: what it has measured"),
+    ("UsageService/SyncUsage", "an agent reports its measurements"),
     ("UsageService/CancelSession", "GetActivity shows what it would cancel"),
-    ("ClusterService/SaveSnapshot", "a copy changes nothing; the audit log says who took it"),
-    ("ClusterService/JoinNode", "a program's: its token is good for one certificate"),
-    ("ClusterService/RenewNode", "a program's: nothing but a certificate comes of it"),
-    ("AccessService/Enroll", "a token is good for one certificate"),
-    ("IdentityService/SignOut", "the caller's own session"),
-    ("IdentityService/CheckSession", "the caller's own session"),
-    ("IdentityService/CreateSignInLink", "the caller's own session"),
-    ("IdentityService/RedeemSignInLink", "the caller's own session"),
-    ("IdentityService/StartDeviceSignIn", "the caller's own session"),
-    ("IdentityService/FinishDeviceSignIn", "the caller's own session"),
-    ("IdentityService/StartBrowserSignIn", "the caller's own session"),
-    ("IdentityService/FinishBrowserSignIn", "the caller's own session"),
-    ("IdentityService/BackChannelLogout", "the identity provider's"),
-    ("AccessService/RenewCertificate", "nothing but a certificate comes of it"),
-    ("AgentService/Join", "a program's: its token is good for one certificate"),
-    ("AgentService/Renew", "a program's: nothing but a certificate comes of it"),
-    ("AgentService/Session", "a program's: what an agent has seen and done"),
-    ("ResolverService/AcknowledgeCredential", "a program's: what it holds"),
-    ("AgentService/SyncStores", "a program's: what it has tested and copied"),
-    ("AgentService/SyncMove", "a program's: whether it holds a tenant's clients"),
-    ("AgentService/SyncWalArchive", "a program's: what its WAL archive holds"),
+    ("ClusterService/SaveSnapshot", "it only writes an audit record"),
+    ("ClusterService/JoinNode", "it only trades a join token for a certificate"),
+    ("ClusterService/RenewNode", "it only issues a certificate"),
+    ("AccessService/Enroll", "it only trades a token for a certificate"),
+    ("IdentityService/SignOut", "it affects only the caller's own session"),
+    ("IdentityService/CheckSession", "it affects only the caller's own session"),
+    ("IdentityService/CreateSignInLink", "it affects only the caller's own session"),
+    ("IdentityService/RedeemSignInLink", "it affects only the caller's own session"),
+    ("IdentityService/StartDeviceSignIn", "it affects only the caller's own session"),
+    ("IdentityService/FinishDeviceSignIn", "it affects only the caller's own session"),
+    ("IdentityService/StartBrowserSignIn", "it affects only the caller's own session"),
+    ("IdentityService/FinishBrowserSignIn", "it affects only the caller's own session"),
+    ("IdentityService/BackChannelLogout", "only the identity provider calls it"),
+    ("AccessService/RenewCertificate", "it only issues a certificate"),
+    ("AgentService/Join", "it only trades a join token for a certificate"),
+    ("AgentService/Renew", "it only issues a certificate"),
+    ("AgentService/Session", "an agent reports its status and its steps"),
+    ("ResolverService/AcknowledgeCredential", "a client reports which credential it uses"),
+    ("AgentService/SyncStores", "an agent reports its checks and copies of stores"),
+    ("AgentService/SyncMove", "an agent reports whether it has paused a tenant's clients"),
+    ("AgentService/SyncWalArchive", "an agent reports the contents of its WAL archive"),
 ];
 
-fn name(rpc: Rpc) -> &'static str {
-    rpc.path().trim_start_matches("/reeve.v1.")
-}
-
-/// All calls whose request has `validate_only`.
-pub(super) fn tried() -> BTreeSet<&'static str> {
-    let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
-    let is_tried = |rpc: &&Rpc| {
-        let (service, method) = name(**rpc).split_once('/').unwrap();
-        let files = || set.file.iter().filter(|file| file.package() == "reeve.v1");
-        let services = files().flat_map(|file| &file.service);
-        let mut methods = services.filter(|s| s.name() == service).flat_map(|s| &s.method);
-        let input = methods.find(|m| m.name() == method).unwrap().input_type();
-        let mut messages = files().flat_map(|file| &file.message_type);
-        let request = messages.find(|m| input == format!(".reeve.v1.{}", m.name())).unwrap();
-        request.field.iter().any(|field| field.name() == "validate_only")
-    };
-    Rpc::ALL.iter().filter(is_tried).map(|rpc| name(*rpc)).collect()
+fn has_dry_run(rpc: Rpc) -> bool {
+    samples::request_type(rpc).get_field_by_name("validate_only").is_some()
 }
 
 #[test]
-fn every_change_can_be_tried_or_says_why_not() {
-    let tried = tried();
-    for rpc in Rpc::ALL {
-        let name = name(*rpc);
+fn every_write_has_a_dry_run_or_a_reason_for_none() {
+    let mut problems = Vec::new();
+    for &rpc in Rpc::ALL.iter() {
+        let name = name(rpc);
         let (_, method) = name.split_once('/').unwrap();
         let is_read_only = READ_VERBS.iter().any(|verb| method.starts_with(verb));
-        let is_excused = NOT_TRIED.iter().any(|(call, _)| *call == name);
-        assert_eq!(
-            tried.contains(name),
-            !is_read_only && !is_excused,
-            "{name}: give its request validate_only, or say here why it has none"
-        );
+        let is_excused = NO_DRY_RUN.iter().any(|(call, _)| *call == name);
+        if has_dry_run(rpc) == (is_read_only || is_excused) {
+            problems.push(format!("{name} must have validate_only, unless it is a read or in NO_DRY_RUN"));
+        }
         // Writes must reject unknown fields: an ignored field could be `validate_only`.
-        let is_read_whole = policy::is_change(policy::action(*rpc));
-        assert!(is_read_whole || !tried.contains(name), "{name} is not read as a change");
-        assert!(!is_read_whole || !is_read_only, "{name} is read as a change, and is named like a look");
+        let is_change = policy::is_change(policy::action(rpc));
+        if has_dry_run(rpc) && !is_change {
+            problems.push(format!("{name} has a dry run, but its permission is not that of a change"));
+        }
+        if is_change && is_read_only {
+            problems.push(format!("{name} is named like a read, but has the permission of a change"));
+        }
     }
-    for (call, why) in NOT_TRIED {
-        assert!(Rpc::ALL.iter().any(|rpc| name(*rpc) == *call), "{call} ({why}) is no call");
+    for (call, why) in NO_DRY_RUN {
+        if !Rpc::ALL.iter().any(|rpc| name(*rpc) == *call) {
+            problems.push(format!("{call} ({why}) is not an RPC"));
+        }
     }
+    assert!(problems.is_empty(), "{problems:#?}");
 }
 
-/// Does a dry run, then the real call with the same request id. Returns both responses.
-macro_rules! try_and_mean {
-    ($world:expr, $seen:expr, $client:ident.$call:ident($request:expr)) => {
+/// The node's applied index and state hash. A dry run must change neither.
+pub(super) fn log_position_and_hash(world: &TestNode) -> String {
+    let published = world.node.consensus.published();
+    format!("{:?}", (published.applied_index, published.state.hash()))
+}
+
+#[tokio::test]
+async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
+    let (world, mut agent, _) = onboarding("cho-ray").await;
+    agent.carry_out(&ONBOARD).await;
+    wait_for(&world, |state| state.open.is_empty()).await;
+    let admin = world.channel_as(ADMIN);
+    let mut rpcs: Vec<Rpc> = Rpc::ALL.iter().copied().filter(|rpc| has_dry_run(*rpc)).collect();
+    // Delete cho-ray last, because other samples name it.
+    rpcs.sort_by_key(|rpc| *rpc == Rpc::TenantDeleteTenant);
+    let mut problems = Vec::new();
+    for rpc in rpcs {
+        let Some(sample) = samples::message(rpc) else {
+            problems.push(format!("{} has no sample in tests/invalid-input/src/table", name(rpc)));
+            continue;
+        };
+        let send = |validate_only: bool| {
+            let mut request = sample.clone();
+            request.set_field_by_name("validate_only", Value::Bool(validate_only));
+            bypass::send(&admin, rpc, request)
+        };
+        let before = log_position_and_hash(&world);
+        let dry_run = send(true).await;
+        if log_position_and_hash(&world) != before {
+            problems.push(format!("{}: the dry run changed the registry: {dry_run:?}", name(rpc)));
+        }
+        // The dry run of a push assumes that the missing chunks will be uploaded.
+        if rpc == Rpc::SchemaPushSchema {
+            continue;
+        }
+        let real = send(false).await;
+        if dry_run.as_ref().map_err(reason) != real.as_ref().map_err(reason) {
+            problems.push(format!("{}: the dry run returned {dry_run:?}, the real call {real:?}", name(rpc)));
+        }
+        // A request that was executed under this id gets its original response.
+        if real.is_ok()
+            && sample.has_field_by_name("request_id")
+            && let Err(status) = send(true).await
+        {
+            problems.push(format!("{}: the dry run after the real call returned {status:?}", name(rpc)));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
+}
+
+/// Does a dry run, then the real call with the same request id. Both must succeed. Returns both responses.
+macro_rules! dry_run_then_apply {
+    ($world:expr, $client:ident.$call:ident($request:expr)) => {
         // Unoptimized, the values of all calls in one frame would overflow the stack.
         Box::pin(async {
+            let call = stringify!($call);
             let mut request = $request;
             request.request_id = id();
             request.validate_only = true;
-            let before = $world.node.consensus.published();
-            let would = $client.$call(request.clone()).await.unwrap().into_inner();
-            let after = $world.node.consensus.published();
-            assert_eq!(
-                (after.applied_index, after.state.hash()),
-                (before.applied_index, before.state.hash()),
-                "{} was only tried",
-                stringify!($call)
-            );
+            let before = $crate::api::tests::dry_run::log_position_and_hash(&$world);
+            let revision = $world.state().revision;
+            let would = $client.$call(request.clone()).await.expect(call).into_inner();
+            let after = $crate::api::tests::dry_run::log_position_and_hash(&$world);
+            assert_eq!(after, before, "the dry run of {} changed the registry", call);
             request.validate_only = false;
-            let did = $client.$call(request.clone()).await.unwrap().into_inner();
-            let changed = $world.state();
-            assert!(changed.revision > after.state.revision, "{} was meant", stringify!($call));
+            let did = $client.$call(request.clone()).await.expect(call).into_inner();
+            assert!($world.state().revision > revision, "{} changed nothing", call);
             request.validate_only = true;
             // The request was executed under this id, so it gets its original response.
-            assert!($client.$call(request).await.is_ok());
-            $seen.insert(stringify!($call));
+            $client.$call(request).await.expect(call);
             (would, did)
         })
         .await
     };
 }
-pub(super) use try_and_mean;
+pub(super) use dry_run_then_apply;
 
+/// A sample cannot show what a dry run reports, or succeed where a call needs earlier calls. This test does both.
 #[tokio::test]
-async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id() {
+async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
     let (world, mut hand, _) = onboarding("allowed").await;
     hand.carry_out(&ONBOARD).await;
-    let mut seen = BTreeSet::new();
     let mut tenants = TenantServiceClient::new(world.channel_as(ADMIN));
     for slug in ["rotated", "scanned", "deleted"] {
         tenants.create_tenant(wanted(slug)).await.unwrap();
@@ -151,22 +184,22 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
     wait_for(&world, |state| state.open.is_empty()).await;
     enrol(&world, v1::Role::Service, "ehr", &[]).await;
 
-    let (_, made) = try_and_mean!(world, seen, tenants.create_tenant(wanted("hue")));
+    let (_, made) = dry_run_then_apply!(world, tenants.create_tenant(wanted("hue")));
     let operation = made.operation.unwrap().id;
     assert_eq!(hand.order().await.name, "create_roles");
     let mut operations = OperationServiceClient::new(world.channel_as(ADMIN));
     let cancel = v1::CancelOperationRequest { operation: operation.clone(), ..Default::default() };
-    let (would, _) = try_and_mean!(world, seen, operations.cancel_operation(cancel));
+    let (would, _) = dry_run_then_apply!(world, operations.cancel_operation(cancel));
     assert_eq!(would.operation.unwrap().state(), v1::operation::State::Undoing);
     let undo = hand.order().await;
     assert_eq!(hand.report(&undo, Outcome::Failed, undo.epoch).await, "");
     let retry = v1::RetryOperationRequest { operation, ..Default::default() };
-    try_and_mean!(world, seen, operations.retry_operation(retry));
+    dry_run_then_apply!(world, operations.retry_operation(retry));
     let limits = v1::SetOperationLimitsRequest {
         limits: Some(v1::OperationLimits { per_server: 9, per_region: 65 }),
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, operations.set_operation_limits(limits));
+    let (would, did) = dry_run_then_apply!(world, operations.set_operation_limits(limits));
     assert_eq!(would, did);
 
     let update = v1::UpdateTenantRequest {
@@ -178,58 +211,58 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         update_mask: vec!["display_name".into()],
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, tenants.update_tenant(update));
+    let (would, did) = dry_run_then_apply!(world, tenants.update_tenant(update));
     assert_eq!(would.tenant.unwrap().display_name, "Allowed");
     assert_eq!(would.revision, did.revision);
     let suspend = v1::SuspendTenantRequest { tenant: "allowed".into(), ..Default::default() };
-    let (would, _) = try_and_mean!(world, seen, tenants.suspend_tenant(suspend));
+    let (would, _) = dry_run_then_apply!(world, tenants.suspend_tenant(suspend));
     assert_eq!(would.tenant.unwrap().state(), v1::tenant::State::Suspended);
     let resume = v1::ResumeTenantRequest { tenant: "allowed".into(), ..Default::default() };
-    try_and_mean!(world, seen, tenants.resume_tenant(resume));
+    dry_run_then_apply!(world, tenants.resume_tenant(resume));
     let allow = v1::SetAllowlistRequest {
         tenant: "allowed".into(),
         allowlist_cidrs: vec!["10.0.0.0/8".into()],
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, tenants.set_allowlist(allow));
+    let (would, did) = dry_run_then_apply!(world, tenants.set_allowlist(allow));
     let kind = |operation: Option<v1::Operation>| operation.unwrap().kind();
     assert_eq!(kind(would.operation), kind(did.operation));
     let delete =
         v1::DeleteTenantRequest { tenant: "deleted".into(), confirm: "deleted".into(), ..Default::default() };
-    try_and_mean!(world, seen, tenants.delete_tenant(delete));
+    dry_run_then_apply!(world, tenants.delete_tenant(delete));
 
     let mut databases = DatabaseServiceClient::new(world.channel_as(ADMIN));
     let rotate = v1::RotateCredentialRequest { tenant: "rotated".into(), ..Default::default() };
-    try_and_mean!(world, seen, databases.rotate_credential(rotate));
+    dry_run_then_apply!(world, databases.rotate_credential(rotate));
     let scan = v1::ScanIsolationRequest { tenant: "scanned".into(), ..Default::default() };
-    try_and_mean!(world, seen, databases.scan_isolation(scan));
+    dry_run_then_apply!(world, databases.scan_isolation(scan));
 
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     let region = v1::CreateRegionRequest {
         region: Some(v1::Region { name: "eu".into(), ..Default::default() }),
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, groups.create_region(region));
+    let (would, did) = dry_run_then_apply!(world, groups.create_region(region));
     assert_eq!(would, did);
     let fence = v1::FenceGroupRequest { group: "vn-1".into(), confirm: "vn-1".into(), ..Default::default() };
-    let (would, _) = try_and_mean!(world, seen, groups.fence_group(fence));
+    let (would, _) = dry_run_then_apply!(world, groups.fence_group(fence));
     assert!(would.group.unwrap().fenced);
     let unfence = v1::UnfenceGroupRequest { group: "vn-1".into(), ..Default::default() };
-    try_and_mean!(world, seen, groups.unfence_group(unfence));
+    dry_run_then_apply!(world, groups.unfence_group(unfence));
     for cordoned in [true, false] {
         let cordon = v1::CordonGroupRequest { group: "vn-1".into(), cordoned, ..Default::default() };
-        let (would, _) = try_and_mean!(world, seen, groups.cordon_group(cordon));
+        let (would, _) = dry_run_then_apply!(world, groups.cordon_group(cordon));
         assert_eq!(would.group.unwrap().cordoned, cordoned);
     }
     let mut encryption = v1::encryption_service_client::EncryptionServiceClient::new(world.channel_as(ADMIN));
     let attest =
         v1::AttestEncryptionRequest { member: "vn-1".into(), evidence: "vol-1".into(), ..Default::default() };
-    try_and_mean!(world, seen, encryption.attest_encryption(attest));
+    dry_run_then_apply!(world, encryption.attest_encryption(attest));
     let require = v1::RequireEncryptionRequest { tenant: "scanned".into(), ..Default::default() };
-    try_and_mean!(world, seen, encryption.require_encryption(require));
+    dry_run_then_apply!(world, encryption.require_encryption(require));
     let mut webhooks = v1::webhook_service_client::WebhookServiceClient::new(world.channel_as(ADMIN));
     let allow = v1::ChangeAllowedHostsRequest { add: vec!["loopback".into()], ..Default::default() };
-    try_and_mean!(world, seen, webhooks.change_allowed_hosts(allow));
+    dry_run_then_apply!(world, webhooks.change_allowed_hosts(allow));
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let create = v1::CreateWebhookRequest {
         name: "billing".into(),
@@ -237,135 +270,92 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         ..Default::default()
     };
     std::thread::spawn(move || drop(endpoint.accept()));
-    let (would, _) = try_and_mean!(world, seen, webhooks.create_webhook(create));
+    let (would, _) = dry_run_then_apply!(world, webhooks.create_webhook(create));
     assert_eq!(would.secret_key, "");
     let test = v1::TestWebhookRequest { name: "billing".into(), ..Default::default() };
-    try_and_mean!(world, seen, webhooks.test_webhook(test));
+    dry_run_then_apply!(world, webhooks.test_webhook(test));
     let replay = v1::ReplayWebhookRequest {
         name: "billing".into(),
         since: Some(Default::default()),
         ..Default::default()
     };
-    try_and_mean!(world, seen, webhooks.replay_webhook(replay));
+    dry_run_then_apply!(world, webhooks.replay_webhook(replay));
     let update =
         v1::UpdateWebhookRequest { name: "billing".into(), rotate_secret: true, ..Default::default() };
-    let (would, _) = try_and_mean!(world, seen, webhooks.update_webhook(update));
+    let (would, _) = dry_run_then_apply!(world, webhooks.update_webhook(update));
     assert_eq!(would.secret_key, "");
     let remove = v1::RemoveWebhookRequest { name: "billing".into(), ..Default::default() };
-    try_and_mean!(world, seen, webhooks.remove_webhook(remove));
+    dry_run_then_apply!(world, webhooks.remove_webhook(remove));
     let mut checkpoints =
         v1::checkpoint_service_client::CheckpointServiceClient::new(world.channel_as(ADMIN));
     let settings = v1::UpdateCheckpointSettingsRequest { retention_days: 3_653, ..Default::default() };
-    try_and_mean!(world, seen, checkpoints.update_checkpoint_settings(settings));
-    let create = v1::CreateCheckpointRequest { request_id: id(), validate_only: true };
-    let refused = checkpoints.create_checkpoint(create).await.unwrap_err();
-    assert_eq!(reason(&refused), "STORE_NOT_FOUND");
-    seen.insert("create_checkpoint");
+    dry_run_then_apply!(world, checkpoints.update_checkpoint_settings(settings));
     let mut ca = v1::ca_service_client::CaServiceClient::new(world.channel_as(ADMIN));
     let renew = v1::RenewCaRequest { keep_key: true, ..Default::default() };
-    try_and_mean!(world, seen, ca.renew_ca(renew));
+    dry_run_then_apply!(world, ca.renew_ca(renew));
     let start = v1::RotateCaRequest { step: v1::rotate_ca_request::Step::Start as i32, ..Default::default() };
-    try_and_mean!(world, seen, ca.rotate_ca(start));
+    dry_run_then_apply!(world, ca.rotate_ca(start));
     let offline = v1::SetOfflineLimitRequest {
         group: "vn-1".into(),
         limit: Some(prost_types::Duration { seconds: 60, nanos: 0 }),
         ..Default::default()
     };
-    let (would, _) = try_and_mean!(world, seen, groups.set_offline_limit(offline));
+    let (would, _) = dry_run_then_apply!(world, groups.set_offline_limit(offline));
     assert_eq!(would.group.unwrap().offline_limit.unwrap().seconds, 60);
     let configure = v1::UpdateGroupConfigRequest {
         group: "vn-1".into(),
         set: vec![v1::PostgresSetting { name: "work_mem".into(), value: "8MB".into(), revision: 0 }],
         ..Default::default()
     };
-    let (would, _) = try_and_mean!(world, seen, groups.update_group_config(configure));
+    let (would, _) = dry_run_then_apply!(world, groups.update_group_config(configure));
     assert_eq!(would.config.unwrap().settings[0].value, "8MB");
     let restart = v1::RestartGroupRequest { group: "vn-1".into(), ..Default::default() };
-    try_and_mean!(world, seen, groups.restart_group(restart));
+    dry_run_then_apply!(world, groups.restart_group(restart));
     super::services::replication::join_standby(&world, "vn-2").await;
     let durability = v1::ManageReplicationRequest {
         group: "vn-1".into(),
         action: Some(v1::manage_replication_request::Action::SetDurability(v1::Durability::Async.into())),
         ..Default::default()
     };
-    let (would, _) = try_and_mean!(world, seen, groups.manage_replication(durability));
+    let (would, _) = dry_run_then_apply!(world, groups.manage_replication(durability));
     assert_eq!(would.status.unwrap().durability(), v1::Durability::Async);
 
     let mut schemas = SchemaServiceClient::new(world.channel_as(ADMIN));
     let upload = v1::UploadSchemaChunksRequest { chunks: vec![vec![1]], ..Default::default() };
     let push = super::services::schema::push_of(&upload.chunks);
     let channel = push.channel.clone();
-    try_and_mean!(world, seen, schemas.upload_schema_chunks(upload));
-    let (would, did) = try_and_mean!(world, seen, schemas.push_schema(push));
+    dry_run_then_apply!(world, schemas.upload_schema_chunks(upload));
+    let (would, did) = dry_run_then_apply!(world, schemas.push_schema(push));
     assert_eq!(would.added_versions, did.added_versions);
     let unused =
         v1::PushSchemaRequest { channel: "unused".into(), ..super::services::schema::push_of(&[vec![1]]) };
-    try_and_mean!(world, seen, schemas.push_schema(unused));
+    dry_run_then_apply!(world, schemas.push_schema(unused));
     let delete = v1::DeleteSchemaRequest { channel: "unused".into(), ..Default::default() };
-    try_and_mean!(world, seen, schemas.delete_schema(delete));
+    dry_run_then_apply!(world, schemas.delete_schema(delete));
 
     let mut migrations = MigrationServiceClient::new(world.channel_as(ADMIN));
     let pin = v1::PinTenantRequest { tenant: "allowed".into(), ..Default::default() };
-    try_and_mean!(world, seen, migrations.pin_tenant(pin));
+    dry_run_then_apply!(world, migrations.pin_tenant(pin));
     let check = v1::CheckDriftRequest { channel: channel.clone(), ..Default::default() };
-    try_and_mean!(world, seen, migrations.check_drift(check));
+    dry_run_then_apply!(world, migrations.check_drift(check));
     let start = v1::StartRolloutRequest { channel: channel.clone(), ..Default::default() };
-    try_and_mean!(world, seen, migrations.start_rollout(start));
+    dry_run_then_apply!(world, migrations.start_rollout(start));
     let exec = v1::ExecRolloutRequest {
         channel: "code".into(),
         version: "1.0".into(),
         template: super::services::schema::push_of(&[vec![1]]).versions[0].file.clone(),
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, migrations.exec_rollout(exec));
+    let (would, did) = dry_run_then_apply!(world, migrations.exec_rollout(exec));
     assert!(would.rollout.unwrap().exec && did.rollout.unwrap().to_version == 1);
-    let again = v1::BuildTemplateRequest {
-        request_id: id(),
-        channel: "code".into(),
-        version: "1.0".into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let refused = migrations.build_template(again).await.unwrap_err();
-    assert_eq!(reason(&refused), "BAD_FIELD");
-    seen.extend(["build_template"]);
-    // That rollout has ended, and the tenants' own channel is not pushed. A dry run is refused too.
-    let pause = v1::ManageRolloutRequest {
-        request_id: id(),
-        rollout: channel,
-        action: v1::manage_rollout_request::Action::Pause.into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let refused = migrations.manage_rollout(pause).await.unwrap_err();
-    assert_eq!(reason(&refused), "WRONG_STATE");
-    let migrate = v1::MigrateTenantRequest {
-        request_id: id(),
-        tenant: "allowed".into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let refused = migrations.migrate_tenant(migrate).await.unwrap_err();
-    assert_eq!(reason(&refused), "BAD_FIELD");
-    seen.extend(["manage_rollout", "migrate_tenant"]);
-    let change = v1::SetTenantChannelRequest {
-        request_id: id(),
-        tenant: "allowed".into(),
-        channel: "shop".into(),
-        validate_only: true,
-    };
-    let refused = migrations.set_tenant_channel(change).await.unwrap_err();
-    assert_eq!(reason(&refused), "BAD_FIELD");
-    seen.extend(["set_tenant_channel"]);
 
     let mut alerts = AlertServiceClient::new(world.channel_as(ADMIN));
-    let (_, raised) = try_and_mean!(
+    let (_, raised) = dry_run_then_apply!(
         world,
-        seen,
         alerts.test_alert(v1::TestAlertRequest { validate_only: true, ..Default::default() })
     );
     let acknowledge = v1::AcknowledgeAlertRequest { alert: raised.alert.unwrap().id, ..Default::default() };
-    try_and_mean!(world, seen, alerts.acknowledge_alert(acknowledge));
+    dry_run_then_apply!(world, alerts.acknowledge_alert(acknowledge));
 
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     let token = v1::CreateJoinTokenRequest {
@@ -373,7 +363,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         name: "vera".into(),
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, access.create_join_token(token));
+    let (would, did) = dry_run_then_apply!(world, access.create_join_token(token));
     assert!(would.token.is_empty() && would.expire_time.is_some() && !did.token.is_empty());
     let service = "spiffe://hospital/svc/ehr";
     let revoke = v1::RevokePrincipalRequest {
@@ -381,7 +371,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         confirm: service.into(),
         ..Default::default()
     };
-    let (would, did) = try_and_mean!(world, seen, access.revoke_principal(revoke));
+    let (would, did) = dry_run_then_apply!(world, access.revoke_principal(revoke));
     assert!(would.principal.unwrap().revoked && did.principal.unwrap().revoked);
 
     let mut identity = v1::identity_service_client::IdentityServiceClient::new(world.channel_as(ADMIN));
@@ -397,7 +387,7 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         assert_eq!(world.state().identities.tokens.is_empty(), validate_only);
     }
     let revoke = v1::RevokeApiTokenRequest { name: "portal".into(), ..Default::default() };
-    try_and_mean!(world, seen, identity.revoke_api_token(revoke));
+    dry_run_then_apply!(world, identity.revoke_api_token(revoke));
     let mut revoke = v1::RevokeEnrollmentTokenRequest::default();
     for validate_only in [true, false] {
         let create =
@@ -407,79 +397,51 @@ async fn what_was_only_tried_changes_nothing_and_can_be_meant_under_the_same_id(
         assert_eq!(world.state().identities.enrollment_tokens.is_empty(), validate_only);
         revoke.id = created.enrollment_token.unwrap().id;
     }
-    try_and_mean!(world, seen, identity.revoke_enrollment_token(revoke));
+    dry_run_then_apply!(world, identity.revoke_enrollment_token(revoke));
     identity.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await.unwrap();
     let end = v1::EndSessionRequest {
         session_id: world.state().identities.sessions.keys().next().unwrap().to_string(),
         ..Default::default()
     };
-    try_and_mean!(world, seen, identity.end_session(end));
+    dry_run_then_apply!(world, identity.end_session(end));
     let update = v1::UpdatePersonRequest {
         request_id: id(),
         principal_id: ADMIN.into(),
         email: "admin@clinic.example".into(),
         ..Default::default()
     };
-    try_and_mean!(world, seen, identity.update_person(update));
-    // No person uses single sign-on here. A dry run reports that too.
-    let reinstate = v1::ReinstatePersonRequest {
-        request_id: id(),
-        principal_id: service.into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let refused = identity.reinstate_person(reinstate).await.unwrap_err();
-    assert_eq!(reason(&refused), "BAD_FIELD");
-    seen.extend(["create_api_token", "create_enrollment_token", "reinstate_person"]);
+    dry_run_then_apply!(world, identity.update_person(update));
 
-    // The only node can neither be removed nor transfer leadership. A dry run reports that too.
-    let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
-    let remove = v1::RemoveNodeRequest {
-        request_id: id(),
-        node_id: 1,
-        confirm: "hospital/1".into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let refused = cluster.remove_node(remove).await.unwrap_err();
-    assert_eq!(reason(&refused), "WRONG_STATE");
-    let transfer = v1::TransferLeaderRequest { validate_only: true, ..Default::default() };
-    let refused = cluster.transfer_leader(transfer).await.unwrap_err();
-    assert_eq!(reason(&refused), "WRONG_STATE");
-    let erase = v1::EraseTenantRequest {
-        request_id: id(),
-        tenant: "nobody".into(),
-        validate_only: true,
-        ..Default::default()
-    };
-    let mut erasures = v1::erasure_service_client::ErasureServiceClient::new(world.channel_as(ADMIN));
-    assert_eq!(reason(&erasures.erase_tenant(erase).await.unwrap_err()), "TENANT_NOT_FOUND");
-    let revoke = v1::RevokeLoginRequest {
-        request_id: id(),
-        tenant: "nobody".into(),
-        login: "l_0123456789ab".into(),
-        validate_only: true,
-    };
-    let mut logins = v1::login_service_client::LoginServiceClient::new(world.channel_as(ADMIN));
-    assert_eq!(reason(&logins.revoke_login(revoke).await.unwrap_err()), "TENANT_NOT_FOUND");
-    seen.extend(["erase_tenant", "revoke_login"]);
-    // `services::backup` has the dry runs of its service, and of MaskService.
-    let mut all = tried();
-    all.retain(|call| !call.starts_with("BackupService/"));
-    all.retain(|call| !call.starts_with("MaskService/"));
-    // `policies::approvals` has these.
-    all.retain(|call| !call.starts_with("PolicyService/"));
-    // `policies::streams` has these.
-    all.retain(|call| !call.starts_with("CdcService/"));
-    // The feature test `maintenance` has these.
-    all.retain(|call| !call.starts_with("MaintenanceService/"));
-    // `services::keys` has its own.
-    all.retain(|call| !call.starts_with("KeyService/"));
-    assert_eq!(seen.len() + 2, all.len(), "{seen:?} of {all:?}");
+    let refusals = [
+        (Rpc::CheckpointCreateCheckpoint, json!({}), "STORE_NOT_FOUND"),
+        (Rpc::MigrationBuildTemplate, json!({"channel": "code", "version": "1.0"}), "BAD_FIELD"),
+        // The rollout has ended.
+        (Rpc::MigrationManageRollout, json!({"rollout": channel, "action": "ACTION_PAUSE"}), "WRONG_STATE"),
+        // The tenant's own channel is not pushed.
+        (Rpc::MigrationMigrateTenant, json!({"tenant": "allowed"}), "BAD_FIELD"),
+        (Rpc::MigrationSetTenantChannel, json!({"tenant": "allowed", "channel": "shop"}), "BAD_FIELD"),
+        // A service does not use single sign-on.
+        (Rpc::IdentityReinstatePerson, json!({"principalId": service}), "BAD_FIELD"),
+        // The only node can neither be removed nor transfer leadership.
+        (Rpc::ClusterRemoveNode, json!({"nodeId": "1", "confirm": "hospital/1"}), "WRONG_STATE"),
+        (Rpc::ClusterTransferLeader, json!({}), "WRONG_STATE"),
+        (Rpc::ErasureEraseTenant, json!({"tenant": "nobody"}), "TENANT_NOT_FOUND"),
+        (Rpc::LoginRevokeLogin, json!({"tenant": "nobody", "login": "l_0123456789ab"}), "TENANT_NOT_FOUND"),
+    ];
+    let admin = world.channel_as(ADMIN);
+    let mut problems = Vec::new();
+    for (rpc, mut fields, expected) in refusals {
+        fields["validateOnly"] = json!(true);
+        let result = bypass::call(&admin, rpc, fields).await;
+        if result.as_ref().err().map(reason) != Some(expected) {
+            problems.push(format!("{}: expected {expected}, got {result:?}", name(rpc)));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
 }
 
 #[tokio::test]
-async fn who_tries_is_refused_as_who_means_it() {
+async fn a_dry_run_is_refused_like_the_real_call() {
     let (world, mut hand, _) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;

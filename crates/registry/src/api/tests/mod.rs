@@ -9,6 +9,7 @@ mod metrics;
 mod pagination;
 mod policies;
 mod resolver;
+mod samples;
 mod scrub_retry;
 mod services;
 

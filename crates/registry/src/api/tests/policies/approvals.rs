@@ -4,7 +4,7 @@ use reeve_proto::v1::identity_service_client::IdentityServiceClient;
 
 use super::*;
 use crate::api::Options;
-use crate::api::tests::dry_run::try_and_mean;
+use crate::api::tests::dry_run::dry_run_then_apply;
 use crate::api::tests::services::identity::{Web, api_token};
 
 /// The id of the approval that a call waits for.
@@ -113,18 +113,17 @@ async fn removing_a_policy_can_need_a_second_admin() {
     let approval = pending(remove(&bob, "two-admins").await);
     assert!(listed(&operator, false).await.is_empty());
 
-    let (mut policies, mut seen) = (PolicyServiceClient::new(ann), std::collections::BTreeSet::new());
-    try_and_mean!(world, seen, policies.decide_approval(decision(&approval, true)));
+    let mut policies = PolicyServiceClient::new(ann);
+    dry_run_then_apply!(world, policies.decide_approval(decision(&approval, true)));
     remove(&bob, "two-admins").await.unwrap();
     let request = v1::ApplyPolicyRequest {
         name: "p".into(),
         text: forbid_on_prod("tenant.delete"),
         ..Default::default()
     };
-    try_and_mean!(world, seen, policies.apply_policy(request));
+    dry_run_then_apply!(world, policies.apply_policy(request));
     let request = v1::RemovePolicyRequest { name: "p".into(), ..Default::default() };
-    try_and_mean!(world, seen, policies.remove_policy(request));
-    assert_eq!(seen.len(), 3);
+    dry_run_then_apply!(world, policies.remove_policy(request));
 }
 
 #[tokio::test]

@@ -7,18 +7,19 @@ use reeve_proto::{Rpc, codec::Protobuf};
 use super::*;
 
 /// Makes a call with the fields of a JSON object, and a new request id if it takes one.
-pub(super) async fn call(who: &Channel, rpc: Rpc, fields: serde_json::Value) -> Result<(), Status> {
-    let pool = prost_reflect::DescriptorPool::decode(reeve_proto::DESCRIPTORS).unwrap();
-    let (service, method) = rpc.path()[1..].split_once('/').unwrap();
-    let service = pool.get_service_by_name(service).unwrap();
-    let input = service.methods().find(|known| known.name() == method).unwrap().input();
+pub(in crate::api::tests) async fn call(
+    who: &Channel,
+    rpc: Rpc,
+    fields: serde_json::Value,
+) -> Result<(), Status> {
+    let input = crate::api::tests::samples::request_type(rpc);
     let mut message = prost_reflect::DynamicMessage::deserialize(input, fields).unwrap();
     let _ = message.try_set_field_by_name("request_id", prost_reflect::Value::String(id()));
     send(who, rpc, message).await
 }
 
 /// Waits for the first response of a call, and ignores its content.
-pub(super) async fn send(
+pub(in crate::api::tests) async fn send(
     who: &Channel,
     rpc: Rpc,
     message: impl prost::Message + 'static,

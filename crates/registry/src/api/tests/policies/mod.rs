@@ -2,7 +2,7 @@
 
 mod approvals;
 mod audit_search;
-mod bypass;
+pub(super) mod bypass;
 mod destroy;
 mod examples;
 mod roles;

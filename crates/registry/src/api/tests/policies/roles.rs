@@ -1,17 +1,20 @@
-//! Every role makes every call, over gRPC and over REST, and is refused exactly where the table says.
+//! Every role makes every call, over gRPC and over REST, and is refused exactly where `permissions.txt` says.
 
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use reeve_domain::policy::{Action, Role};
 use reeve_proto::Rpc;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
+use serde_json::Value;
 use tonic::codegen::Service;
 
+use super::bypass::send;
 use super::*;
+use crate::api::tests::samples;
 use crate::policy::{self, tests::may_call};
 
 const LACKS: &str = "lacks the permission";
-/// Those that people, services and API tokens can have.
+/// The roles that people, services and API tokens can have.
 const CLIENT_ROLES: [(Role, v1::Role); 4] = [
     (Role::Service, v1::Role::Service),
     (Role::Operator, v1::Role::Operator),
@@ -19,7 +22,7 @@ const CLIENT_ROLES: [(Role, v1::Role); 4] = [
     (Role::Admin, v1::Role::Admin),
 ];
 
-/// These need a join token or a sign-in instead of a role.
+/// Whether the call needs a join token or a sign-in instead of a role.
 fn is_public(rpc: Rpc) -> bool {
     policy::action(rpc) == Action::Join
 }
@@ -34,7 +37,7 @@ async fn grpc_follows_the_table_with_and_without_policies() {
     for (role, wire) in CLIENT_ROLES {
         callers.push((role, enrol(&world, wire, role.as_str(), &[]).await));
     }
-    let nobody = world.channel_as_nobody();
+    let anonymous = world.channel_as_nobody();
     let mut wrong = Vec::new();
     for has_policy in [false, true] {
         if has_policy {
@@ -42,21 +45,38 @@ async fn grpc_follows_the_table_with_and_without_policies() {
         }
         for &rpc in Rpc::ALL.iter().filter(|rpc| !is_public(**rpc)) {
             for (role, channel) in &callers {
-                let result = super::bypass::send(channel, rpc, ()).await;
-                let is_refused = result.as_ref().is_err_and(|status| status.message().contains(LACKS));
-                if is_refused == may_call(*role, rpc) {
-                    wrong.push(format!("{role:?} {rpc:?}: {result:?}"));
+                let is_allowed = may_call(*role, rpc);
+                let mut results = vec![("an empty request", send(channel, rpc, ()).await)];
+                // With an allowed role, a sample could change the node or the caller's own access.
+                if !is_allowed && let Some(sample) = samples::message(rpc) {
+                    results.push(("the sample", send(channel, rpc, sample).await));
+                }
+                for (request, result) in results {
+                    let is_refused = result.as_ref().is_err_and(|status| status.message().contains(LACKS));
+                    if is_refused == is_allowed {
+                        wrong.push(format!("{role:?} {rpc:?} with {request}: {result:?}"));
+                    }
                 }
             }
-            let refused = super::bypass::send(&nobody, rpc, ()).await.unwrap_err();
-            assert_eq!(reason(&refused), "UNAUTHENTICATED", "{rpc:?}");
+            let result = send(&anonymous, rpc, ()).await;
+            if result.as_ref().err().map(reason) != Some("UNAUTHENTICATED") {
+                wrong.push(format!("{rpc:?} without a certificate: {result:?}"));
+            }
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The method, a valid path and the call of each route in the OpenAPI document.
-fn routes() -> Vec<(String, String, Rpc)> {
+/// A request that the REST layer passes on to the registry.
+struct Route {
+    method: String,
+    path: String,
+    body: String,
+    rpc: Rpc,
+}
+
+/// One request for each route in the OpenAPI document.
+fn routes() -> Vec<Route> {
     let value = |variable: &str| match variable {
         "{tenant}" => "t_0123456789ab",
         "{action}" => "pause",
@@ -69,33 +89,51 @@ fn routes() -> Vec<(String, String, Rpc)> {
     for (path, methods) in document["paths"].as_object().unwrap() {
         let segments = path.split('/').map(|part| if part.starts_with('{') { value(part) } else { part });
         let filled = segments.collect::<Vec<_>>().join("/");
-        for method in methods.as_object().unwrap().keys() {
+        for (method, operation) in methods.as_object().unwrap() {
             let method = method.to_uppercase();
             let rpc = reeve_web::rest::call_at(&method.parse().unwrap(), &filled).unwrap();
-            routes.push((method, filled.clone(), rpc));
+            routes.push(Route { method, path: filled.clone(), body: body_of(rpc, operation), rpc });
         }
     }
     routes
 }
 
-/// The fields without which REST refuses a request before it reaches the registry.
-fn body_of(method: &str, rpc: Rpc) -> &'static str {
-    match (method, rpc) {
-        ("PATCH", Rpc::TenantUpdateTenant) => r#"{"labels":{}}"#,
-        ("PUT", Rpc::TenantSetAllowlist) => r#"{"allowlist_cidrs":[]}"#,
-        ("PUT", Rpc::OperationSetOperationLimits) => r#"{"limits":{}}"#,
-        ("PUT", Rpc::BackupSetLegalHold) => r#"{"hold":true}"#,
-        ("PUT", Rpc::GroupCordonGroup) => r#"{"cordoned":true}"#,
-        ("PUT", Rpc::GroupSetOfflineLimit) => r#"{"limit":null,"services":[]}"#,
-        ("PUT", Rpc::KeySetKeyProvider) => r#"{"provider":{}}"#,
-        ("PUT", Rpc::KeySetRecoveryKey) => r#"{"public_key":"AAAA"}"#,
-        ("PUT", Rpc::KeySetKeySchedule) => r#"{"rotate_every":null}"#,
-        ("PUT", Rpc::SchemaPushSchema) => r#"{"versions":[],"repeatables":[]}"#,
-        ("PUT", Rpc::MigrationSetTenantChannel) => r#"{"channel":"x"}"#,
-        ("PUT", Rpc::PolicyApplyPolicy) => r#"{"text":"x"}"#,
-        ("POST", Rpc::PolicyDecideApproval) => r#"{"approve":true}"#,
-        _ => "",
+/// The fields of the RPC's sample that the OpenAPI operation requires.
+fn body_of(rpc: Rpc, operation: &Value) -> String {
+    // This route requires no particular field, but refuses a body without any.
+    if rpc == Rpc::TenantUpdateTenant {
+        return r#"{"labels":{}}"#.to_owned();
     }
+    let required = &operation["requestBody"]["content"]["application/json"]["schema"]["required"];
+    let (Some(required), Some(sample)) = (required.as_array(), samples::json(rpc)) else {
+        return String::new();
+    };
+    let mut body = with_snake_case_keys(sample);
+    body.as_object_mut().unwrap().retain(|name, _| required.contains(&Value::from(name.as_str())));
+    body.to_string()
+}
+
+/// The samples write `perServer` where REST has `per_server`.
+fn with_snake_case_keys(json: &Value) -> Value {
+    match json {
+        Value::Array(items) => Value::Array(items.iter().map(with_snake_case_keys).collect()),
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(key, value)| (snake_case(key), with_snake_case_keys(value)));
+            Value::Object(fields.collect())
+        }
+        other => other.clone(),
+    }
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }
 
 #[tokio::test]
@@ -112,17 +150,17 @@ async fn rest_follows_the_table() {
             v1::CreateApiTokenRequest { name: role.as_str().into(), role: wire as i32, ..Default::default() };
         let created = IdentityServiceClient::new(world.channel_as(ADMIN)).create_api_token(request).await;
         let token = created.unwrap().into_inner().token;
-        for (method, path, rpc) in routes.iter().filter(|(.., rpc)| !is_public(*rpc)) {
+        for Route { method, path, body, rpc } in routes.iter().filter(|route| !is_public(route.rpc)) {
             let request = axum::http::Request::builder()
                 .method(method.as_str())
                 .uri(path)
                 .header("authorization", format!("Bearer {token}"))
                 .header("content-type", "application/json")
                 .extension(ConnectInfo(world.address))
-                .body(Body::from(body_of(method, *rpc)));
+                .body(Body::from(body.clone()));
             let response = rest.call(request.unwrap()).await.unwrap();
             let status = response.status();
-            // A stream that has begun may never end.
+            // Read only the body of an error, because a stream may never end.
             let mut text = String::new();
             if !status.is_success() {
                 let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::bypass::call;
 use super::*;
-use crate::api::tests::dry_run::try_and_mean;
+use crate::api::tests::dry_run::dry_run_then_apply;
 
 /// No test connects to it: the agent is a fake.
 const URL: &str = "http://billing:s3cr3t@localhost:9/s3cr3t?key=s3cr3t";
@@ -101,8 +101,7 @@ async fn secrets_reach_only_the_creator_and_the_tenants_primary() {
 async fn every_change_has_a_dry_run() {
     let fleet = start().await;
     let mut client = CdcServiceClient::new(fleet.admin.clone());
-    let mut seen = std::collections::BTreeSet::new();
-    let (would, did) = try_and_mean!(fleet.world, seen, client.create_stream(creation("dev", "")));
+    let (would, did) = dry_run_then_apply!(fleet.world, client.create_stream(creation("dev", "")));
     assert!(would.signing_secret.is_empty());
     let stream = did.stream.unwrap().id;
     macro_rules! request {
@@ -110,19 +109,18 @@ async fn every_change_has_a_dry_run() {
             v1::$name { stream: stream.clone(), ..Default::default() }
         };
     }
-    let (_, paused) = try_and_mean!(fleet.world, seen, client.pause_stream(request!(PauseStreamRequest)));
+    let (_, paused) = dry_run_then_apply!(fleet.world, client.pause_stream(request!(PauseStreamRequest)));
     assert_eq!(paused.stream.unwrap().state(), StreamState::Paused);
-    let (_, resumed) = try_and_mean!(fleet.world, seen, client.resume_stream(request!(ResumeStreamRequest)));
+    let (_, resumed) = dry_run_then_apply!(fleet.world, client.resume_stream(request!(ResumeStreamRequest)));
     assert_eq!(resumed.stream.unwrap().state(), StreamState::Pending);
     let (_, anew) =
-        try_and_mean!(fleet.world, seen, client.resnapshot_stream(request!(ResnapshotStreamRequest)));
+        dry_run_then_apply!(fleet.world, client.resnapshot_stream(request!(ResnapshotStreamRequest)));
     assert_eq!(anew.stream.unwrap().generation, 2);
     let rotation = v1::UpdateStreamRequest { rotate_secret: true, ..request!(UpdateStreamRequest) };
-    let (would, did) = try_and_mean!(fleet.world, seen, client.update_stream(rotation));
+    let (would, did) = dry_run_then_apply!(fleet.world, client.update_stream(rotation));
     assert!(would.signing_secret.is_empty() && did.signing_secret.starts_with("whsec_"));
-    let _ = try_and_mean!(fleet.world, seen, client.delete_stream(request!(DeleteStreamRequest)));
+    let _ = dry_run_then_apply!(fleet.world, client.delete_stream(request!(DeleteStreamRequest)));
     assert_eq!(reason(&get(&fleet.admin, &stream).await.unwrap_err()), "STREAM_NOT_FOUND");
-    assert_eq!(seen.len(), 6);
 }
 
 #[tokio::test]

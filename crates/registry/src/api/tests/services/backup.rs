@@ -9,7 +9,7 @@ use reeve_proto::v1::mask_service_client::MaskServiceClient;
 use reeve_proto::v1::step_report::{Outcome, Result as StepResult};
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
 
-use crate::api::tests::dry_run::{tried, try_and_mean};
+use crate::api::tests::dry_run::dry_run_then_apply;
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, wait_for};
 use crate::api::tests::*;
 
@@ -73,39 +73,35 @@ macro_rules! request {
 #[tokio::test]
 async fn every_change_has_a_dry_run() {
     let (world, mut agent, _) = start().await;
-    let mut seen = BTreeSet::new();
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     let latest = || v1::RestoreSource { source: Some(v1::restore_source::Source::Backup("latest".into())) };
-    let (would, _) = try_and_mean!(world, seen, backups.add_store(bucket()));
+    let (would, _) = dry_run_then_apply!(world, backups.add_store(bucket()));
     assert_eq!(would.store.unwrap().url, "s3://backups/vn");
     let no_schedule = v1::BackupPolicy { every: Some(Default::default()), ..Default::default() };
-    let (would, did) = try_and_mean!(
+    let (would, did) = dry_run_then_apply!(
         world,
-        seen,
         backups.update_policy(request!(UpdatePolicyRequest, "", policy: no_schedule))
     );
     assert_eq!(would, did);
-    try_and_mean!(world, seen, backups.create_backup(request!(CreateBackupRequest, "hue")));
+    dry_run_then_apply!(world, backups.create_backup(request!(CreateBackupRequest, "hue")));
     succeed(&mut agent, 1).await;
-    try_and_mean!(world, seen, backups.verify_backup(request!(VerifyBackupRequest, "hue")));
+    dry_run_then_apply!(world, backups.verify_backup(request!(VerifyBackupRequest, "hue")));
     succeed(&mut agent, 1).await;
-    try_and_mean!(world, seen, backups.export_tenant(request!(ExportTenantRequest, "hue")));
+    dry_run_then_apply!(world, backups.export_tenant(request!(ExportTenantRequest, "hue")));
     succeed(&mut agent, 1).await;
     let restore = request!(RestoreTenantRequest, "hue", confirm: "hue", source: latest());
-    let (would, _) = try_and_mean!(world, seen, backups.restore_tenant(restore));
+    let (would, _) = dry_run_then_apply!(world, backups.restore_tenant(restore));
     assert!(would.operation.unwrap().backup_id.starts_with("b_"));
     succeed(&mut agent, 2).await;
-    try_and_mean!(world, seen, backups.undo_restore(request!(UndoRestoreRequest, "hue", confirm: "hue")));
+    dry_run_then_apply!(world, backups.undo_restore(request!(UndoRestoreRequest, "hue", confirm: "hue")));
     succeed(&mut agent, 1).await;
-    try_and_mean!(
+    dry_run_then_apply!(
         world,
-        seen,
         backups.discard_replaced(request!(DiscardReplacedRequest, "hue", confirm: "hue"))
     );
     succeed(&mut agent, 1).await;
-    try_and_mean!(
+    dry_run_then_apply!(
         world,
-        seen,
         backups.clone_tenant(request!(CloneTenantRequest, "hue", slug: "copy", source: latest()))
     );
     succeed(&mut agent, NEW_TENANT_STEPS).await;
@@ -113,18 +109,17 @@ async fn every_change_has_a_dry_run() {
     let delete = request!(DeleteTenantRequest, "hue", confirm: "hue", request_id: id());
     TenantServiceClient::new(world.channel_as(ADMIN)).delete_tenant(delete).await.unwrap();
     succeed(&mut agent, 6).await;
-    try_and_mean!(world, seen, backups.undelete_tenant(request!(UndeleteTenantRequest, "hue")));
+    dry_run_then_apply!(world, backups.undelete_tenant(request!(UndeleteTenantRequest, "hue")));
     succeed(&mut agent, NEW_TENANT_STEPS).await;
     let listed = backups.list_backups(request!(ListBackupsRequest, "hue")).await;
     let listed = listed.unwrap().into_inner().backups;
     let drilled: Vec<bool> = listed.iter().map(|backup| backup.drill_time.is_some()).collect();
     assert_eq!(drilled, [true, false]);
     let remove = request!(RemoveBackupRequest, "hue", confirm: "hue", backup: &listed[1].id);
-    try_and_mean!(world, seen, backups.remove_backup(remove));
+    dry_run_then_apply!(world, backups.remove_backup(remove));
     succeed(&mut agent, 1).await;
-    let (would, _) = try_and_mean!(
+    let (would, _) = dry_run_then_apply!(
         world,
-        seen,
         backups.set_legal_hold(request!(SetLegalHoldRequest, "cho-ray", hold: true))
     );
     assert!(would.summary.unwrap().legal_hold);
@@ -141,7 +136,6 @@ async fn every_change_has_a_dry_run() {
     GroupServiceClient::new(world.channel_as(ADMIN)).fence_group(fence).await.unwrap();
     let recover = request!(RecoverTenantRequest, "hue", request_id: id(), from_group: "vn-1", to_group: "vn-2", validate_only: true);
     assert_eq!(reason(&backups.recover_tenant(recover).await.unwrap_err()), "BAD_FIELD");
-    seen.extend(["move_tenant", "recover_tenant"]);
     let recover = v1::RecoverGroupRequest {
         group: "vn-1".into(),
         to_group: "vn-1".into(),
@@ -163,7 +157,6 @@ async fn every_change_has_a_dry_run() {
         ..Default::default()
     };
     assert_eq!(reason(&backups.drain_group(drain).await.unwrap_err()), "GROUP_NOT_FOUND");
-    seen.extend(["recover_group", "cancel_evacuation", "drain_group"]);
     let upgrade = v1::UpgradeGroupRequest {
         request_id: id(),
         group: "vn-1".into(),
@@ -182,18 +175,14 @@ async fn every_change_has_a_dry_run() {
     assert_eq!(reason(&backups.move_tenant_back(back).await.unwrap_err()), "WRONG_STATE");
     let switch = request!(SwitchTenantRequest, "hue", request_id: id(), validate_only: true);
     assert_eq!(reason(&backups.switch_tenant(switch).await.unwrap_err()), "WRONG_STATE");
-    seen.extend(["upgrade_group", "move_tenant_back", "switch_tenant"]);
 
     let remove = v1::RemoveStoreRequest { store: "vn".into(), force: true, ..Default::default() };
-    try_and_mean!(world, seen, backups.remove_store(remove));
-    let all = tried().into_iter().filter(|call| call.starts_with("BackupService/"));
-    assert_eq!(seen.len(), all.count(), "{seen:?}");
+    dry_run_then_apply!(world, backups.remove_store(remove));
 }
 
 #[tokio::test]
 async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     let (world, mut agent, channel) = start().await;
-    let mut seen = BTreeSet::new();
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     backups.add_store(bucket()).await.unwrap();
     let no_schedule = v1::BackupPolicy { every: Some(Default::default()), ..Default::default() };
@@ -204,7 +193,7 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
 
     let mut masks = MaskServiceClient::new(world.channel_as(ADMIN));
     let export = request!(ExportMaskedRequest, "hue", rules: v1::MaskRules::default(), secret_key: SECRET);
-    let (_, did) = try_and_mean!(world, seen, masks.export_masked(export));
+    let (_, did) = dry_run_then_apply!(world, masks.export_masked(export));
     let state = reeve_codec::state::encode(&world.state()).unwrap();
     assert!(!String::from_utf8_lossy(&state).contains(SECRET));
     let (mut agents, operation) = (MaskServiceClient::new(channel), did.operation.unwrap().id);
@@ -217,19 +206,17 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     // The refusal is audited in the background, and must not pass for a change by the next dry run.
     wait_for(&world, |state| state.revision > before).await;
 
-    try_and_mean!(world, seen, masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue")));
+    dry_run_then_apply!(world, masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue")));
     succeed(&mut agent, 1).await;
     let source = v1::RestoreSource { source: Some(v1::restore_source::Source::Backup("latest".into())) };
     let copy =
         request!(CloneMaskedRequest, "hue", slug: "copy", source: source, rules: v1::MaskRules::default());
-    try_and_mean!(world, seen, masks.clone_masked(copy));
+    dry_run_then_apply!(world, masks.clone_masked(copy));
     succeed(&mut agent, NEW_TENANT_STEPS).await;
     let day = reeve_convert::time::duration(std::time::Duration::from_secs(86_400));
     let expiry = request!(SetCopyExpiryRequest, "copy", confirm: "copy", expire_after: day);
-    let copy = try_and_mean!(world, seen, masks.set_copy_expiry(expiry)).1.copy.unwrap();
+    let copy = dry_run_then_apply!(world, masks.set_copy_expiry(expiry)).1.copy.unwrap();
     assert!(copy.masked && copy.original_slug == "hue" && copy.expire_time.is_some());
-    let all = tried().into_iter().filter(|call| call.starts_with("MaskService/"));
-    assert_eq!(seen.len(), all.count(), "{seen:?}");
 }
 
 #[tokio::test]

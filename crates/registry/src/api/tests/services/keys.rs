@@ -4,23 +4,22 @@ use reeve_convert::key::recovery_subject;
 use reeve_keys::{KeyRing, RecoveryKey, RootKey};
 use reeve_proto::v1::key_service_client::KeyServiceClient;
 
-use crate::api::tests::dry_run::try_and_mean;
+use crate::api::tests::dry_run::dry_run_then_apply;
 use crate::api::tests::*;
 
 #[tokio::test]
 async fn changes_of_keys_can_be_tried_and_an_admin_alone_cannot_set_a_recovery_key() {
     let world = TestNode::founded().await;
     let mut keys = KeyServiceClient::new(world.channel_as(ADMIN));
-    let mut seen = std::collections::BTreeSet::new();
     let rotate = v1::RotateKeyRequest { root: true, ..Default::default() };
-    try_and_mean!(world, seen, keys.rotate_key(rotate));
+    dry_run_then_apply!(world, keys.rotate_key(rotate));
     let cancel = v1::CancelKeyChangeRequest::default();
-    try_and_mean!(world, seen, keys.cancel_key_change(cancel));
+    dry_run_then_apply!(world, keys.cancel_key_change(cancel));
     let schedule = v1::SetKeyScheduleRequest {
         rotate_every: Some(prost_types::Duration { seconds: 86_400, nanos: 0 }),
         ..Default::default()
     };
-    try_and_mean!(world, seen, keys.set_key_schedule(schedule));
+    dry_run_then_apply!(world, keys.set_key_schedule(schedule));
 
     let public_key = RecoveryKey::generate().unwrap().public().to_vec();
     let with_proof = |root: u8, subject: &[u8]| v1::SetRecoveryKeyRequest {
@@ -33,6 +32,5 @@ async fn changes_of_keys_can_be_tried_and_an_admin_alone_cannot_set_a_recovery_k
         let refused = keys.set_recovery_key(wrong).await.unwrap_err();
         assert!(refused.message().contains("proof"), "{refused:?}");
     }
-    try_and_mean!(world, seen, keys.set_recovery_key(with_proof(5, &public_key)));
-    assert_eq!(seen.len(), 4);
+    dry_run_then_apply!(world, keys.set_recovery_key(with_proof(5, &public_key)));
 }

@@ -95,9 +95,9 @@ fn every_write_has_a_dry_run_or_a_reason_for_none() {
 }
 
 /// The node's applied index and state hash. A dry run must change neither.
-pub(super) fn log_position_and_hash(world: &TestNode) -> String {
+pub(super) fn log_position_and_hash(world: &TestNode) -> impl PartialEq + std::fmt::Debug + use<> {
     let published = world.node.consensus.published();
-    format!("{:?}", (published.applied_index, published.state.hash()))
+    (published.applied_index, published.state.hash())
 }
 
 #[tokio::test]
@@ -157,10 +157,10 @@ macro_rules! dry_run_then_apply {
             let revision = $world.state().revision;
             let would = $client.$call(request.clone()).await.expect(call).into_inner();
             let after = $crate::api::tests::dry_run::log_position_and_hash(&$world);
-            assert_eq!(after, before, "the dry run of {} changed the registry", call);
+            assert_eq!(after, before, "the dry run of {call} changed the registry");
             request.validate_only = false;
             let did = $client.$call(request.clone()).await.expect(call).into_inner();
-            assert!($world.state().revision > revision, "{} changed nothing", call);
+            assert!($world.state().revision > revision, "{call} changed nothing");
             request.validate_only = true;
             // The request was executed under this id, so it gets its original response.
             $client.$call(request).await.expect(call);
@@ -171,7 +171,7 @@ macro_rules! dry_run_then_apply {
 }
 pub(super) use dry_run_then_apply;
 
-/// A sample cannot show what a dry run reports, or succeed where a call needs earlier calls. This test does both.
+/// Covers what the samples cannot: the responses of dry runs, and calls that succeed only after other calls.
 #[tokio::test]
 async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
     let (world, mut hand, _) = onboarding("allowed").await;

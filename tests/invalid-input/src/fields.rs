@@ -3,10 +3,10 @@
 use anyhow::{Context, Result};
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
 
-/// Messages that are one value to whoever fills them.
+/// The messages that count as one value. Their fields are not listed.
 const WHOLE: [&str; 3] = ["google.protobuf.Duration", "google.protobuf.Timestamp", "google.protobuf.Struct"];
 
-/// All that the proto files say.
+/// The descriptors of all proto files.
 pub fn pool() -> Result<DescriptorPool> {
     DescriptorPool::decode(reeve_proto::DESCRIPTORS).context("the descriptors")
 }
@@ -17,13 +17,13 @@ pub fn methods(pool: &DescriptorPool) -> Vec<MethodDescriptor> {
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
-/// `TenantService/CreateTenant`.
+/// The name of an RPC, such as `TenantService/CreateTenant`.
 pub fn name(method: &MethodDescriptor) -> String {
     format!("{}/{}", method.parent_service().name(), method.name())
 }
 
-/// The paths of all fields: `claims` is how many there are, `claims[]` one of them, `claims[].key` a field of it,
-/// `labels{}` a map.
+/// The paths of all fields. `claims` is a list, `claims[]` is one item, `claims[].key` is a field of that item, and
+/// `labels{}` is a map.
 pub fn paths(message: &MessageDescriptor) -> Vec<String> {
     let mut all = Vec::new();
     walk(message, "", &mut all);

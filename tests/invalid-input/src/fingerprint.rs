@@ -1,8 +1,8 @@
 //! Detects changes to the registry by its revision, audit log heads and state hash.
 //!
-//! A refusal by the state machine is an entry of its log: with it the State's clock goes on, and that the request was
-//! answered is remembered. The hash leaves out these two and nothing else. Where the leader or the agent changed something
-//! by itself meanwhile, the audit log must say so of every revision.
+//! A command that the state machine refuses is still a log entry: it advances the State's clock, and its request id is
+//! remembered. The hash leaves out only these two things. The leader and the running agent may make changes of their
+//! own, but each new revision must have an audit record.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use reeve_client::v1::read_level::Level;
 use reeve_client::v1::{GetClusterRequest, ListShardsRequest, ReadLevel, TailRecordsRequest};
 use reeve_domain::audit;
 
-/// Who changes something by itself: the leader's own loops, and the agent that is at work.
+/// The actors that make changes on their own: the leader's controllers and the running agent.
 const OTHERS: [&str; 2] = ["pilot", "spiffe://hospital/agent/vn-1"];
 
-/// How the registry is.
+/// The registry's revision, state hash and audit log heads at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     revision: u64,
@@ -23,7 +23,7 @@ pub struct Fingerprint {
     heads: BTreeMap<String, u64>,
 }
 
-/// Looks. Asked twice when something changed between the two questions.
+/// Takes a fingerprint. Starts again if the revision changes between its two calls.
 pub async fn capture(api: &Api) -> Result<Fingerprint> {
     let read = || Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) });
     loop {
@@ -43,10 +43,10 @@ pub async fn capture(api: &Api) -> Result<Fingerprint> {
     }
 }
 
-/// Holds that nothing changed since, but by others.
+/// Checks that only the actors in `OTHERS` changed anything between two fingerprints.
 pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Result<()> {
     if before.revision == after.revision {
-        ensure!(before == after, "it changed without a number: {before:?} {after:?}");
+        ensure!(before == after, "the registry changed without a new revision: {before:?} {after:?}");
     }
     let mut changes = Vec::new();
     for (shard, last) in &after.heads {
@@ -55,7 +55,7 @@ pub async fn hold(api: &Api, before: &Fingerprint, after: &Fingerprint) -> Resul
             changes.extend(records(api, shard, first).await?);
         }
     }
-    // A record that came meanwhile belongs to the next look.
+    // A record that is newer than `after` belongs to the next check.
     changes.retain(|change| change.revision.0 <= after.revision);
     if let Some(own) =
         changes.iter().find(|change| !OTHERS.contains(&change.actor.as_str()) && change.outcome != "refused")

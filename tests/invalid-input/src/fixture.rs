@@ -20,28 +20,28 @@ use crate::fields;
 use crate::table::{FleetValues, agents};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The table knocks more often than any joiner, and begins more sessions than any agent.
+/// Raised limits: the tests make more join attempts and open more agent sessions than the defaults allow.
 const OFTEN: &str =
     "[limits]\nsessions_per_agent = 10000\nrates.join = { per_second = 10000, burst = 10000 }\n";
 pub const CLUSTER: &str = "hospital";
 
-/// Who asks.
+/// The identity that makes a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     Admin,
-    /// A service that sees cho-ray alone.
+    /// A service that may see only cho-ray.
     Service,
-    /// An agent beside the one that is at work.
+    /// The agent vn-2, which has joined but has no process.
     Agent,
     /// The registry's first node.
     Node,
-    /// Somebody without a certificate.
+    /// A client without a certificate.
     Nobody,
 }
 
-/// Three nodes, a region with a PostgreSQL and one without, and tenants.
+/// Three nodes, the region vn with a PostgreSQL server, the empty region eu, and these tenants.
 ///
-/// | Tenant | is |
+/// | Tenant | State |
 /// |---|---|
 /// | cho-ray | active, with a domain |
 /// | hue | suspended |
@@ -51,20 +51,21 @@ pub struct TestFleet {
     pub service: Credentials,
     pub agent: Credentials,
     pub node: Credentials,
-    /// A token for an auditor that nobody has used.
+    /// An unused join token for an auditor.
     pub token: JoinToken,
-    /// A good request for a certificate.
+    /// A valid certificate signing request.
     pub csr: String,
-    /// The ids of cho-ray, and of the operation that brought it in.
+    /// The id of cho-ray.
     pub tenant: String,
+    /// The id of the operation that created cho-ray.
     pub operation: String,
-    /// The node that is asked. It does not lead: what is proposed goes the longest way.
+    /// The node that gets the calls. It is a follower, so each write is also forwarded to the leader.
     pub target_address: String,
     folders: tempfile::TempDir,
 }
 
 impl TestFleet {
-    /// The request that made a region.
+    /// The id of the request that created the region eu.
     pub const USED_ID: &str = "made-eu";
 
     pub async fn start() -> Result<TestFleet> {
@@ -93,8 +94,8 @@ impl TestFleet {
             Credentials::from_files(&of_node("node.crt"), &of_node("node.key.pem"), &of_node("root.crt"))?;
         let leader = fleet.leader().await?.id();
         let follower = fleet.nodes().iter().find(|node| node.id() != leader);
-        let follower = follower.context("one that does not lead")?;
-        // From here on this node knows all of it.
+        let follower = follower.context("the fleet has no follower")?;
+        // Wait until the follower has applied all of the setup.
         let found = get(fleet.api(), None).await?;
         let here = read_level::Level::AtLeastRevision(found);
         get(&follower.api(), Some(here)).await?;
@@ -139,18 +140,18 @@ impl TestFleet {
         Ok(channel(&self.target_address, dial, &Tuning::default())?)
     }
 
-    /// An admin's calls to the node that is asked.
+    /// An admin's client for the target node.
     pub fn api(&self) -> Result<Api> {
         let nodes = std::slice::from_ref(&self.target_address);
         Ok(Api::connect(nodes, self.fleet.admin())?)
     }
 
-    /// A folder for what a test writes.
+    /// A temporary folder for the test's files.
     pub fn folder(&self) -> &Path {
         self.folders.path()
     }
 
-    /// All that the fleet's programs wrote to their logs.
+    /// The path and text of each node's and agent's log.
     pub fn logs(&self) -> Result<Vec<(PathBuf, String)>> {
         let nodes = self.fleet.nodes().iter().map(|node| node.log().to_owned());
         let agents = self.fleet.agents().iter().map(|agent| agent.log().to_owned());
@@ -188,7 +189,7 @@ async fn bring_in(fleet: &Fleet) -> Result<(String, String)> {
     Ok((first.tenant_id, first.id))
 }
 
-/// One that has joined, and has no PostgreSQL: it said that it does not answer.
+/// Joins the agent vn-2, which reports that its PostgreSQL is down.
 async fn agent(fleet: &Fleet) -> Result<Credentials> {
     let token = fleet.token(Role::Agent, "vn-2", "vn", &[]).await?;
     let (own, postgres) = (KeyRequest::generate()?, KeyRequest::generate()?);
@@ -199,7 +200,7 @@ async fn agent(fleet: &Fleet) -> Result<Credentials> {
     Ok(credentials)
 }
 
-/// The agent says what the registry is to know of it.
+/// Reports the agent's facts, and waits until the registry has stored them.
 async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let hello_json = serde_json::json!({"hello": {"facts": agents::known()}});
     let kind = fields::pool()?.get_message_by_name("reeve.v1.SessionRequest");
@@ -218,10 +219,10 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     .await
 }
 
-/// What is done to a schema's `versions.toml`.
+/// An edit of a schema's `versions.toml`.
 type SchemaMutation = fn(&str) -> String;
 
-/// Channels whose folders are not as they should be.
+/// The channels with an invalid schema folder, and the edit that makes each invalid.
 pub fn spoilt() -> [(&'static str, SchemaMutation); 4] {
     [
         ("missing", |list| list.replace("number = 2\nname = \"places", "number = 7\nname = \"places")),
@@ -243,7 +244,7 @@ fn folder(below: &Path, channel: &str, spoil: SchemaMutation) -> Result<PathBuf>
     let good = std::fs::read_to_string(from.join("versions.toml"))?;
     let good = good.replace("channel = \"ehr\"", &format!("channel = \"{channel}\""));
     let spoilt = spoil(&good);
-    ensure!(spoilt != good, "{channel} is as it should be");
+    ensure!(spoilt != good, "{channel} was not changed by its edit");
     std::fs::write(to.join("versions.toml"), spoilt)?;
     Ok(to)
 }

@@ -4,46 +4,46 @@ use anyhow::{Context, Result};
 use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey, ReflectMessage, Value};
 use reeve_proto::error::Reason;
 
-/// What a field is: which values are legal there, and how all others are refused.
+/// The kind of a field: which values are valid, and how the others are rejected.
 #[derive(Clone)]
 pub enum FieldKind {
-    /// A text, and whether it may be there. What may not is `BAD_FIELD`.
+    /// A text, with a function that returns whether it is valid. An invalid text gets `BAD_FIELD`.
     Text(fn(&str) -> bool),
-    /// The same, refused with a reason of its own.
+    /// Like the variant above, but an invalid value gets this reason.
     Word(fn(&str) -> bool, Reason),
-    /// A whole number, and whether it may be there.
+    /// An integer, with a function that returns whether it is valid.
     Number(fn(u64) -> bool),
-    /// The same, refused with a reason of its own.
+    /// Like the variant above, but an invalid value gets this reason.
     Count(fn(u64) -> bool, Reason),
-    /// A SHA-256, or nothing.
+    /// A SHA-256 hash, or empty.
     Sha256,
-    /// Both values mean something.
+    /// Every value is valid.
     Flag,
-    /// One of the names; whether nothing may be said.
+    /// An enum, and whether its zero value is valid.
     Enum(bool),
-    /// Seconds and nanoseconds, and whether they may be there.
+    /// A duration or a timestamp, with a function that returns whether its seconds and nanoseconds are valid.
     Length(fn(i64, i32) -> bool),
-    /// How many there may be of it.
+    /// A list, and its maximum length.
     Many(usize),
     Labels,
     Settings,
-    /// A message; if it is required, the field that is named when it is missing.
+    /// A message. If it is required, this holds the field that the error names when the message is missing.
     Part(Option<&'static str>),
-    /// Nobody reads it from a caller.
+    /// The registry ignores this field in the sample.
     Unread,
-    /// As the kind says, but what is legal is not sent: it would change something.
+    /// Only the invalid values of this kind are sent, because a valid one could change the fleet or the outcome.
     OnlyBad(&'static FieldKind),
 }
 
-/// What must come of a value.
+/// The expected result of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expect {
     /// `BAD_FIELD`, naming this field.
     Field(String),
-    /// `UNKNOWN_FIELD`, naming this one.
+    /// `UNKNOWN_FIELD`, naming this field.
     Unknown(String),
     Reason(Reason),
-    /// The value is legal: what comes of the request as it is.
+    /// The value is valid, so the call ends as the unchanged sample does.
     Legal,
 }
 
@@ -52,11 +52,11 @@ pub struct FieldCase {
     pub name: String,
     pub message: DynamicMessage,
     pub expect: Expect,
-    /// The answer is waited for: it cannot come before the deadline.
+    /// The server responds only at the deadline, so the call gets a short one.
     pub is_slow: bool,
 }
 
-/// Texts that are of no use to anybody who means well; some are legal somewhere.
+/// Hostile and unusual texts, each with a name. Some are valid in some fields.
 pub fn texts() -> Vec<(&'static str, String)> {
     vec![
         ("empty", String::new()),
@@ -73,12 +73,12 @@ pub fn texts() -> Vec<(&'static str, String)> {
         ("spaces", " a ".to_owned()),
         ("upper", "ABC".to_owned()),
         ("format", "%s%n{}${x}`id`".to_owned()),
-        ("letters of the world", "Chợ Rẫy 患者".to_owned()),
-        ("lengthens", "İ".repeat(40)),
+        ("non-ASCII letters", "Chợ Rẫy 患者".to_owned()),
+        ("longer in lower case", "İ".repeat(40)),
     ]
 }
 
-/// All rows of one field.
+/// All cases for one field.
 pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<FieldCase>> {
     let put = |what: &str,
                expect: Expect,
@@ -100,7 +100,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
             let (is_legal, otherwise) = match kind {
                 FieldKind::Word(is_legal, reason) => (is_legal, Expect::Reason(*reason)),
                 FieldKind::Text(is_legal) => (is_legal, named()),
-                _ => unreachable!("both texts are here"),
+                _ => unreachable!("the outer arm matches only texts"),
             };
             for (what, text) in texts() {
                 let expect = expectation(is_legal(&text), otherwise.clone());
@@ -111,10 +111,10 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
             let (is_legal, otherwise) = match kind {
                 FieldKind::Count(is_legal, reason) => (is_legal, Expect::Reason(*reason)),
                 FieldKind::Number(is_legal) => (is_legal, named()),
-                _ => unreachable!("both numbers are here"),
+                _ => unreachable!("the outer arm matches only numbers"),
             };
             let is_small = matches!(leaf(base, path)?.kind(), prost_reflect::Kind::Uint32);
-            // One that the fleet has not reached is waited for.
+            // The server waits for a revision that it has not reached.
             let is_slow = otherwise == Expect::Reason(Reason::NotCaughtUp);
             for number in [0, 1, u64::from(u32::MAX), u64::MAX] {
                 if (is_small && number == u64::MAX) || (is_slow && number == u64::from(u32::MAX)) {
@@ -189,7 +189,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
             for (what, json, named) in settings() {
                 let field = leaf(base, path)?;
                 let prost_reflect::Kind::Message(kind) = field.kind() else {
-                    anyhow::bail!("{path} is no message");
+                    anyhow::bail!("{path} is not a message");
                 };
                 let value = Value::Message(DynamicMessage::deserialize(kind, json)?);
                 let expect = Expect::Field(format!("{path}{named}"));
@@ -215,9 +215,9 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
 fn settings() -> Vec<(&'static str, serde_json::Value, &'static str)> {
     let many: serde_json::Map<_, _> = (0..65).map(|i| (format!("k{i}"), i.into())).collect();
     vec![
-        ("half a number", serde_json::json!({"beds": 0.5}), ".beds"),
-        ("a number beyond all whole ones", serde_json::json!({"beds": 1e300}), ".beds"),
-        ("nothing", serde_json::json!({"beds": null}), ".beds"),
+        ("a fraction", serde_json::json!({"beds": 0.5}), ".beds"),
+        ("a number too large for an integer", serde_json::json!({"beds": 1e300}), ".beds"),
+        ("null", serde_json::json!({"beds": null}), ".beds"),
         ("a list", serde_json::json!({"beds": [1]}), ".beds"),
         ("an object", serde_json::json!({"beds": {"a": 1}}), ".beds"),
         ("a text too long", serde_json::json!({"beds": "x".repeat(1025)}), ".beds"),
@@ -231,7 +231,7 @@ fn settings() -> Vec<(&'static str, serde_json::Value, &'static str)> {
 
 fn length(base: &DynamicMessage, path: &str, seconds: i64, nanos: i32) -> Result<Value> {
     let prost_reflect::Kind::Message(kind) = leaf(base, path)?.kind() else {
-        anyhow::bail!("{path} is no length");
+        anyhow::bail!("{path} is not a duration or a timestamp");
     };
     let mut length = DynamicMessage::new(kind);
     length.set_field_by_name("seconds", Value::I64(seconds));
@@ -239,7 +239,7 @@ fn length(base: &DynamicMessage, path: &str, seconds: i64, nanos: i32) -> Result
     Ok(Value::Message(length))
 }
 
-/// Puts a value where a path leads; the first of a list is made if there is none.
+/// Sets the field at a path. If the path goes through an empty list, this adds an item.
 fn set(message: &mut DynamicMessage, path: &str, value: Value) -> Result<()> {
     let (parent, last) = parent(message, path)?;
     let field = field(parent, last.trim_end_matches("[]"))?;
@@ -247,7 +247,7 @@ fn set(message: &mut DynamicMessage, path: &str, value: Value) -> Result<()> {
         true => match parent.get_field_mut(&field).as_list_mut() {
             Some(list) if !list.is_empty() => list[0] = value,
             Some(list) => list.push(value),
-            None => anyhow::bail!("{path} is no list"),
+            None => anyhow::bail!("{path} is not a list"),
         },
         false => parent.set_field(&field, value),
     }
@@ -269,13 +269,13 @@ fn repeat(message: &mut DynamicMessage, path: &str, count: usize) -> Result<()> 
         (Some(first), _) => first,
         (None, prost_reflect::Kind::Message(kind)) => Value::Message(DynamicMessage::new(kind)),
         (None, prost_reflect::Kind::Enum(_)) => Value::EnumNumber(1),
-        (None, _) => anyhow::bail!("{path} has none to be repeated"),
+        (None, _) => anyhow::bail!("{path} has no item to repeat; add one to the sample"),
     };
     parent.set_field(&field, Value::List(vec![first; count]));
     Ok(())
 }
 
-/// The message that a path's last field stands in, made on the way.
+/// Returns the message that holds the path's last field, and that field's name. Creates the missing messages.
 fn parent<'a>(mut at: &'a mut DynamicMessage, path: &'a str) -> Result<(&'a mut DynamicMessage, &'a str)> {
     let (before, last) = path.rsplit_once('.').unwrap_or(("", path));
     for part in before.split('.').filter(|part| !part.is_empty()) {
@@ -295,7 +295,7 @@ fn parent<'a>(mut at: &'a mut DynamicMessage, path: &'a str) -> Result<(&'a mut 
             }
             false => value,
         };
-        at = inner.as_message_mut().with_context(|| format!("{part} is no message"))?;
+        at = inner.as_message_mut().with_context(|| format!("{part} is not a message"))?;
     }
     Ok((at, last))
 }

@@ -15,23 +15,24 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-/// Longer than any call may take; who says nothing until then is stuck.
+/// A call without a response after this time is stuck.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// What calls that answer at once are given, and those that wait for what never comes.
+/// The `grpc-timeout` of most calls.
 pub const DEADLINE: &str = "10S";
+/// The `grpc-timeout` of calls that wait for a revision that never comes.
 pub const DEADLINE_SHORT: &str = "300m";
 
-/// What came of a call.
+/// The result of a call.
 #[derive(Debug)]
 pub enum Outcome {
     Done,
     Refused(Status),
-    /// An agent's word was turned away in the answer to it.
+    /// The registry rejected an agent's message in its acknowledgement, with this text.
     TurnedAway(String),
 }
 
-/// Asks, and hears the first answer; in a session, where a beat is answered before it is read to its end, what is bad in
-/// it is waited for.
+/// Makes a call, and waits for its first response. The registry acknowledges a heartbeat before it validates it. So
+/// with `is_bad`, an agent's session skips successful acknowledgements and waits for the rejection.
 pub async fn ask(
     channel: &Channel,
     method: &MethodDescriptor,
@@ -60,7 +61,7 @@ async fn call(
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let is_last = method.is_server_streaming();
     if method.is_client_streaming() {
-        // The sending side stays open: an agent that has said all is still there.
+        // Keep the request stream open, as a real agent does.
         let outbound = tokio_stream::iter(messages).chain(tokio_stream::pending());
         let answer = grpc.streaming(request(outbound, metadata), path, RawCodec).await?;
         return session(answer.into_inner(), is_bad).await;
@@ -75,7 +76,7 @@ async fn call(
     Ok(Outcome::Done)
 }
 
-/// Hears an agent's session until what was said last is answered.
+/// Reads an agent's session until a message is rejected or, without `is_bad`, acknowledged.
 async fn session(mut answers: Streaming<Vec<u8>>, is_bad: bool) -> Result<Outcome, Status> {
     while let Some(bytes) = answers.message().await? {
         let answer: SessionResponse = prost::Message::decode(bytes.as_slice())

@@ -7,10 +7,10 @@ use tonic_types::StatusExt;
 use crate::invalid_values::Expect;
 use crate::raw_call::Outcome;
 
-/// A message is for a person's screen.
+/// An error message must fit on a screen.
 const MESSAGE_BYTES_MAX: usize = 600;
 
-/// Refusals of a field that could be read.
+/// The reasons, other than a malformed field, for which an error must name a field.
 const OF_A_FIELD: [Reason; 9] = [
     Reason::ClaimTaken,
     Reason::RegionUnknown,
@@ -23,25 +23,25 @@ const OF_A_FIELD: [Reason; 9] = [
     Reason::TokenUsed,
 ];
 
-/// What the request comes to as it is, without anything bad in it.
+/// The outcome of the unchanged sample.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BaselineOutcome {
     Done,
     Refused(Reason),
-    /// `BAD_FIELD`, naming this one.
+    /// `BAD_FIELD`, naming this field.
     Field(&'static str),
-    /// An agent's word is turned away in the answer to it.
+    /// The registry rejects the agent's message in its acknowledgement.
     TurnedAway,
-    /// It would change something: it is asked only with something bad in it.
+    /// The sample would change the fleet, so it is sent only with an invalid value in it.
     Changes,
 }
 
-/// What is wrong with what came of a row; nothing, if all is as it must be.
+/// The ways in which an outcome differs from the expected one. Empty if the case passed.
 pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec<String> {
     if is_own_clock(outcome) {
         return match expect {
             Expect::Reason(Reason::NotCaughtUp) => Vec::new(),
-            _ => vec!["the caller gave up".to_owned()],
+            _ => vec!["the client timed out".to_owned()],
         };
     }
     let mut faults = match outcome {
@@ -68,41 +68,41 @@ pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec
     faults
 }
 
-/// Who waits for what never comes may hear its own clock first.
+/// Whether the client's own timeout fired. It can do so before the server reports that it has not caught up.
 fn is_own_clock(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Refused(status) if status.code() == Code::Cancelled)
 }
 
-/// What every refusal has.
+/// Checks the rules that every refusal must follow, and returns the violations.
 pub fn manners(status: &Status) -> Vec<String> {
     let mut faults = plain(status.message());
     let reason = error::info(status).reason;
     match reason {
         Reason::Unspecified => faults.push("it has no reason".to_owned()),
-        Reason::Internal => faults.push("it is called a defect of ours".to_owned()),
+        Reason::Internal => faults.push("its reason is INTERNAL".to_owned()),
         reason if error::code(reason) != status.code() => {
             faults.push(format!("{reason:?} goes with another code"));
         }
         _ => {}
     }
     if matches!(status.code(), Code::Internal | Code::Unknown) {
-        faults.push(format!("{:?} is for what went wrong here", status.code()));
+        faults.push(format!("{:?} is only for bugs in the server", status.code()));
     }
     if status.code() == Code::ResourceExhausted && error::info(status).retry_after.is_none() {
-        faults.push("it does not say when to come back".to_owned());
+        faults.push("it has no retry delay".to_owned());
     }
     if OF_A_FIELD.contains(&reason) && named(status).is_empty() {
         faults.push("it names no field".to_owned());
     }
     match reason {
         Reason::BadField | Reason::UnknownField => faults.extend(violations(status)),
-        _ if !says_next_step(status) => faults.push("it does not say what to do".to_owned()),
+        _ if !says_next_step(status) => faults.push("it gives no next step".to_owned()),
         _ => {}
     }
     faults
 }
 
-/// When to come back is one. Any other stands behind what happened, in words of its own.
+/// Whether the error gives a next step: a retry delay, or at least two words after the message's last semicolon.
 fn says_next_step(status: &Status) -> bool {
     let next = status.message().rsplit_once("; ").map_or("", |(_, next)| next);
     error::info(status).retry_after.is_some() || next.split_whitespace().count() > 1
@@ -114,31 +114,31 @@ fn violations(status: &Status) -> Vec<String> {
     match violations.unwrap_or_default().as_slice() {
         [one] if one.field.is_empty() => vec!["the field has no name".to_owned()],
         [one] if named(status) != one.field => vec!["metadata names another field".to_owned()],
-        // Whoever reads it must learn what would be right.
+        // The description must explain what is valid.
         [one] if one.description.split_whitespace().count() < 2 => {
-            vec![format!("{:?} does not say what would be right", one.description)]
+            vec![format!("{:?} does not explain what is valid", one.description)]
         }
         [_] => Vec::new(),
         others => vec![format!("{} fields are named", others.len())],
     }
 }
 
-/// A message is one line, and not the caller's own words at length.
+/// Checks that a message is one short line without control characters, which it could have copied from the request.
 fn plain(text: &str) -> Vec<String> {
     let mut faults = Vec::new();
     if text.trim().is_empty() {
-        faults.push("it says nothing".to_owned());
+        faults.push("its message is empty".to_owned());
     }
     if text.len() > MESSAGE_BYTES_MAX {
-        faults.push(format!("it says {} bytes", text.len()));
+        faults.push(format!("its message has {} bytes", text.len()));
     }
     if let Some(odd) = text.chars().find(|c| c.is_control() || is_turning(*c)) {
-        faults.push(format!("it repeats {odd:?}"));
+        faults.push(format!("its message contains {odd:?}"));
     }
     faults
 }
 
-/// Letters that change the direction of what comes after them.
+/// Whether a character changes the direction of the text after it.
 pub fn is_turning(letter: char) -> bool {
     matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -151,7 +151,7 @@ fn is(outcome: &Outcome, reason: Reason) -> bool {
     matches!(outcome, Outcome::Refused(status) if error::info(status).reason == reason)
 }
 
-/// In an agent's session a field is called as it is in its own message.
+/// Whether the rejection names this field. In an agent's session, the name lacks a prefix such as `beat.`.
 fn names(outcome: &Outcome, field: &str) -> bool {
     match outcome {
         Outcome::Refused(status) => is(outcome, Reason::BadField) && is_end(field, &named(status)),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_refusal_passes_and_each_bad_one_is_told_of() {
+    fn a_correct_refusal_passes_and_each_faulty_one_is_reported() {
         let field = Expect::Field("slug".to_owned());
         let check = |outcome: &Outcome| faults(&field, &BaselineOutcome::Done, outcome);
         assert_eq!(check(&refused(error::field("slug", "is one word"))), Vec::<String>::new());
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_legal_value_changes_nothing_about_how_it_ends() {
+    fn a_valid_value_must_end_as_the_sample_does() {
         let ends = BaselineOutcome::Refused(Reason::EtagMismatch);
         let status = error::status(Reason::EtagMismatch, "it changed meanwhile; read it again", &[]);
         assert_eq!(manners(&status), ["it names no field"]);
@@ -218,11 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_refused_must_learn_how_to_go_on() {
+    fn a_refusal_must_give_a_next_step() {
         let faults = |message: &str| manners(&error::status(Reason::WrongState, message, &[]));
         assert!(faults("it changed meanwhile; read it again").is_empty());
         for bad in ["it changed meanwhile", "it changed; sorry", "it changed; "] {
-            assert_eq!(faults(bad), ["it does not say what to do"], "{bad}");
+            assert_eq!(faults(bad), ["it gives no next step"], "{bad}");
         }
         let later = error::retry(Reason::NotCaughtUp, "this node is behind", Duration::from_secs(1));
         assert_eq!(manners(&later), Vec::<String>::new());

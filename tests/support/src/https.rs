@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 pub struct Ca(CertifiedIssuer<'static, KeyPair>);
 
-/// In PEM.
+/// A certificate and its private key, in PEM.
 pub struct Issued {
     pub cert: String,
     pub key: String,

@@ -16,7 +16,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 const ROOT_TOKEN: &str = "test";
 const POLICY: &str = r#"path "transit/encrypt/reeve" { capabilities = ["update"] }
 path "transit/decrypt/reeve" { capabilities = ["update"] }"#;
-/// Unsigned, for the service account `reeve/registry`. Vault leaves the signature to Kubernetes.
+/// An unsigned token for the service account `reeve/registry`. Vault asks Kubernetes to verify it.
 const JWT: &str = "eyJhbGciOiJSUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJrIiwic3ViIjoic3lzdGVtOnNlcnZpY2VhY2NvdW50OnJlZXZlOnJlZ2lzdHJ5IiwiYXVkIjpbInZhdWx0Il0sImt1YmVybmV0ZXMuaW8iOnsibmFtZXNwYWNlIjoicmVldmUiLCJzZXJ2aWNlYWNjb3VudCI6eyJuYW1lIjoicmVnaXN0cnkiLCJ1aWQiOiIxIn19fQ.c2ln";
 
 /// A server process, which ends when this is dropped.
@@ -34,7 +34,7 @@ impl Drop for Process {
 }
 
 impl Process {
-    /// `None`, and a note that the test was skipped, if the tool cannot be installed here.
+    /// Starts the tool. If it cannot be installed here, records the test as skipped and returns `None`.
     fn start(tool: &str, arguments: impl Fn(u16) -> Vec<String>, ready: &str) -> Result<Option<Process>> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool.sh");
         let found = Command::new(script).arg(tool).stderr(Stdio::inherit()).output()?;
@@ -151,7 +151,7 @@ impl Vault {
         self.0.secret_file("jwt", JWT)
     }
 
-    /// Vault refuses every request until it is unsealed.
+    /// Seals Vault, which then refuses every request until it is unsealed.
     pub fn seal(&self) -> Result<()> {
         self.write("sys/seal", json!({})).map(drop)
     }
@@ -170,12 +170,12 @@ impl Vault {
     }
 }
 
-/// The requests to the transit engine in Vault's audit log.
+/// Counts the requests to the transit engine in Vault's audit log.
 pub fn transit_calls(audit: &Path) -> Result<usize> {
     calls(audit, "transit/")
 }
 
-/// The requests in Vault's audit log whose path begins like this.
+/// Counts the requests in Vault's audit log whose path starts with `path`.
 pub fn calls(audit: &Path, path: &str) -> Result<usize> {
     let path = format!(r#""path":"{path}"#);
     let is_call = |line: &&str| line.contains(r#""type":"request""#) && line.contains(&path);
@@ -197,7 +197,7 @@ pub fn standby_of(active: String) -> Result<String> {
     Ok(address)
 }
 
-/// The path and the body.
+/// Reads an HTTP request, and returns its path and body.
 fn read_request(stream: &TcpStream) -> Result<(String, Vec<u8>)> {
     let (mut reader, mut first, mut line, mut length) =
         (BufReader::new(stream), String::new(), String::new(), 0);
@@ -228,7 +228,7 @@ fn review_token(mut stream: TcpStream) -> Result<()> {
     Ok(stream.write_all(format!("HTTP/1.1 201 Created\r\n{head}\r\n\r\n{body}").as_bytes())?)
 }
 
-/// moto, in the region `us-east-1`.
+/// A moto server that imitates AWS KMS in the region `us-east-1`.
 pub struct Kms {
     process: Process,
     pub access_key_file: PathBuf,

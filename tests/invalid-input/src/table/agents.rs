@@ -3,7 +3,7 @@
 use super::*;
 use serde_json::json;
 
-/// Words of the agent's own program.
+/// A short identifier that the agent generates, such as its version.
 const SHORT_TEXT: FieldKind = FieldKind::Text(|text| is_visible(text, 0, 64));
 const TENANT: &str = "t_0123456789ab";
 
@@ -11,7 +11,7 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     vec![hello(), beat(), report(), findings(), health()]
 }
 
-/// Those that the registry has of this agent: others that are well written would be written down.
+/// The facts that the registry has stored for this agent. Sending other valid facts would change the registry.
 pub fn known() -> Value {
     json!({
         "endpoints": [{"network": "default", "host": "db2.example", "port": 5432}],
@@ -19,7 +19,7 @@ pub fn known() -> Value {
     })
 }
 
-/// What an agent says of its PostgreSQL.
+/// The fields in which an agent describes its PostgreSQL server.
 fn facts(part: &str) -> Fields {
     let path = |name: &str| -> &'static str { Box::leak(format!("{part}.{name}").into_boxed_str()) };
     const HOST: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| text == "ABC"));
@@ -35,7 +35,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.postgres_version"), MESSAGE),
         (path("facts.postgres_up"), ANY),
         (path("facts.system_identifier"), MESSAGE),
-        // Nothing of it is refused: it is left out, or cut.
+        // Invalid values in these fields are dropped or shortened, never refused.
         (path("facts.unusable_channels.*"), ANY),
         (path("facts.schemas.*"), ANY),
         (path("facts.config.*"), ANY),
@@ -44,7 +44,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
-        // Refused as a whole from this agent, whose group is not external.
+        // The registry refuses any value from this agent, whose group is not external.
         (path("facts.external.*"), ANY),
     ]
 }
@@ -86,7 +86,7 @@ fn beat() -> RpcSpec {
                 ("beat.open_steps", ANY),
                 // An entry that names no attempt is skipped, and texts are shortened.
                 ("beat.progress.*", ANY),
-                // A length that is none is not known: the leader's memory, and nobody's word.
+                // The leader keeps this only in memory, and treats an invalid duration as unknown.
                 ("beat.last_audit", ANY),
             ],
             facts("beat"),
@@ -111,7 +111,7 @@ fn report() -> RpcSpec {
             ("report.key.attempt", ANY),
             ("report.key.direction", FieldKind::Enum(false)),
             ("report.outcome", FieldKind::Enum(false)),
-            // Kept of an operation that is there, cut to a length.
+            // Stored only if the operation exists, and shortened if too long.
             ("report.proof", ANY),
             ("report.proof[]", ANY),
             ("report.error", ANY),
@@ -173,11 +173,11 @@ fn health() -> RpcSpec {
             ("health.tenants[].tried", ANY),
             ("health.tenants[].not_ready", ANY),
             ("health.tenants[].not_ready.cause", FieldKind::OnlyBad(&FieldKind::Enum(false))),
-            // Cut to a length where it is written down.
+            // Shortened when it is stored.
             ("health.tenants[].not_ready.detail", ANY),
             ("health.tenants[].not_ready.since", FieldKind::Unread),
             ("health.tenants[].schema_version", ANY),
-            // The leader's memory: what cannot be is left out, or cut to what can.
+            // The leader keeps these only in memory, and drops or clamps invalid values.
             ("health.tenants[].vitals.*", ANY),
             ("health.tenants[].audited", ANY),
         ],

@@ -199,11 +199,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
         unknown("BackupService/CreateBackup", json!({}), Vec::new()),
         unknown("BackupService/ExportTenant", json!({}), Vec::new()),
         unknown("BackupService/UndeleteTenant", json!({}), vec![("accept_differences", ANY)]),
-        unknown(
-            "BackupService/SetLegalHold",
-            json!({"hold": true, "reason": "why"}),
-            vec![("hold", ANY), ("reason", REASON)],
-        ),
+        unknown("BackupService/SetLegalHold", json!({"hold": true}), vec![("hold", ANY), ("reason", REASON)]),
         unknown("BackupService/VerifyBackup", json!({}), vec![("backup", EMPTY_OR_NOT), ("drill", ANY)]),
         confirmed(
             "BackupService/RemoveBackup",
@@ -273,7 +269,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
     ]
 }
 
-/// From 1970 to 9999.
+/// Whether a timestamp is in the years 1970 to 9999.
 pub(super) fn is_time(seconds: i64, nanos: i32) -> bool {
     is_length(seconds, nanos) && seconds < 253_402_300_800
 }

@@ -31,9 +31,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("region", EMPTY_OR_NOT),
                     ("tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
                     ("tables[]", FieldKind::Text(is_table)),
-                    // The rows of the calls that make masked copies cover its parser.
+                    // The rows of `MaskService` test the same parser.
                     ("mask.*", FieldKind::Unread),
-                    // The rows of the calls about webhooks cover its parser.
+                    // The rows of `WebhookService` test the same parser.
                     ("credentials.*", FieldKind::Unread),
                 ],
             ]),
@@ -55,7 +55,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("clear_credentials", ANY),
                     ("rotate_secret", ANY),
                     ("overlap", FieldKind::Length(is_overlap)),
-                    // It excludes the next two, which have the same parser.
+                    // `tables` cannot be combined with `add_tables` and `remove_tables`, which use the same parser.
                     ("tables", FieldKind::Unread),
                     ("tables[]", FieldKind::Unread),
                     ("add_tables", FieldKind::Many(reeve_domain::cdc::TABLES_MAX)),
@@ -64,7 +64,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("remove_tables[]", FieldKind::Text(is_table)),
                     ("all_tables", FieldKind::OnlyBad(&ANY)),
                     ("clear_mask", ANY),
-                    // These are read only together with the stream's own.
+                    // The registry reads these only after it has found the stream.
                     ("mask.*", FieldKind::Unread),
                     ("credentials.*", FieldKind::Unread),
                 ],
@@ -93,7 +93,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // A report on anything but one of the caller's streams is left out.
+            // The registry ignores a report on a stream that is not the caller's.
             fields: vec![("reports.*", ANY), ("epoch", ANY)],
         },
     ]

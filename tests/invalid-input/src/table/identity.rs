@@ -8,7 +8,7 @@ pub(super) fn specs(values: &FleetValues) -> Vec<RpcSpec> {
     let spec = |call, who, base, ends, fields| RpcSpec { call, who, base, ends, fields };
     let refused = BaselineOutcome::Refused;
     let change = |field| vec![field, ("request_id", REQUEST_ID), ("reason", REASON), ("validate_only", ANY)];
-    // Every secret that is not known gets the same answer.
+    // Every unknown secret gets the same error.
     let secret = || FieldKind::Word(|_| false, Reason::SignInFailed);
     vec![
         spec(

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// The base request has no proof, so no provider is ever called.
+/// The sample has no proof, so no provider is ever called.
 const SETTING: FieldKind =
     FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 1024 && !text.contains(char::is_control)));
 

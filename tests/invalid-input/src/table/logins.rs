@@ -60,7 +60,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // What is not a login's id is left out.
+            // The registry ignores a key that is not a login id.
             fields: vec![("known_version", ANY), ("statuses{}", ANY)],
         },
     ]

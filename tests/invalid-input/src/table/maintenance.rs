@@ -1,4 +1,4 @@
-//! Table rows for the RPCs of `MaintenanceService`. The fleet has no run.
+//! Table rows for the RPCs of `MaintenanceService`. The fleet has no maintenance run.
 
 use serde_json::json;
 

@@ -26,7 +26,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             fields: all([common, fields]),
         }
     };
-    // A refusal of a rule names `rules` as a whole. The tests of `convert::mask` have those cases.
+    // The error for an invalid rule names only `rules`. The unit tests of `convert::mask` cover invalid rules.
     let rules = |required| vec![("rules", FieldKind::Part(required)), ("rules.tables.*", ANY)];
     let source = vec![
         ("source", FieldKind::Part(Some("source"))),

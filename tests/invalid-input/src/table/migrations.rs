@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// The state machine looks it up, after the tenant and the channel.
+/// The state machine looks up the version only after it has found the tenant and the channel.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
 const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
@@ -146,7 +146,7 @@ fn waves() -> Fields {
         ("labels{}", FieldKind::Labels),
         ("canary_tenants", FieldKind::Many(256)),
         ("canary_tenants[]", NEVER),
-        // It cannot be combined with named tenants.
+        // A count cannot be combined with the sample's `canary_tenants`.
         ("canary_count", FieldKind::Number(|_| false)),
         ("waves", FieldKind::Many(64)),
         // A text with `=` in it names a label.
@@ -160,7 +160,7 @@ fn waves() -> Fields {
 pub(super) fn locks() -> Fields {
     vec![
         ("locks", FieldKind::Part(None)),
-        // Every length that is sent is under a millisecond, negative or too long.
+        // Every generated duration is under a millisecond, negative or too long.
         ("locks.lock_timeout", FieldKind::Length(|_, _| false)),
         ("locks.retry_for", FieldKind::Length(is_bound)),
     ]

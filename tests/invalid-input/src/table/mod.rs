@@ -32,20 +32,22 @@ use crate::fixture::Caller;
 use crate::invalid_values::FieldKind;
 use crate::rejection::{self, BaselineOutcome};
 
-/// One call, as it is asked before anything bad is put into it.
+/// One RPC's row in the table.
 pub struct RpcSpec {
-    /// `TenantService/CreateTenant`; behind a `#`, which message of a session.
+    /// Such as `TenantService/CreateTenant`. An agent's session has a row for each message, named after a `#`.
     pub call: &'static str,
     pub who: Caller,
+    /// The sample request, in protobuf's JSON form.
     pub base: Value,
+    /// The sample's outcome on the test fleet.
     pub ends: BaselineOutcome,
     pub fields: Vec<(&'static str, FieldKind)>,
 }
 
-/// Calls that have nothing to fill in, and why they are not asked.
+/// The RPCs without a sample, and why they have none.
 pub const NOT_CALLED: [(&str, &str); 2] = [
-    ("BenchService/Empty", "served only where it is measured, and empty"),
-    ("ClusterService/SaveSnapshot", "empty; who may not is refused as everywhere"),
+    ("BenchService/Empty", "its request is empty, and only benchmarks enable it"),
+    ("ClusterService/SaveSnapshot", "its request is empty"),
 ];
 
 /// The values in the samples that exist only in a running fleet.
@@ -97,12 +99,12 @@ pub fn rpc_specs(values: &FleetValues) -> Vec<RpcSpec> {
 }
 
 impl RpcSpec {
-    /// The call without the message of a session.
+    /// The name of the RPC, without a `#` suffix.
     pub fn rpc(&self) -> &'static str {
         self.call.split_once('#').map_or(self.call, |(rpc, _)| rpc)
     }
 
-    /// Of these paths, those that this door has rows for; all of them, but in a session.
+    /// The paths that this row must cover: all of them, or in a session those of the row's message.
     pub fn own<'a>(&self, paths: &'a [String]) -> Vec<&'a String> {
         let part = self.call.split_once('#').map(|(_, part)| part);
         let is_own = |path: &&String| {
@@ -111,16 +113,16 @@ impl RpcSpec {
         paths.iter().filter(is_own).collect()
     }
 
-    /// What a field is. One that is not in the table, and a row that is of no field, are errors.
+    /// The kind of the field at this path.
     pub fn kind(&self, path: &str) -> Option<&FieldKind> {
         self.fields.iter().find(|(row, _)| covers(row, path)).map(|(_, kind)| kind)
     }
 
-    /// Holds that the table is of these fields, no more and no less.
+    /// Checks that each path has exactly one entry in `fields`, and that each entry matches a path.
     pub fn hold(&self, paths: &[&String]) -> Result<()> {
         for path in paths {
             let rows = self.fields.iter().filter(|(row, _)| covers(row, path)).count();
-            ensure!(rows > 0, "{}: {path} has no row; say what it is", self.call);
+            ensure!(rows > 0, "{}: {path} has no row; add its kind", self.call);
             ensure!(rows == 1, "{}: {path} has {rows} rows", self.call);
         }
         for (row, _) in &self.fields {
@@ -131,7 +133,7 @@ impl RpcSpec {
     }
 }
 
-/// `placement.*` is all of it.
+/// Whether an entry matches a path. `placement.*` matches `placement` and every field in it.
 fn covers(row: &str, path: &str) -> bool {
     match row.strip_suffix(".*") {
         Some(part) => {
@@ -143,18 +145,18 @@ fn covers(row: &str, path: &str) -> bool {
 
 type Fields = Vec<(&'static str, FieldKind)>;
 
-/// Nothing hostile is ever one.
+/// A text field in which none of the generated texts is valid.
 const NEVER: FieldKind = FieldKind::Text(|_| false);
 const EMPTY_OR_NOT: FieldKind = FieldKind::Text(str::is_empty);
-/// A good one was used, by the row before.
+/// Valid ids are not sent, because earlier cases have used them.
 const REQUEST_ID: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 64)));
 const REASON: FieldKind = FieldKind::Text(|text| is_line(text, 500));
 const NOTE: FieldKind = FieldKind::Text(|text| is_line(text, 200));
-/// What is typed again: nothing but the one word will do.
+/// A confirmation, which must equal the resource's name.
 const CONFIRM: (&str, FieldKind) = ("confirm", FieldKind::Word(|_| false, Reason::ConfirmationMissing));
 const ETAG: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 0, 64)));
 const NETWORK: FieldKind = FieldKind::Text(|text| is_visible(text, 0, 63));
-/// Whatever is said means something.
+/// A field that accepts any value, so no case is generated for it.
 const ANY: FieldKind = FieldKind::Flag;
 
 fn is_visible(text: &str, min: usize, max: usize) -> bool {
@@ -165,7 +167,7 @@ fn is_line(text: &str, max: usize) -> bool {
     text.len() <= max && !text.chars().any(|c| c.is_control() || rejection::is_turning(c))
 }
 
-/// How fresh an answer must be.
+/// The fields of a request's read level.
 fn read() -> Fields {
     vec![
         ("read", FieldKind::Part(None)),
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_without_a_row_and_a_row_without_a_field_are_told() {
+    fn a_field_without_a_row_and_a_row_without_a_field_are_reported() {
         let paths = ["tenant".to_owned(), "read".to_owned(), "read.stale".to_owned()];
         let paths: Vec<_> = paths.iter().collect();
         let hold = |fields| spec(fields).hold(&paths).map_err(|error| error.to_string());

@@ -60,7 +60,7 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             fields: all([
                 vec![
                     ("shard", EMPTY_OR_NOT),
-                    // Behind the last one there is nothing, and that is an answer.
+                    // A sequence after the last record is valid, and returns no records.
                     ("from_sequence", ANY),
                     ("follow", ANY),
                     ("limit", ANY),
@@ -114,14 +114,14 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
     ]
 }
 
-/// The door of those who have no name yet. A token that is none is refused as one, and no more is said.
+/// The RPCs that join the cluster or renew an agent's certificates. Every invalid token gets the same error.
 fn joins(id: &str, secret: &str, csr: &str) -> Vec<RpcSpec> {
     let token = FieldKind::Word(|_| false, Reason::TokenInvalid);
     let wrong = json!({"tokenId": id, "tokenSecret": "A".repeat(43), "csrPem": csr});
     let mut node = wrong.clone();
     node["apiAddress"] = "n9.example:7400".into();
     node["peerAddress"] = "n9.example:7401".into();
-    // The true secret: it is the wrong door that is knocked at.
+    // The secret is correct, but the token is for an auditor and not for an agent.
     let mut agent = json!({"tokenId": id, "tokenSecret": secret, "csrPem": csr});
     agent["postgresCsrPem"] = csr.into();
     agent["postgresHosts"] = json!(["db.example"]);
@@ -305,7 +305,7 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
             ends: BaselineOutcome::Refused(Reason::RegionUnknown),
             fields: vec![
-                // Not remembered: only the first answer could hold the secret.
+                // The registry does not remember this id, because a retry could not return the secret again.
                 ("request_id", FieldKind::Unread),
                 ("validate_only", ANY),
                 ("role", FieldKind::Enum(false)),

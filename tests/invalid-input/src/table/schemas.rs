@@ -104,7 +104,7 @@ fn migrations(list: &'static str) -> Fields {
     all([vec![(list, ANY)], migration(&format!("{list}[]"), &format!("{list}[0]"))])
 }
 
-/// `named` is how a refusal names the message that is at `place`.
+/// The fields of the migration at the path `place`. Errors call that path `named`.
 fn migration(place: &str, named: &str) -> Fields {
     let path = |name: &str| -> &'static str { Box::leak(format!("{place}.{name}").into_boxed_str()) };
     let file = |file: &str| {

@@ -54,7 +54,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Admin,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // What cannot be read is out of date.
+            // A certificate that cannot be parsed counts as out of date, and is not an error.
             fields: vec![
                 ("certificate_chain_pem", FieldKind::Text(|_| true)),
                 ("trusted_roots_pem", FieldKind::Text(|_| true)),

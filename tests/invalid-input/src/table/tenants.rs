@@ -33,7 +33,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("import.*", ANY),
                     ("zone", EMPTY_OR_NOT),
                     ("require_encryption", ANY),
-                    // It has the form of a language, and only the agent knows those with three letters.
+                    // "ABC" looks like a language code, and only the agent knows the valid three-letter codes.
                     ("locale", FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text)))),
                     ("display_name", FieldKind::Text(|text| is_line(text, 200))),
                     ("region_policy", FieldKind::Part(Some("region_policy.home"))),
@@ -43,7 +43,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("class", FieldKind::Enum(true)),
                     ("claims", FieldKind::Many(63)),
                     ("claims[].kind", FieldKind::Enum(false)),
-                    // Capitals are lowered, and IDNA drops a zero-width space and encodes other letters.
+                    // The registry converts to lower case, and IDNA drops a zero-width space.
                     ("claims[].key", FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b")),
                     ("schema", FieldKind::Part(Some("schema.channel"))),
                     ("schema.channel", NEVER),
@@ -100,7 +100,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("validate_only", ANY),
                 ("tenant", FieldKind::Part(Some("tenant"))),
                 ("tenant.id", NEVER),
-                // Read when there is no id.
+                // Read only when the id is empty.
                 ("tenant.slug", FieldKind::Unread),
                 ("tenant.database_settings{}", FieldKind::Unread),
                 ("tenant.display_name", FieldKind::Text(|text| !text.is_empty() && is_line(text, 200))),
@@ -288,7 +288,7 @@ fn resolver(tenant: &str) -> Vec<RpcSpec> {
                     ("claim", FieldKind::Part(Some("claim"))),
                     ("claim.kind", FieldKind::Enum(false)),
                     ("claim.key", NEVER),
-                    // Of a network that is none of the group's, those that it has are told.
+                    // An unknown network is refused, and the error lists the group's networks.
                     ("network", EMPTY_OR_NOT),
                     ("explain", ANY),
                     ("require_ready", ANY),
@@ -427,7 +427,7 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("limits", limits("limits")),
                 ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
                 ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
-                // Without it the limits would be set.
+                // Always sent: without `instead_of`, the call would set the limits.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),
                 ("instead_of.per_region", ANY),

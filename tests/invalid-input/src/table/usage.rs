@@ -97,7 +97,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The leader's memory: what cannot be read is left out.
+            // The leader keeps the report only in memory, and skips what it cannot parse.
             fields: vec![("report.*", ANY)],
         },
         RpcSpec {
@@ -105,7 +105,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The leader's memory: what cannot be read is left out.
+            // The leader keeps the report only in memory, and skips what it cannot parse.
             fields: vec![
                 ("report.*", ANY),
                 ("answers{}", ANY),

@@ -1,4 +1,4 @@
-//! Invalid certificates, and those that the caller does not own, are rejected in the TLS handshake.
+//! Invalid client certificates are rejected in the TLS handshake, and unknown identities at their first call.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -24,13 +24,13 @@ use crate::{ChangeDetector, Tally, note};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A chain and its key, PEM.
+/// A certificate chain and its private key, in PEM.
 pub struct Leaf {
     pub chain: String,
     pub key: String,
 }
 
-/// The cluster's own authority, from the folder that should be offline.
+/// Issues test certificates under a root CA: the cluster's own, or a foreign one.
 struct TestIssuer {
     root: Authority,
     issuing: Authority,
@@ -43,27 +43,28 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     let client = &[Eku::ClientAuth];
     let ehr = "spiffe://hospital/svc/ehr";
     for (name, leaf, alert) in [
-        ("one that has expired", ours.issued("svc/ehr", SystemTime::now() - DAY)?, "CertificateExpired"),
-        ("one of tomorrow", ours.issued("svc/ehr", SystemTime::now() + DAY)?, "alert"),
-        ("one of another authority", other.issued("svc/ehr", SystemTime::now())?, "alert"),
-        ("one for servers alone", ours.forged(&[ehr], &[Eku::ServerAuth])?, "alert"),
-        ("one for nothing", ours.forged(&[ehr], &[])?, "alert"),
-        ("one of another trust domain", ours.forged(&["spiffe://clinic/svc/ehr"], client)?, "alert"),
-        ("one with two names", ours.forged(&[ehr, "spiffe://hospital/person/ann"], client)?, "alert"),
-        ("one without a name", ours.forged(&[], client)?, "alert"),
+        ("an expired certificate", ours.issued("svc/ehr", SystemTime::now() - DAY)?, "CertificateExpired"),
+        ("a certificate that is not valid yet", ours.issued("svc/ehr", SystemTime::now() + DAY)?, "alert"),
+        ("a certificate from another CA", other.issued("svc/ehr", SystemTime::now())?, "alert"),
+        ("a server certificate", ours.forged(&[ehr], &[Eku::ServerAuth])?, "alert"),
+        ("a certificate without a key usage", ours.forged(&[ehr], &[])?, "alert"),
+        ("another trust domain", ours.forged(&["spiffe://clinic/svc/ehr"], client)?, "alert"),
+        ("two identities", ours.forged(&[ehr, "spiffe://hospital/person/ann"], client)?, "alert"),
+        ("no identity", ours.forged(&[], client)?, "alert"),
     ] {
         let outcome = knock(world, &ours, &leaf).await;
         let faults = match &outcome {
-            Ok(()) => vec!["it was let in".to_owned()],
+            Ok(()) => vec!["the handshake succeeded".to_owned()],
             Err(message) if message.contains(alert) => Vec::new(),
-            Err(message) => vec![format!("{message} does not say {alert}")],
+            Err(message) => vec![format!("{message} does not contain {alert}")],
         };
         note(watch, tally, name, faults, &format!("{outcome:?}")).await?;
     }
-    // The forge itself is good: what it makes as it should be comes in, and then nobody knows it.
+    // A valid certificate from the same issuer passes the handshake. Its call then fails, because the identity is
+    // unknown.
     let stranger = ours.issued("svc/stranger", SystemTime::now())?;
     let refused = who_am_i(world, &ours, &stranger).await?;
-    note(watch, tally, "a name that nobody knows", unauthenticated(&refused), &refused).await?;
+    note(watch, tally, "an unknown identity", unauthenticated(&refused), &refused).await?;
     let mut nobody = AccessServiceClient::new(world.channel(Caller::Nobody)?);
     let refused = nobody.who_am_i(WhoAmIRequest {}).await;
     let message = refused.err().map(|status| format!("{:?}", error::info(&status).reason));
@@ -87,7 +88,7 @@ async fn who_am_i(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<
     Ok(reason.unwrap_or_default())
 }
 
-/// Those that people show by mistake: which, the certificate, and what its holder must be told.
+/// Certificates that users present by mistake. Each comes with a name, and the text that the error must contain.
 pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static str)>> {
     let now = SystemTime::now();
     let ours = TestIssuer::of(world)?;
@@ -103,7 +104,7 @@ pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static s
     ])
 }
 
-/// Shows a certificate, and waits for the first byte; what came instead, if it did not come.
+/// Connects with a certificate, and waits for the server's first byte. Returns the error if the connection fails.
 async fn knock(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<(), String> {
     let dialled = async {
         let mut roots = rustls::RootCertStore::empty();
@@ -152,7 +153,7 @@ impl TestIssuer {
         Ok(Leaf { chain: issued.chain_pem, key: own.key_pem.to_string() })
     }
 
-    /// What our own code would never issue, signed by the true issuing key.
+    /// A certificate that Reeve would never issue, validly signed by this issuer.
     fn forged(&self, uris: &[&str], uses: &[Eku]) -> Result<Leaf> {
         let key = KeyPair::generate()?;
         let signing = KeyPair::from_pem(&self.issuing.key_pem)?;

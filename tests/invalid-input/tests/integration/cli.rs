@@ -11,14 +11,14 @@ use reeve_invalid_input::fixture::{TestFleet, spoilt};
 use crate::certificates::{Leaf, mistaken};
 use crate::{ChangeDetector, Tally, cli_scenarios};
 
-/// As docs/reference/cli.md has them.
+/// The exit codes, from docs/reference/cli.md.
 pub const USAGE: i32 = 2;
 const NOT_FOUND: i32 = 3;
 pub const CONFLICT: i32 = 4;
 const NOT_ALLOWED: i32 = 5;
 const UNAVAILABLE: i32 = 6;
 
-/// What is said, how it ends, and what must be told.
+/// A command's arguments, its expected exit code, and the texts that its stderr must contain.
 pub struct CliCase {
     pub words: Vec<String>,
     code: i32,
@@ -65,7 +65,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
     watch.forget().await
 }
 
-/// A schema's folder that is not as its list says.
+/// The cases for schema folders with an invalid `versions.toml`.
 fn folders() -> impl Iterator<Item = CliCase> {
     let expected_text = [
         ["version 2 is missing", "number them"],
@@ -183,21 +183,21 @@ impl CliCase {
         let output = String::from_utf8_lossy(&ran.stderr);
         let mut faults = Vec::new();
         if ran.status.code() != Some(self.code) {
-            faults.push(format!("it ends with {:?}, and {} was expected", ran.status.code(), self.code));
+            faults.push(format!("it exits with {:?} instead of {}", ran.status.code(), self.code));
         }
         if !ran.stdout.is_empty() {
-            faults.push("it has a result".to_owned());
+            faults.push("it writes to stdout".to_owned());
         }
         if !output.lines().any(|line| line.starts_with("error: ")) {
-            faults.push("it does not say what".to_owned());
+            faults.push("it prints no error line".to_owned());
         }
-        // The command line's own errors show how it is said.
+        // A usage error gives its next step by pointing to `--help`.
         let next = ["  fix: ", "  try again in: ", "--help"];
         if !next.iter().any(|next| output.contains(next)) {
-            faults.push("it does not say what to do".to_owned());
+            faults.push("it gives no next step".to_owned());
         }
         let missing = self.expected_text.iter().filter(|expected_text| !output.contains(**expected_text));
-        faults.extend(missing.map(|expected_text| format!("it does not tell {expected_text:?}")));
+        faults.extend(missing.map(|expected_text| format!("its stderr lacks {expected_text:?}")));
         faults
     }
 }
@@ -213,12 +213,12 @@ impl CliRunner<'_> {
         Ok(CliRunner { world, path })
     }
 
-    /// As the fleet's admin.
+    /// Runs `reeve` as the fleet's admin, against the target node.
     pub fn run(&self, words: &[String]) -> Result<Output> {
         self.run_at(&self.world.target_address, words)
     }
 
-    /// The same, of whoever answers there.
+    /// Runs `reeve` as the fleet's admin, against this address.
     pub fn run_at(&self, node: &str, words: &[String]) -> Result<Output> {
         self.bare(&self.as_admin(words, node))
     }
@@ -233,25 +233,25 @@ impl CliRunner<'_> {
         all
     }
 
-    /// The same, as a shell reads it: none of these words needs quotes.
+    /// The shell command line for `run`. The arguments must not need quotes.
     pub fn line(&self, words: &[String]) -> String {
         let words = self.as_admin(words, &self.world.target_address);
         format!("{} {}", self.path.display(), words.join(" "))
     }
 
-    /// What it finds around it.
+    /// The environment variables for `reeve`.
     pub fn environment(&self) -> [(&'static str, PathBuf); 2] {
         let config = self.world.folder().join("config.toml");
         [("REEVE_CONFIG", config), ("NO_COLOR", "1".into())]
     }
 
-    /// With nothing but what is said.
+    /// Runs `reeve` with only these arguments, without the admin's connection flags.
     fn bare(&self, words: &[String]) -> Result<Output> {
         let ran = Command::new(&self.path).args(words).envs(self.environment()).stdin(Stdio::null()).output();
         ran.with_context(|| self.path.display().to_string())
     }
 
-    /// A token that somebody has used, in a file.
+    /// Writes a used join token to a file, and returns its path.
     async fn spent(&self) -> Result<PathBuf> {
         let fleet = &self.world.fleet;
         let token = fleet.token(Role::Operator, "hoa", "", &[]).await?;
@@ -261,7 +261,7 @@ impl CliRunner<'_> {
         Ok(file)
     }
 
-    /// Certificates that are shown by mistake.
+    /// The cases for certificates that users present by mistake.
     fn mistaken(&self) -> Result<Vec<CliCase>> {
         let ca = self.world.fleet.admin_files().ca;
         let written = |(name, leaf, expected_text): (&str, Leaf, &'static str)| {
@@ -276,7 +276,7 @@ impl CliRunner<'_> {
         mistaken(self.world)?.into_iter().map(written).collect()
     }
 
-    /// Who is asked, and as whom.
+    /// The cases for invalid connection flags: nodes, certificates and contexts.
     fn connection_cases(&self) -> Vec<CliCase> {
         let files = self.world.fleet.admin_files();
         let (ca, cert, key) = (text(&files.ca), text(&files.cert), text(&files.key));

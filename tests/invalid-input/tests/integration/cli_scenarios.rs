@@ -18,9 +18,9 @@ use crate::generated::{UNKNOWN_FIELD, text_field};
 use crate::rewriting_proxy::{ExtraFields, RewritingProxy};
 use crate::{ChangeDetector, Tally, note};
 
-/// As many as nobody may send.
+/// More items than any list in these cases may have.
 const BATCH: usize = 10_000;
-/// One word of a command line may have 128 KiB, and a request 1 MiB.
+/// One argument may have 128 KiB, and a request 1 MiB, so an oversized request needs several arguments.
 const WORD_BYTES: usize = 100_000;
 const WORDS: usize = 11;
 
@@ -29,7 +29,7 @@ const SUSPEND: &str = "/reeve.v1.TenantService/SuspendTenant";
 const RESOLVE: &str = "/reeve.v1.ResolverService/Resolve";
 const RESOLVE_MANY: &str = "/reeve.v1.ResolverService/BatchResolve";
 
-/// What is tried of each verb that can be, in one form or another.
+/// The commands to run with `--dry-run`, each with an output format.
 const TRIED: [(&str, &str); 23] = [
     ("tenant create da-nang --region vn --channel ehr", "table"),
     ("tenant set cho-ray --display-name x", "json"),
@@ -73,8 +73,7 @@ pub async fn play(program: &CliRunner<'_>, watch: &mut ChangeDetector, tally: &m
         note(watch, tally, &name, untrue(&ran, form), &shown(&ran)).await?;
     }
     let (row, ran) = stale(program, watch).await?;
-    note(watch, tally, "a tenant that changed while its end was confirmed", row.faults(&ran), &shown(&ran))
-        .await
+    note(watch, tally, "a tenant that changed during the prompt", row.faults(&ran), &shown(&ran)).await
 }
 
 fn much() -> [(&'static str, CliCase); 2] {
@@ -87,7 +86,7 @@ fn much() -> [(&'static str, CliCase); 2] {
     };
     [
         (
-            "labels beyond what a request may have",
+            "labels that exceed the request size limit",
             with(
                 &["tenant", "create", "da-nang", "--region", "vn"],
                 &labels,
@@ -101,7 +100,8 @@ fn much() -> [(&'static str, CliCase); 2] {
     ]
 }
 
-/// What no verb can be made to send: it turns pages itself, asks for one, reads the etag, and knows its fields.
+/// Requests that only a proxy can produce. The CLI chooses page tokens and etags itself, resolves one claim at a time,
+/// and sends no unknown fields.
 async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraFields); 4]> {
     let mut tenants = world.api()?.tenants();
     let first = ListTenantsRequest { page_size: 1, ..Default::default() };
@@ -111,7 +111,7 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
     let other = tenants.get_tenant(other).await?.into_inner().tenant;
     let other = SuspendTenantRequest { etag: other.context("no tenant")?.etag, ..Default::default() };
     let claim = Claim { kind: Kind::Slug.into(), key: "cho-ray".to_owned() };
-    // The one that `reeve` asks for comes first.
+    // The CLI's own claim completes the batch.
     let many = BatchResolveRequest { claims: vec![claim; BATCH - 1], ..Default::default() };
     let more = |call, into, fields| ExtraFields { call, into, fields };
     let suspend = ["tenant", "suspend", "cho-ray"];
@@ -132,14 +132,14 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
             more(SUSPEND, SUSPEND, other.encode_to_vec()),
         ),
         (
-            "a field that nobody knows",
+            "an unknown field",
             row(&suspend, USAGE, &["5000: ", "UNKNOWN_FIELD"]),
             more(SUSPEND, SUSPEND, text_field(UNKNOWN_FIELD, b"x")),
         ),
     ])
 }
 
-/// What is wrong with the answer to somebody who only tried: each form says that nothing was changed.
+/// Checks the output of a dry run, which in every format must state that nothing was changed.
 fn untrue(ran: &Output, form: &str) -> Vec<String> {
     let output = String::from_utf8_lossy(&ran.stdout);
     let expected_text = match form {
@@ -151,15 +151,15 @@ fn untrue(ran: &Output, form: &str) -> Vec<String> {
     };
     let mut faults = Vec::new();
     if ran.status.code() != Some(0) {
-        faults.push(format!("it ends with {:?}", ran.status.code()));
+        faults.push(format!("it exits with {:?}", ran.status.code()));
     }
     if !output.contains(expected_text) || !output.contains("would") && !output.contains("WOULD") {
-        faults.push(format!("it does not say {expected_text:?}: {output}"));
+        faults.push(format!("its stdout lacks {expected_text:?}: {output}"));
     }
     faults
 }
 
-/// A person reads that a tenant is to be destroyed, and somebody else changes it before the name is typed.
+/// Changes a tenant while `tenant delete` waits for the user to type its name.
 async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(CliCase, Output)> {
     let row = row(
         &["tenant", "delete", "bach-mai"],
@@ -173,8 +173,8 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .context("script, which has a terminal for everybody")?;
-    let mut screen = typing.stdout.take().context("no screen")?;
+        .context("starting `script`, which gives the command a terminal")?;
+    let mut screen = typing.stdout.take().context("no stdout")?;
     let mut seen = Vec::new();
     let mut letter = [0];
     while !seen.ends_with(b"Type bach-mai to continue: ") {
@@ -193,11 +193,11 @@ async fn stale(program: &CliRunner<'_>, watch: &mut ChangeDetector) -> Result<(C
     };
     program.world.fleet.api().tenants().update_tenant(change).await?;
     watch.forget().await?;
-    typing.stdin.take().context("no keys")?.write_all(b"bach-mai\n")?;
+    typing.stdin.take().context("no stdin")?.write_all(b"bach-mai\n")?;
     let mut output = Vec::new();
     screen.read_to_end(&mut output)?;
     let status = typing.wait()?;
-    // A terminal has one stream for both, and shows what is typed.
+    // A terminal merges stdout and stderr, and echoes the input.
     let output = String::from_utf8_lossy(&output).replace("\r\n", "\n");
     Ok((row, Output { status, stdout: Vec::new(), stderr: output.into_bytes() }))
 }

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use crate::{ChangeDetector, Tally};
 
-/// Beyond what a request may have, and what one may have whose caller has no name yet.
+/// Sizes in bytes that exceed the limit of an ordinary request, an unauthenticated one and a schema push.
 const TOO_LONG: usize = 1_100_000;
 const TOO_LONG_JOINER: usize = 70_000;
 const TOO_LONG_PUSH: usize = 4_200_000;
@@ -27,11 +27,11 @@ const LARGE_CALLS: [&str; 6] = [
     "MaskService/ExportMasked",
     "SchemaService/PushSchema",
 ];
-/// A number that no message has, for a text.
+/// A field number that no message uses.
 pub const UNKNOWN_FIELD: u32 = 5_000;
 const TRIED: &str = "validate_only";
 const HELLO: &str = "hello";
-/// Of every request in the table.
+/// The request id of every sample.
 const REQUEST_ID: &str = "bad-1";
 
 pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tally) -> Result<()> {
@@ -71,35 +71,35 @@ impl RpcRunner<'_> {
         let unnamed = base.clone();
         self.renew(&mut base);
         if self.spec.ends != BaselineOutcome::Changes {
-            self.row("as it is", base.encode_to_vec(), Expect::Legal, false).await?;
+            self.row("the unchanged sample", base.encode_to_vec(), Expect::Legal, false).await?;
         }
         if self.is_change() {
             self.tried(&unnamed).await?;
         }
         self.unknown(&base).await?;
         self.whole(&base).await?;
-        self.check_unchanged("as a whole").await?;
+        self.check_unchanged("the cases of the whole request").await?;
         self.fields(&unnamed, paths).await
     }
 
-    /// Changes can be tried, and no other call.
+    /// Whether the request has `validate_only`, which only writes have.
     fn is_change(&self) -> bool {
         let request = self.method.input();
         request.get_field_by_name(TRIED).is_some()
     }
 
-    /// Who tries it meets the same end as who means it.
+    /// Checks that a dry run ends as the real call does.
     async fn tried(&mut self, unnamed: &DynamicMessage) -> Result<()> {
         let mut message = unnamed.clone();
         self.renew(&mut message);
         message.set_field_by_name(TRIED, Value::Bool(true));
-        self.row("only tried", message.encode_to_vec(), Expect::Legal, false).await
+        self.row("as a dry run", message.encode_to_vec(), Expect::Legal, false).await
     }
 
-    /// A field of a later release, in the request and in each message in it. No change is carried out without what it says;
-    /// all other calls are answered.
+    /// Adds an unknown field, as a later release would, to the request and to each message in it. A write must reject
+    /// the field, because it could change the request's meaning. All other calls must ignore it.
     async fn unknown(&mut self, base: &DynamicMessage) -> Result<()> {
-        const WHAT: &str = "with a field that nobody knows";
+        const WHAT: &str = "with an unknown field";
         let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
         let more = [&bytes[..], &field].concat();
         // These changes have no dry run.
@@ -130,7 +130,7 @@ impl RpcRunner<'_> {
                 Some(held) => format!("{name}[{held}].{UNKNOWN_FIELD}"),
                 None => format!("{name}.{UNKNOWN_FIELD}"),
             };
-            // Beside a mask stands what was read before, perhaps at a newer node.
+            // With an update mask, the client sends back a resource that it may have read from a newer node.
             let expect = match is_masked {
                 true => Expect::Legal,
                 false => Expect::Unknown(path),
@@ -154,7 +154,7 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// Another request has another id.
+    /// Gives the message a request id of its own, unless the case has set one.
     fn renew(&self, message: &mut DynamicMessage) {
         let of_base = |value: &Value| value.as_str() == Some(REQUEST_ID);
         if message.get_field_by_name("request_id").is_some_and(|value| of_base(&value)) {
@@ -163,11 +163,11 @@ impl RpcRunner<'_> {
         }
     }
 
-    /// What is no message at all, or too much of one.
+    /// Sends malformed and oversized messages.
     async fn whole(&mut self, base: &DynamicMessage) -> Result<()> {
         let request = || Expect::Field("request".to_owned());
         let bytes = base.encode_to_vec();
-        self.row("bytes without a meaning", vec![0xff; 16], request(), false).await?;
+        self.row("bytes that are not protobuf", vec![0xff; 16], request(), false).await?;
         let length = match self.spec.who {
             Caller::Nobody => TOO_LONG_JOINER,
             _ if LARGE_CALLS.contains(&self.spec.call) => TOO_LONG_PUSH,
@@ -200,7 +200,7 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// Checks that the rows since the last check changed nothing. That takes several times as long as a row.
+    /// Checks that the cases since the last check changed nothing. A check takes several times as long as a case.
     async fn check_unchanged(&mut self, rows: &str) -> Result<()> {
         let changes = self.watch.changes().await?.into_iter();
         let faults = changes.map(|change| format!("{} {rows}\n    {change}", self.spec.call));
@@ -208,7 +208,8 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// In a session a greeting comes first; and health is never answered, so that a beat behind it is.
+    /// The messages to send. A session starts with a hello. The registry does not acknowledge a valid hello or health
+    /// report, so a heartbeat follows, which it does acknowledge.
     fn messages(&self, bytes: Vec<u8>, expect: &Expect) -> Result<Vec<Vec<u8>>> {
         let encode = |json: serde_json::Value| -> Result<Vec<u8>> {
             Ok(DynamicMessage::deserialize(self.method.input(), json)?.encode_to_vec())
@@ -228,7 +229,7 @@ impl RpcRunner<'_> {
     }
 }
 
-/// One field of a message, as it is written.
+/// Encodes one length-delimited protobuf field.
 pub fn text_field(number: u32, text: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     prost::encoding::encode_key(number, prost::encoding::WireType::LengthDelimited, &mut bytes);

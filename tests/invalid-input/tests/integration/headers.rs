@@ -19,7 +19,7 @@ use tower::ServiceExt;
 
 use crate::{ChangeDetector, Tally, note};
 
-/// Somebody who is asked something odd answers, or hangs up, within this.
+/// The node must respond to a malformed request, or close the connection, within this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: u8 = 4;
@@ -31,7 +31,7 @@ const RESOLVE: &str = "/reeve.v1.ResolverService/Resolve";
 
 const ANSWERED: &str = "answered";
 const RESET: &str = "reset";
-const SENT_AWAY: &str = "told to go away";
+const SENT_AWAY: &str = "GOAWAY";
 
 type Header<'a> = (&'a [u8], &'a [u8]);
 
@@ -53,7 +53,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         ("x-tenant", "bach-mai"),
         ("x-real-ip", long.as_str()),
     ] {
-        // Nobody reads them, or reads them as nothing: the answer is as without.
+        // The node ignores these headers or their invalid values, so the call succeeds.
         let response = resolve(world, &[(name, value)]).await;
         let faults = response.as_ref().err().cloned().into_iter().collect();
         note(watch, tally, &format!("{name}: {:.40}", value), faults, &format!("{response:?}")).await?;
@@ -77,14 +77,14 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
             Ok(seen) => vec![format!("{seen:?}, and {:?} was expected", call.expected)],
             Err(error) => vec![format!("{error:#}")],
         };
-        note(watch, tally, &format!("spoken: {}", call.name), faults, &format!("{seen:?}")).await?;
+        note(watch, tally, &format!("HTTP/2: {}", call.name), faults, &format!("{seen:?}")).await?;
     }
-    // Whoever asks afterwards as one should is answered.
+    // The node still serves a valid request afterwards.
     let after = resolve(world, &[]).await;
     note(
         watch,
         tally,
-        "and then a good one",
+        "a valid request afterwards",
         after.clone().err().into_iter().collect(),
         &format!("{after:?}"),
     )
@@ -107,7 +107,7 @@ async fn resolve(world: &TestFleet, headers: &[(&str, &str)]) -> Result<(), Stri
     answer.map(drop).map_err(|status| to_text(&status))
 }
 
-/// What goes before the wire's own headers, or in their place.
+/// Each case's name, the node's expected reaction, and the complete list of headers to send.
 fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
     let good: Vec<Header<'static>> = vec![
         (b":method", b"POST"),
@@ -129,7 +129,7 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
     };
     static LONG: [u8; 100_000] = [b'x'; 100_000];
     vec![
-        ("as it should be", ANSWERED, good.clone()),
+        ("valid headers", ANSWERED, good.clone()),
         ("an authority with spaces", RESET, with(3, (b":authority", b"a b c"))),
         ("an authority with a line end", RESET, with(3, (b":authority", b"a\r\nX-Tenant: b"))),
         ("an authority with a NUL", RESET, with(3, (b":authority", b"a\0b"))),
@@ -137,27 +137,27 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
         ("no path", RESET, with(2, (b"x-path", b"/"))),
         ("a path out of the folder", ANSWERED, with(2, (b":path", b"/../../etc/passwd"))),
         ("a path with a line end", RESET, with(2, (b":path", b"/a\r\nb"))),
-        ("a path that is no path", RESET, with(2, (b":path", b"a b"))),
+        ("an invalid path", RESET, with(2, (b":path", b"a b"))),
         ("a GET", ANSWERED, with(0, (b":method", b"GET"))),
-        ("a method that is none", SENT_AWAY, with(0, (b":method", b"P OST"))),
-        ("another content", ANSWERED, with(4, (b"content-type", b"text/html"))),
+        ("an invalid method", SENT_AWAY, with(0, (b":method", b"P OST"))),
+        ("another content type", ANSWERED, with(4, (b"content-type", b"text/html"))),
         ("a name in capitals", SENT_AWAY, and((b"X-Tenant", b"bach-mai"))),
         ("a name with a space", SENT_AWAY, and((b"x tenant", b"bach-mai"))),
         ("a value with a line end", SENT_AWAY, and((b"x-tenant", b"a\r\nx-admin: b"))),
         ("a value with a NUL", SENT_AWAY, and((b"x-tenant", b"a\0b"))),
         ("a value that is not ASCII", ANSWERED, and((b"x-tenant", b"\xff\xfe"))),
         ("two paths", RESET, and((b":path", RESOLVE.as_bytes()))),
-        ("a pseudo header that is none", SENT_AWAY, and((b":tenant", b"bach-mai"))),
+        ("an unknown pseudo-header", SENT_AWAY, and((b":tenant", b"bach-mai"))),
         ("a header of HTTP/1", RESET, and((b"connection", b"upgrade"))),
-        ("another length than what comes", RESET, and((b"content-length", b"1"))),
-        ("a length that is none", RESET, and((b"content-length", b"-1"))),
+        ("a content length that differs from the body's", RESET, and((b"content-length", b"1"))),
+        ("a negative content length", RESET, and((b"content-length", b"-1"))),
         ("binary that is not base64", ANSWERED, and((b"x-tenant-bin", b"!!!"))),
-        ("an encoding that is none", ANSWERED, and((b"grpc-encoding", b"nonsense"))),
+        ("an unknown encoding", ANSWERED, and((b"grpc-encoding", b"nonsense"))),
         ("a hundred thousand letters", SENT_AWAY, and((b"x-tenant", &LONG))),
     ]
 }
 
-/// A call with one thing odd about it, and what it is answered: the status of HTTP, that of gRPC and the reason.
+/// A call with one unusual header, method or path. `expected` holds the HTTP status, the gRPC status and the reason.
 struct HeaderCase {
     name: &'static str,
     expected: &'static str,
@@ -177,17 +177,17 @@ fn spoken() -> Vec<HeaderCase> {
         plain("no claim", bad),
         HeaderCase { path: "/../../etc/passwd", ..plain("a path out of the folder", not_offered) },
         HeaderCase { method: Method::GET, ..plain("a GET", "405") },
-        content("another content", "415", b"text/html"),
-        content("a form, as a browser sends it anywhere", "415", b"application/x-www-form-urlencoded"),
-        content("almost its content", "415", b"application/grpcx"),
-        content("its content, named in full", bad, b"application/grpc+proto"),
+        content("another content type", "415", b"text/html"),
+        content("the content type of an HTML form", "415", b"application/x-www-form-urlencoded"),
+        content("a content type that only starts like gRPC's", "415", b"application/grpcx"),
+        content("gRPC's content type with +proto", bad, b"application/grpc+proto"),
         with("a value that is not ASCII", bad, ("x-tenant", b"\xff\xfe")),
         with("binary that is not base64", bad, ("x-tenant-bin", b"!!!")),
-        with("an encoding that is none", not_offered, ("grpc-encoding", b"nonsense")),
+        with("an unknown encoding", not_offered, ("grpc-encoding", b"nonsense")),
     ]
 }
 
-/// Sends a call that has no claim, as no client of ours would.
+/// Sends the case as a plain HTTP/2 request, with an empty gRPC message.
 async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
     let channel = world.channel(Caller::Service)?;
     let mut request = http::Request::new(tonic::body::Body::new(Full::new(Bytes::from_static(&[0; 5]))));
@@ -209,7 +209,7 @@ async fn speak(world: &TestFleet, call: &HeaderCase) -> Result<String> {
     Ok(format!("{}{}", parts.status.as_u16(), summary.unwrap_or_default()))
 }
 
-/// Sends one call as bytes, and waits until it is answered, reset or hung up on.
+/// Sends one call as raw frames, and waits for a response, a stream reset or the end of the connection.
 async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> {
     let dial = connector(&world.service, ExpectedNode::AnyNode)?;
     let (host, port) = world.target_address.rsplit_once(':').context("an address")?;
@@ -217,9 +217,9 @@ async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> 
     let block: Vec<u8> = headers.iter().flat_map(|header| literal(*header)).collect();
     let mut sent = [PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
     sent.extend(heads(&block));
-    // A message of no bytes: a resolve without a claim.
+    // An empty message, which is a resolve request without a claim.
     sent.extend(frame(DATA, END_STREAM, 1, &[0, 0, 0, 0, 0]));
-    // Whoever hangs up in the middle of it has answered.
+    // The node may close the connection during the write. The read below reports that.
     let _ = tls.write_all(&sent).await;
     let answer = async {
         loop {
@@ -240,10 +240,10 @@ async fn raw(world: &TestFleet, headers: &[Header<'_>]) -> Result<&'static str> 
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, answer).await.context("nothing came of it")
+    tokio::time::timeout(TIMEOUT, answer).await.context("the node did not react")
 }
 
-/// A block of headers, in as many frames as it needs.
+/// Splits a header block into a HEADERS frame and CONTINUATION frames.
 fn heads(block: &[u8]) -> Vec<u8> {
     const FRAME_BYTES_MAX: usize = 16_384;
     const CONTINUATION: u8 = 9;
@@ -265,7 +265,7 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A header as HPACK writes one that is in no table.
+/// Encodes a header as an HPACK literal without indexing.
 fn literal((name, value): Header<'_>) -> Vec<u8> {
     let mut bytes = vec![0];
     for text in [name, value] {

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use reeve_invalid_input::fingerprint::{self, Fingerprint};
 use reeve_invalid_input::fixture::TestFleet;
 
-/// What was asked, and all that was not as it must be.
+/// The number of cases that ran, and their failures.
 #[derive(Default)]
 pub struct Tally {
     pub rows: usize,
@@ -23,14 +23,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Notes one row.
+    /// Records one case and its failures.
     pub fn note(&mut self, name: &str, faults: Vec<String>, seen: &str) {
         self.rows += 1;
         self.faults.extend(faults.into_iter().map(|fault| format!("{name}\n    {fault}\n    {seen}")));
     }
 }
 
-/// Notes one row, and whatever it changed.
+/// Records one case. Any change that the case made to the fleet is a failure too.
 pub async fn note(
     watch: &mut ChangeDetector,
     tally: &mut Tally,
@@ -56,13 +56,13 @@ impl ChangeDetector {
         Ok(ChangeDetector { api, before })
     }
 
-    /// What was prepared meanwhile is no fault.
+    /// Ignores the changes so far, which the test made as setup.
     pub async fn forget(&mut self) -> Result<()> {
         self.before = fingerprint::capture(&self.api).await?;
         Ok(())
     }
 
-    /// What changed since the last look.
+    /// The changes since the last check.
     pub async fn changes(&mut self) -> Result<Vec<String>> {
         let after = fingerprint::capture(&self.api).await?;
         let held = fingerprint::hold(&self.api, &self.before, &after).await;
@@ -72,7 +72,7 @@ impl ChangeDetector {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_bad_is_refused_by_name_and_changes_nothing() -> Result<()> {
+async fn invalid_input_is_rejected_with_its_field_and_changes_nothing() -> Result<()> {
     let world = TestFleet::start().await?;
     let mut tally = Tally::default();
     let mut watch = ChangeDetector::begin(&world).await?;

@@ -21,19 +21,19 @@ use tonic::codegen::Bytes;
 use tonic::transport::{Channel, Server};
 use tower::ServiceExt;
 
-/// Before each message: whether it is compressed, and its length.
+/// The size of a gRPC message's prefix: the compression flag and the length.
 const FRAME_HEAD_BYTES: usize = 5;
 
-/// What one call says besides. All others pass as they are.
+/// The fields to add to one RPC's requests. Other RPCs pass unchanged.
 pub struct ExtraFields {
     pub call: &'static str,
-    /// The call that is made of it.
+    /// The path of the RPC that the request is forwarded to.
     pub into: &'static str,
-    /// Fields, as they are written: one that may stand there once counts as it came last.
+    /// Encoded protobuf fields to append. For a field that is not repeated, the appended value wins.
     pub fields: Vec<u8>,
 }
 
-/// A door like a node's, behind which the world's node answers its admin.
+/// Listens with a node's certificate, and forwards each call to the target node as the admin.
 pub struct RewritingProxy {
     pub address: String,
     task: AbortHandle,

@@ -21,9 +21,9 @@ use tonic::{Response, Status};
 
 use crate::{ChangeDetector, Tally};
 
-/// As many as nobody may send.
+/// More items than any list in these cases may have.
 const BATCH: usize = 10_000;
-/// A moment of the year 2024.
+/// A UUIDv7 from 2024, which is too old for a request id.
 const OLD_ID: &str = "018cc251-f400-7000-8000-000000000000";
 
 pub struct StatefulCases<'a> {
@@ -73,7 +73,7 @@ impl StatefulCases<'_> {
         self.refused(name, expect, tenants.create_tenant(order)).await
     }
 
-    /// Words that are nearly right.
+    /// Slugs, domains, headers and address ranges that are almost valid.
     async fn words(&mut self) -> Result<()> {
         for slug in ["-a", "a-", "a_b", "chợ-rẫy", "a.b", &"a".repeat(41)] {
             let order = |order: &mut CreateTenantRequest| order.slug = slug.to_owned();
@@ -146,8 +146,8 @@ impl StatefulCases<'_> {
             }
         };
         self.create("an unknown region", Expect::Reason(Reason::RegionUnknown), home("mars")).await?;
-        self.create("a region without room", Expect::Reason(Reason::NoCapacity), home("eu")).await?;
-        self.create("nobody has an instance to itself", Expect::Reason(Reason::NoCapacity), |order| {
+        self.create("a region without capacity", Expect::Reason(Reason::NoCapacity), home("eu")).await?;
+        self.create("a dedicated tenant without a free server", Expect::Reason(Reason::NoCapacity), |order| {
             order.class = v1::tenant::Class::Dedicated.into();
         })
         .await
@@ -162,16 +162,16 @@ impl StatefulCases<'_> {
         let mut groups = self.world.api()?.groups();
         let reused = Expect::Reason(Reason::RequestIdReused);
         let used = TestFleet::USED_ID;
+        self.refused("a repeated request", Expect::Legal, groups.clone().create_region(region("eu", used)))
+            .await?;
         self.refused(
-            "a request said twice is one",
-            Expect::Legal,
-            groups.clone().create_region(region("eu", used)),
+            "a used id for another region",
+            reused.clone(),
+            groups.create_region(region("us", used)),
         )
         .await?;
-        self.refused("its id for another region", reused.clone(), groups.create_region(region("us", used)))
-            .await?;
-        self.create("its id for another call", reused, |order| order.request_id = used.to_owned()).await?;
-        self.create("an id of long ago", field("request_id"), |order| {
+        self.create("a used id for another call", reused, |order| order.request_id = used.to_owned()).await?;
+        self.create("an expired request id", field("request_id"), |order| {
             order.request_id = OLD_ID.to_owned();
         })
         .await?;
@@ -182,12 +182,8 @@ impl StatefulCases<'_> {
             etag: format!("{}.1", self.world.tenant),
             ..Default::default()
         };
-        self.refused(
-            "an etag of before",
-            Expect::Reason(Reason::EtagMismatch),
-            tenants.suspend_tenant(stale),
-        )
-        .await?;
+        self.refused("a stale etag", Expect::Reason(Reason::EtagMismatch), tenants.suspend_tenant(stale))
+            .await?;
         let delete = v1::DeleteTenantRequest {
             request_id: reeve_client::request_id(),
             tenant: "bach-mai".to_owned(),
@@ -207,12 +203,12 @@ impl StatefulCases<'_> {
             ..Default::default()
         };
         let token = tenants.list_tenants(page("", "")).await?.into_inner().next_page_token;
-        anyhow::ensure!(!token.is_empty(), "there is a second page");
+        anyhow::ensure!(!token.is_empty(), "there is no second page");
         self.refused("the next page", Expect::Legal, tenants.clone().list_tenants(page(&token, ""))).await?;
         for (name, token, region) in [
             ("a token of another query", token.clone(), "vn"),
             ("a token cut short", token[..token.len() - 3].to_owned(), ""),
-            ("a token with more behind it", format!("{token}AAAA"), ""),
+            ("a token with a suffix", format!("{token}AAAA"), ""),
         ] {
             self.refused(name, field("page_token"), tenants.clone().list_tenants(page(&token, region)))
                 .await?;
@@ -240,7 +236,7 @@ impl StatefulCases<'_> {
         .await
     }
 
-    /// A token is spent on what can be signed, and on nothing else.
+    /// A join that is refused must not use up its token.
     async fn tokens(&mut self) -> Result<()> {
         let fleet = &self.world.fleet;
         let used = fleet.token(Role::Operator, "lan", "", &[]).await?;
@@ -249,7 +245,7 @@ impl StatefulCases<'_> {
         let node = fleet.token(Role::Node, "", "", &[]).await?;
         let good = fleet.token(Role::Operator, "minh", "", &[]).await?;
         let agent = fleet.token(Role::Agent, "vn-3", "vn", &[]).await?;
-        // The last: where another one is made, those that are too old make room.
+        // Create this token last, because creating a token removes the expired ones.
         let expired = self.expired().await?;
         self.watch.forget().await?;
 
@@ -258,16 +254,16 @@ impl StatefulCases<'_> {
         for (name, token, csr, expect) in [
             ("a token that is spent", &used, csr, reason(Reason::TokenUsed)),
             ("a token that is too old", &expired, csr, reason(Reason::TokenExpired)),
-            ("a node's token at the people's door", &node, csr, reason(Reason::TokenInvalid)),
-            ("a good token for what cannot be signed", &good, SPOILT, field("csr_pem")),
-            ("a good token for a certificate", &good, CERTIFICATE, field("csr_pem")),
+            ("a node's token sent to Enroll", &node, csr, reason(Reason::TokenInvalid)),
+            ("a valid token with an invalid CSR", &good, SPOILT, field("csr_pem")),
+            ("a certificate instead of a CSR", &good, CERTIFICATE, field("csr_pem")),
         ] {
             self.refused(name, expect, nobody.clone().enroll(enroll(token, csr))).await?;
         }
         let mut cluster = ClusterServiceClient::new(self.world.channel(Caller::Nobody)?);
         for (name, csr, host, expect) in [
-            ("a node that cannot be signed", SPOILT, "n9.example:7400", field("csr_pem")),
-            ("a node at no host", csr, "a'b:7400", field("api_address")),
+            ("a node with an invalid CSR", SPOILT, "n9.example:7400", field("csr_pem")),
+            ("a node with an invalid host", csr, "a'b:7400", field("api_address")),
         ] {
             let request = v1::JoinNodeRequest {
                 token_id: node.id().to_owned(),
@@ -282,8 +278,8 @@ impl StatefulCases<'_> {
         }
         let mut agents = AgentServiceClient::new(self.world.channel(Caller::Nobody)?);
         for (name, csr, host, expect) in [
-            ("an agent that cannot be signed", SPOILT, "db.example", field("csr_pem")),
-            ("an agent at no host", csr, "-", field("postgres_hosts[0]")),
+            ("an agent with an invalid CSR", SPOILT, "db.example", field("csr_pem")),
+            ("an agent with an invalid host", csr, "-", field("postgres_hosts[0]")),
         ] {
             let request = v1::JoinRequest {
                 token_id: agent.id().to_owned(),
@@ -298,7 +294,7 @@ impl StatefulCases<'_> {
         Ok(())
     }
 
-    /// A token whose time is over, as the registry's own clock has it.
+    /// Returns a token that has expired by the registry's clock.
     async fn expired(&self) -> Result<JoinToken> {
         let order = v1::CreateJoinTokenRequest {
             request_id: reeve_client::request_id(),
@@ -311,7 +307,7 @@ impl StatefulCases<'_> {
         let expires = minted.expire_time.context("no time")?;
         let expires = (expires.seconds, expires.nanos);
         let timeout = Duration::from_secs(10);
-        until("its time to be over", timeout, async || {
+        until("the token to expire", timeout, async || {
             let request = v1::GetClusterRequest::default();
             let cluster = self.world.fleet.api().cluster().get_cluster(request).await?.into_inner();
             let now = cluster.vitals.and_then(|stats| stats.now).context("no clock")?;
@@ -321,7 +317,7 @@ impl StatefulCases<'_> {
         Ok(JoinToken::parse(&minted.token)?)
     }
 
-    /// The agent has said which of its folders cannot be used.
+    /// A tenant cannot be created on a channel whose schema folder the agent has reported as invalid.
     async fn folders(&mut self) -> Result<()> {
         for (channel, _) in spoilt() {
             let name = format!("schema folder {channel}");
@@ -352,11 +348,12 @@ impl StatefulCases<'_> {
             ..Default::default()
         };
         let hidden = Expect::Reason(Reason::TenantNotFound);
-        self.refused("a service asks for a tenant of others", hidden, resolver.resolve(request)).await
+        self.refused("a service resolves a tenant that it may not see", hidden, resolver.resolve(request))
+            .await
     }
 }
 
-/// PEM, and no request.
+/// Valid PEM that does not hold a certificate signing request.
 const SPOILT: &str = "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n";
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 

@@ -18,11 +18,11 @@ struct Inner {
     files: FileSystem,
     object_lock: bool,
     ignores_conditions: bool,
-    /// By id: the key.
+    /// The object key of each multipart upload in progress, by upload id.
     uploads: Mutex<BTreeMap<String, String>>,
-    /// By key: how often it was written in one request.
+    /// The number of successful `PutObject` requests, by object key.
     written: Mutex<BTreeMap<String, usize>>,
-    /// The file server looks and then writes; of two who create, both would.
+    /// Serializes conditional writes. s3s-fs checks and then writes, so two concurrent creates could both succeed.
     one_by_one: tokio::sync::Mutex<()>,
 }
 

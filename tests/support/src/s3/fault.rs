@@ -2,42 +2,42 @@
 
 use parking_lot::Mutex;
 
-/// What becomes of a request.
+/// A fault to inject into one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It is answered with 503 and `SlowDown`.
+    /// The server responds with 503 and `SlowDown`.
     Busy,
-    /// So many bytes of it are taken, and then nothing happens any more.
+    /// The server reads `after` bytes of the request, and then hangs.
     Stall { after: usize },
-    /// So many bytes of it are taken, and then the connection ends.
+    /// The server reads `after` bytes of the request, and then closes the connection.
     Cut { after: usize },
-    /// It is carried out, and the connection ends instead of the answer.
+    /// The server executes the request, and closes the connection without a response.
     LoseAnswer,
-    /// One bit of the answer is another one.
+    /// The server flips one bit in this byte of the response body.
     FlipAnswer { byte: usize },
-    /// So many bytes of the answer come, and then the connection ends.
+    /// The server sends `after` bytes of the response body, and then closes the connection.
     CutAnswer { after: usize },
 }
 
-/// Which requests, how often, and what.
+/// Selects requests, and names the fault that they get.
 #[derive(Clone, Debug)]
 pub struct Rule {
     pub method: &'static str,
-    /// What the path and query must hold.
+    /// A text that the request's path or query must contain.
     pub holds: &'static str,
-    /// So many requests pass first.
+    /// The number of matching requests that pass before the first fault.
     pub skip: usize,
     pub times: usize,
     pub fault: Fault,
 }
 
 impl Rule {
-    /// Each of these requests.
+    /// Applies the fault to every matching request.
     pub fn each(method: &'static str, holds: &'static str, fault: Fault) -> Rule {
         Rule { method, holds, skip: 0, times: usize::MAX, fault }
     }
 
-    /// Only the first ones.
+    /// Applies the fault to the first `times` matching requests.
     pub fn first(times: usize, method: &'static str, holds: &'static str, fault: Fault) -> Rule {
         Rule { times, ..Rule::each(method, holds, fault) }
     }
@@ -62,7 +62,7 @@ impl Faults {
         self.0.lock().rules.clear();
     }
 
-    /// What becomes of this one.
+    /// Logs a request, and returns the fault to inject into it.
     pub(crate) fn fault_for(&self, method: &str, path: &str) -> Option<Fault> {
         let mut inner = self.0.lock();
         inner.requests.push(format!("{method} {}", path.trim_start_matches('/')));
@@ -76,7 +76,7 @@ impl Faults {
         Some(rule.fault)
     }
 
-    /// A fault has begun: what it takes was taken.
+    /// Counts a fault at the moment when it takes effect.
     pub(crate) fn meet(&self) {
         self.0.lock().met += 1;
     }

@@ -31,12 +31,12 @@ pub const ACCESS_KEY: &str = "reeve-test-access";
 pub const SECRET_KEY: &str = "reeve-test-secret-0123456789";
 pub const BUCKET: &str = "backups";
 
-/// How the server is.
+/// The server's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Plain HTTP without.
+    /// Whether to serve HTTPS instead of plain HTTP.
     pub tls: bool,
-    /// How far a caller's clock may be from the server's. With 0 every caller's is too far.
+    /// How far a client's clock may be from the server's, in seconds. With 0, every request is refused.
     pub clock_skew_s: u32,
     /// Refuses uploads without a checksum, as Amazon does in a bucket with Object Lock.
     pub object_lock: bool,
@@ -61,7 +61,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// With one bucket, which is empty.
+    /// Starts a server with one empty bucket.
     pub async fn start(options: Options) -> Result<Server> {
         let dir = tempfile::tempdir()?;
         std::fs::create_dir_all(dir.path().join("store").join(BUCKET))?;
@@ -88,7 +88,7 @@ impl Server {
         format!("{scheme}://{}", self.address)
     }
 
-    /// The CA of its certificate.
+    /// The file with the CA of the server's certificate.
     pub fn ca_file(&self) -> PathBuf {
         self.dir.path().join("ca.crt")
     }
@@ -101,12 +101,12 @@ impl Server {
         self.dir.path().join("secret.key")
     }
 
-    /// A key that the server does not know.
+    /// The file with a key that the server does not accept.
     pub fn wrong_key_file(&self) -> PathBuf {
         self.dir.path().join("wrong.key")
     }
 
-    /// Where the bucket's objects lie.
+    /// The folder that holds the bucket's objects.
     pub fn folder(&self) -> PathBuf {
         self.dir.path().join("store").join(BUCKET)
     }
@@ -124,39 +124,39 @@ impl Server {
         Ok(names)
     }
 
-    /// Puts an object where it was not asked for.
+    /// Writes an object directly into the bucket's folder.
     pub fn plant(&self, key: &str, bytes: &[u8]) -> Result<()> {
         let path = self.folder().join(key);
         std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
         Ok(std::fs::write(path, bytes)?)
     }
 
-    /// Keys of uploads that were begun and neither ended nor were given up.
+    /// The keys of the multipart uploads that are neither completed nor aborted.
     pub fn uploads(&self) -> Vec<String> {
         self.backend.uploads()
     }
 
-    /// How often each object was written in one request.
+    /// The number of successful `PutObject` requests, by object key.
     pub fn written(&self) -> BTreeMap<String, usize> {
         self.backend.written()
     }
 
-    /// From now on.
+    /// Injects a fault into the matching requests from now on.
     pub fn fail(&self, rule: Rule) {
         self.faults.add(rule);
     }
 
-    /// Answers everything again.
+    /// Removes all fault rules.
     pub fn heal(&self) {
         self.faults.clear();
     }
 
-    /// How many requests met a fault.
+    /// The number of faults injected so far.
     pub fn failed(&self) -> usize {
         self.faults.met()
     }
 
-    /// What was asked, as `PUT backups/reeve/name?query`.
+    /// The requests so far, such as `PUT backups/reeve/name?query`.
     pub fn requests(&self) -> Vec<String> {
         self.faults.requests()
     }

@@ -25,7 +25,7 @@ const BUSY: &str = "<?xml version=\"1.0\"?><Error><Code>SlowDown</Code><Message>
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Error>;
 
-/// Takes connections until it is dropped, and they with it.
+/// Accepts connections. Dropping this future also closes the open ones.
 pub(crate) async fn run(listener: TcpListener, tls: Option<TlsAcceptor>, s3: S3Service, faults: Arc<Faults>) {
     let mut open = JoinSet::new();
     loop {
@@ -43,7 +43,7 @@ pub(crate) async fn run(listener: TcpListener, tls: Option<TlsAcceptor>, s3: S3S
 async fn connection(stream: TcpStream, tls: Option<TlsAcceptor>, s3: S3Service, faults: Arc<Faults>) {
     let service = service_fn(|request| answer(request, &s3, &faults));
     let builder = http1::Builder::new();
-    // How a connection ends is the caller's to judge.
+    // Connection errors are ignored here: the test checks what its client sees.
     match tls {
         None => {
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
@@ -123,7 +123,7 @@ fn flip(body: Body, byte: usize) -> Body {
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// Takes the beginning of a request.
+/// Reads at least `bytes` bytes of a request's body, or all of a shorter one. Returns the rest.
 async fn take(request: Request<Incoming>, bytes: usize) -> Incoming {
     let mut body = request.into_body();
     let mut taken = 0;
@@ -136,12 +136,12 @@ async fn take(request: Request<Incoming>, bytes: usize) -> Incoming {
     body
 }
 
-/// A body that breaks off.
+/// A body that fails after `bytes` bytes.
 fn cut_after(body: Body, bytes: usize) -> Body {
     let frames = futures::stream::unfold((body, bytes), |(mut body, left)| async move {
         if left == 0 {
             let cut: Result<Frame<Bytes>, Error> = Err("cut".into());
-            // What was sent so far is to arrive.
+            // Let hyper flush the bytes so far before the error closes the connection.
             tokio::task::yield_now().await;
             return Some((cut, (body, 0)));
         }

@@ -1,12 +1,12 @@
-//! What a session costs a caller, from a fleet's pool and from one of sqlx alone, of one real PostgreSQL over TLS.
+//! Measures the cost of a connection checkout from a fleet's pool and from a plain sqlx pool, on PostgreSQL over TLS.
 //!
 //! ```text
 //! cargo bench -p reeve-client --bench checkout
 //! ```
-//! A call is a session taken, and given back; with a statement in between or none. A session that comes back to a fleet's
-//! pool is made as new, in one round trip that its caller does not wait for; `sqlx, reset` does the same by hand, so that
-//! the rest can be told from it. All three have the same settings otherwise, and take turns: a machine is never twice the
-//! same, and only the ratios of neighbours travel.
+//! Each call acquires and releases a connection, with or without a statement in between. A fleet's pool resets each
+//! released session in the background, in one round trip. `sqlx, reset` adds the same reset to a plain pool, to
+//! separate its cost from the rest. The three variants otherwise have the same settings. They are interleaved because
+//! the machine's speed varies, so compare their ratios and not their absolute times.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
@@ -29,7 +29,7 @@ use tokio::runtime::Runtime;
 const SIZE: LoadSize = LoadSize { tenants: 1, databases: 1, callers: 1 };
 const SESSIONS: u32 = 4;
 
-/// Where sessions come from.
+/// The kind of pool that is measured.
 enum Source {
     Fleet(Fleet, Selector),
     Bare(PgPool),
@@ -42,7 +42,7 @@ enum Work {
 }
 
 impl Source {
-    /// As a service would: the tenant by its name, its pool, a session of it.
+    /// Acquires a connection. With a fleet, it first resolves the tenant and gets its pool, as a service would.
     async fn call(&self, work: Work) {
         let pool = match self {
             Source::Bare(pool) => pool.clone(),
@@ -96,7 +96,7 @@ async fn times(source: &Source, work: Work, calls: usize, pause: Duration) -> Hi
         source.call(work).await;
         times.record(from.elapsed().as_nanos() as u64).unwrap();
         if !pause.is_zero() {
-            // Meanwhile the session is made as new: a caller that comes later does not meet it.
+            // The session is reset during this pause, so the next call does not wait for the reset.
             tokio::time::sleep(pause).await;
         }
     }
@@ -136,7 +136,7 @@ async fn percentiles(sources: &[Source; 3], rounds: usize, calls: usize) {
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let says = |word: &str| arguments.iter().any(|argument| argument == word);
-    // As a test it only shows that all of them answer.
+    // Under `cargo test`, only check that each variant works.
     let is_test = says("--test") || !says("--bench");
     let runtime = Runtime::new().unwrap();
     let (server, sources) = runtime.block_on(async {

@@ -1,12 +1,11 @@
-//! Ten thousand tenants from one process with five hundred connections, at one real PostgreSQL over TLS.
+//! Measures one process that serves 10,000 tenants with 500 connections to one PostgreSQL server over TLS.
 //!
 //! ```text
 //! cargo bench -p reeve-client --bench scale                      # 10 000 tenants, 300 databases, 500 connections
 //! cargo bench -p reeve-client --bench scale -- --databases 1000  # 7.6 MB of disk each
 //! ```
-//! Every tenant has a role of its own, and shares a real database with others: a pool belongs to a tenant, a database and
-//! a credential, so that it is never shared, and each session is asked who it is. What many databases cost PostgreSQL is
-//! not measured here.
+//! Every tenant has its own role, but shares a database with other tenants. Pools are still per tenant, and each call
+//! checks its session's database and role. The cost of many databases to PostgreSQL is not measured.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
@@ -20,7 +19,7 @@ use support::Cluster;
 use support::load::{LoadGenerator, LoadSize};
 use support::postgres::Server;
 
-/// For how many pools the connections are enough, and how many callers there are.
+/// Pairs of connections per pool and number of callers.
 const VARIANTS: [(u32, usize); 4] = [(1, 64), (1, 400), (4, 64), (4, 400)];
 
 fn number(arguments: &[String], name: &str, default: usize) -> usize {
@@ -39,7 +38,7 @@ fn resident_bytes() -> u64 {
 async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let says = |word: &str| arguments.iter().any(|argument| argument == word);
-    // As a test it only shows that it works.
+    // Under `cargo test`, only check that the benchmark runs.
     let is_test = says("--test") || !says("--bench");
     let (tenants, databases, connections, calls) = match is_test {
         true => (100, 2, 20, 400),

@@ -40,7 +40,7 @@ async fn main() -> Result<(), Anything> {
         .layer(TenantLayer::new(fleet.clone(), select()?));
     let mut registry = Registry::default();
     fleet.register_metrics(&mut registry);
-    // What is no hospital's stands outside the layer.
+    // Routes that need no tenant are added after the layer.
     let app = hospitals
         .route("/healthz", get(async || "ok"))
         .route("/metrics", get(metrics).with_state(Arc::new(registry)));
@@ -49,7 +49,7 @@ async fn main() -> Result<(), Anything> {
     println!("listening on {}", listener.local_addr()?);
     axum::serve(listener, app)
         .with_graceful_shutdown(async {
-            // Without a way to be told it runs until it is killed.
+            // Shut down gracefully on Ctrl-C.
             let _ = tokio::signal::ctrl_c().await;
         })
         .await?;
@@ -61,17 +61,17 @@ fn setting(name: &str) -> Result<String, Anything> {
     env::var(name).map_err(|_| format!("{name} is not set").into())
 }
 
-/// Renewed while the service runs.
+/// The service's certificate files. The client renews them while the service runs.
 fn identity() -> Result<IdentityFiles, Anything> {
     let [cert, key, root] = ["CLINIC_CERT", "CLINIC_KEY", "CLINIC_ROOT"].map(setting);
     Ok(IdentityFiles::new(cert?, key?, root?))
 }
 
-/// By host; and when a token comes with the request, it must be of the same hospital.
+/// Selects the hospital by host. If the request has a token, it must name the same hospital.
 fn select() -> Result<Select, Anything> {
     let (name, jwks) = match (setting("CLINIC_ISSUER"), setting("CLINIC_JWKS")) {
         (Err(_), Err(_)) => return Ok(Select::domain()),
-        // One without the other is a mistake, and must not let tokens go unread.
+        // Setting only one of the two is an error; otherwise tokens would be silently ignored.
         (name, jwks) => (name?, jwks?),
     };
     let issuer =
@@ -89,7 +89,7 @@ struct Visit {
 }
 
 async fn visits(db: TenantDb) -> Result<Response, Failed> {
-    // Who has just added a visit looks for it here, and a standby may be a moment behind.
+    // Read from the primary: a standby may not have a visit that the user has just added.
     let primary = db.write().await?;
     let found: Vec<(String, String)> = sqlx::query_as(
         "SELECT mrn, reason FROM encounter JOIN patient ON patient.id = patient_id ORDER BY encounter.id DESC LIMIT 100",
@@ -134,7 +134,7 @@ fn answer(value: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], value.to_string()).into_response()
 }
 
-/// Why a handler could not do it.
+/// Why a handler failed.
 enum Failed {
     Refused(Refused),
     Sql(sqlx::Error),
@@ -159,7 +159,7 @@ impl IntoResponse for Failed {
             Failed::Refused(refused) => refused.into_response(),
             Failed::Body => StatusCode::UNPROCESSABLE_ENTITY.into_response(),
             Failed::Sql(error) => {
-                // Its text may repeat a patient's data: neither an answer nor a log gets it.
+                // The error message may contain patient data, so it is neither returned nor logged.
                 let code = error.as_database_error().and_then(|error| error.code());
                 eprintln!("a query failed: {}", code.as_deref().unwrap_or("PostgreSQL did not answer"));
                 StatusCode::INTERNAL_SERVER_ERROR.into_response()

@@ -77,8 +77,8 @@ tokio::task_local! {
     static WARNED: Cell<bool>;
 }
 
-/// The second is never used. While only one subscriber exists, tracing takes it for the global one, and would disable
-/// the warning for good if it first occurred outside a commit.
+/// The second dispatcher is never used. While only one subscriber exists, tracing treats it as the global one, and
+/// would permanently disable the warning's callsite if the first warning occurred outside a commit.
 static DISPATCH: LazyLock<[Dispatch; 2]> = LazyLock::new(|| [WarningDetector; 2].map(Dispatch::new));
 
 /// Sets [`WARNED`] when PostgreSQL sends a warning.

@@ -173,11 +173,11 @@ fn patiently<T>(order: T) -> Request<T> {
     request
 }
 
-/// Holds the answer to the pin, to our key and to its own word about the cluster.
+/// Verifies that the chain leads to the pinned root, matches our key, and belongs to the cluster in the response.
 fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
     pinned_root(&chain, &pin).map_err(|e| Error::Answer(e.to_string()))?;
-    // The pinned root has vouched for the node that sent the others.
+    // Other roots in the chain can be trusted, because the node that sent them was verified with the pinned root.
     let root_pem = bundle::of_chain(&chain_pem);
     let credentials = Credentials::from_pem(&chain_pem, &own.key_pem, &root_pem)
         .map_err(|e| Error::Answer(format!("the certificate is refused: {e}")))?;

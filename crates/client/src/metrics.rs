@@ -57,7 +57,7 @@ impl Fleet {
     }
 }
 
-/// The rooms as a scrape sees them; it does not keep a fleet alive.
+/// Collects a fleet's metrics at scrape time. It does not keep the fleet alive.
 struct FleetCollector(Weak<FleetInner>);
 
 impl fmt::Debug for FleetCollector {
@@ -109,7 +109,7 @@ impl Collector for FleetCollector {
     }
 }
 
-/// Calls that went to nodes.
+/// Encodes the metrics of calls to the registry.
 fn calls(to: &mut DescriptorEncoder, inner: &FleetInner) -> Result<(), fmt::Error> {
     let help = "duration of lookups that went to a registry node";
     histogram(to, "resolve_duration_seconds", help, &inner.counts().resolve_latency)?;
@@ -119,7 +119,7 @@ fn calls(to: &mut DescriptorEncoder, inner: &FleetInner) -> Result<(), fmt::Erro
     counter(to, "hedges_won", "hedged calls that the second node answered", won)
 }
 
-/// What pools do.
+/// Encodes the metrics of the pools.
 fn sessions(to: &mut DescriptorEncoder, tally: &PoolCounters) -> Result<(), fmt::Error> {
     let help = "time to open a pool, including fetching its password and waiting for the connection budget";
     histogram(to, "pool_open_duration_seconds", help, &tally.openings)?;

@@ -2,14 +2,14 @@
 
 use crossbeam_utils::CachePadded;
 
-/// Further cores share them.
+/// The number of copies. On a machine with more cores, some cores share a copy.
 const LANES: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct PerCore<T>([CachePadded<T>; LANES]);
 
 impl<T> PerCore<T> {
-    /// The one that others use least: a thread may be on another core the next moment.
+    /// The current core's copy. Access is not exclusive, because the thread may move to another core.
     #[inline]
     pub(crate) fn own(&self) -> &T {
         &self.0[core() % LANES]
@@ -24,7 +24,7 @@ impl<T> PerCore<T> {
 #[cfg(target_os = "linux")]
 use rustix::thread::sched_getcpu as core;
 
-/// Where nobody says which core it is, each thread counts as one.
+/// On platforms that do not report the current core, each thread counts as its own core.
 #[cfg(not(target_os = "linux"))]
 fn core() -> usize {
     use std::sync::atomic::{AtomicUsize, Ordering};

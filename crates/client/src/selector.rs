@@ -5,7 +5,8 @@ use reeve_types::values::{Claim, Domain, Slug};
 
 use crate::Error;
 
-// A key is one of these and the claim's text: each tenant that is remembered holds its keys.
+// A cache key is one of these prefixes followed by the claim's text. They are short because every cached tenant stores
+// its keys.
 const DOMAIN: &str = "D";
 const SLUG: &str = "S";
 const HEADER: &str = "H";
@@ -75,7 +76,7 @@ impl Selector {
         claim::claim_from_wire("claims", Some(claim)).ok().map(Selector::of)
     }
 
-    /// The selector of a key.
+    /// Parses a cache key.
     pub(crate) fn of_key(key: &str) -> Option<Selector> {
         let (kind, text) = key.split_at_checked(1)?;
         let claim = match kind {
@@ -89,7 +90,8 @@ impl Selector {
     }
 
     pub(crate) fn of(claim: Claim) -> Selector {
-        // One is made for each request, and a text that grows takes a lock of the allocator's, which threads wait for.
+        // This runs for each request. `concat` allocates once, whereas growing a string would contend for an allocator
+        // lock.
         let key = match &claim {
             Claim::Domain(domain) => [DOMAIN, domain.as_str()].concat(),
             Claim::Slug(slug) => [SLUG, slug.as_str()].concat(),
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_means_the_same_has_one_key() {
+    fn equivalent_selectors_are_equal() {
         let same = |a: &str, b: &str| {
             assert_eq!(Selector::parse(a).unwrap(), Selector::parse(b).unwrap(), "{a} and {b}");
         };
@@ -136,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
+    fn invalid_selectors_are_rejected() {
         for text in ["", "a b", "10.0.0.1", "header:none", "slug:A", "subject:x", "domain:-a.example"] {
             assert!(Selector::parse(text).is_err(), "{text:?} passed");
         }
     }
 
     #[test]
-    fn the_wire_brings_back_the_same_selector() {
+    fn selectors_round_trip_through_the_wire_format() {
         for text in ["a.example", "a", "header:x-t: v", "subject:https://id.vn|42"] {
             let selector = Selector::parse(text).unwrap();
             assert_eq!(Selector::of_key(selector.key()), Some(selector.clone()));

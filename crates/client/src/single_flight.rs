@@ -5,7 +5,8 @@ use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
-/// Turns by key, with a note `N` from who works to those who wait. A key costs memory only while somebody is at it.
+/// A lock per key. Its holder can leave a note `N` for the waiting callers. A key uses memory only while it is locked
+/// or waited for.
 pub(crate) struct SingleFlight<K, N = ()> {
     lines: Mutex<HashMap<K, KeyQueue<N>>>,
 }
@@ -13,12 +14,12 @@ pub(crate) struct SingleFlight<K, N = ()> {
 #[derive(Default)]
 struct KeyQueue<N> {
     lock: Arc<Turn<()>>,
-    /// Who works, and who waits.
+    /// The number of callers that hold or wait for the lock.
     people: usize,
     note: N,
 }
 
-/// The right to work on one key; ends when dropped.
+/// Holds one key's lock until it is dropped.
 pub(crate) struct FlightGuard<'a, K: Eq + Hash, N> {
     flights: &'a SingleFlight<K, N>,
     key: K,
@@ -32,7 +33,7 @@ impl<K, N> Default for SingleFlight<K, N> {
 }
 
 impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
-    /// Waits for the key's turn; when it does not come in time, the last note of those ahead.
+    /// Waits for the key's lock. On a timeout, returns the last note that a holder left.
     pub(crate) async fn enter(&self, key: K, timeout: Duration) -> Result<FlightGuard<'_, K, N>, N> {
         let lock = {
             let mut lines = self.lines.lock();
@@ -51,7 +52,7 @@ impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
 }
 
 impl<K: Eq + Hash, N> FlightGuard<'_, K, N> {
-    /// Says what keeps the line waiting. It stands until the next note, or until all are gone.
+    /// Records why the callers are waiting. The note stays until it is replaced or the key has no more callers.
     pub(crate) fn note(&self, note: N) {
         if let Some(line) = self.flights.lines.lock().get_mut(&self.key) {
             line.note = note;
@@ -78,7 +79,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn one_works_while_the_others_wait_and_nothing_is_left_behind() {
+    async fn one_caller_runs_at_a_time_and_the_key_is_removed_afterwards() {
         let flights = Arc::new(SingleFlight::<u8>::default());
         let (inside, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..20)
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_gives_up_reads_the_note_and_it_goes_with_the_last() {
+    async fn timed_out_caller_gets_the_note_and_the_last_caller_clears_it() {
         let flights = SingleFlight::<u8, u8>::default();
         let first = flights.enter(1, Duration::MAX).await.unwrap();
         first.note(7);

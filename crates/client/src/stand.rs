@@ -16,18 +16,18 @@ use reeve_proto::v1::{
 
 use crate::{Fleet, Limits, watch::Watch};
 
-/// What makes a session as new, before another caller gets it.
+/// The SQL that resets a session before it is reused.
 pub const RESET: &str = crate::pools::RESET;
 
-/// The watch's end that a node would hold.
+/// Feeds watch events to a fleet, in place of a node.
 pub struct Feed(Watch);
 
-/// A fleet that knows what its feed says, and asks nobody.
+/// A fleet that gets its tenants only from the feed.
 pub fn fleet() -> (Fleet, Feed) {
     with_pools(Limits::default(), String::new())
 }
 
-/// The same, with pools of these limits, to servers where every role has this password.
+/// Like [`fleet`], with these pool limits and one password for every role.
 pub fn with_pools(limits: Limits, password: String) -> (Fleet, Feed) {
     let (fleet, watch) = Fleet::offline(limits, password);
     (fleet, Feed(watch))
@@ -43,31 +43,31 @@ impl Feed {
         self.say(Event::InitialDone(InitialDone { revision }));
     }
 
-    /// One tenant has changed at `revision`.
+    /// Reports that a tenant has changed at `revision`.
     pub fn change(&self, tenant: Resolution, revision: u64) {
         self.say(Event::Delta(Delta { revision, changed: vec![tenant], removed_tenant_ids: Vec::new() }));
     }
 
-    /// Nothing else has changed up to `revision`.
+    /// Reports that nothing else has changed up to `revision`.
     pub fn bookmark(&self, revision: u64) {
         let freshness =
             Freshness { revision, staleness: Some(prost_types::Duration::default()), ..Default::default() };
         self.say(Event::Bookmark(Bookmark { freshness: Some(freshness) }));
     }
 
-    /// Hears all farewells that are due, as a registry would.
+    /// Discards all due credential farewells, as if the registry had received them.
     pub fn hear_farewells(&self) {
         while self.0.pools.held().farewell().now_or_never().is_some() {}
     }
 
     fn say(&self, event: Event) {
         let message = WatchResponse { event: Some(event) };
-        // What would end the stream is not said here.
+        // The feed sends no event that ends the stream.
         let _ = self.0.take(message, Instant::now());
     }
 }
 
-/// A hospital as a node describes it: a slug and a domain, one of fifty groups.
+/// A hospital's resolution, with a slug and a domain, in one of fifty groups.
 pub fn hospital(number: u64, changed: u64) -> Resolution {
     let tenant = format!("t_{number:012x}");
     let group = format!("vn-{}", number % 50);
@@ -88,7 +88,7 @@ pub fn hospital(number: u64, changed: u64) -> Resolution {
         credential_version: 4,
         write: Some(endpoint("a")),
         read: vec![endpoint("b"), endpoint("c")],
-        // As long as one of an ECDSA root is.
+        // About the size of an ECDSA root certificate.
         server_ca_pem: format!("-----BEGIN CERTIFICATE-----\n{group:A>600}\n-----END CERTIFICATE-----\n"),
         schema_version: 7,
         claims: vec![claim(Kind::Slug, slug(number)), claim(Kind::Domain, domain(number))],

@@ -29,7 +29,7 @@ const CLOSE: u8 = 4;
 const MESSAGE: u8 = 5;
 const PING: u8 = 6;
 
-/// One end. Dropping it closes the connection and every stream.
+/// One end of a tunnel. Dropping it closes the connection and every stream.
 pub struct Tunnel {
     shared: Shared,
     events: mpsc::Receiver<Event>,
@@ -62,7 +62,7 @@ impl Tunnel {
         let (received, events) = mpsc::channel(WINDOW);
         let shared = Shared { outgoing, routes: Arc::default() };
         let (mut tasks, receiver) = (JoinSet::new(), shared.clone());
-        // Either failure shows as the end of the events.
+        // If either task fails, the event stream ends.
         tasks.spawn(async move { drop(write_frames(writer, frames).await) });
         tasks.spawn(async move {
             drop(receiver.read_frames(BufReader::new(reader), received).await);
@@ -79,12 +79,13 @@ impl Tunnel {
         Some(stream)
     }
 
-    /// Sends at most [`FRAME_BYTES_MAX`] bytes. They are lost if this end is dropped first, so the receiver closes.
+    /// Sends a message of at most [`FRAME_BYTES_MAX`] bytes. It may be lost if this end is dropped, so let the receiver
+    /// close the tunnel.
     pub async fn send(&self, message: &[u8]) {
         self.shared.send(MESSAGE, 0, message).await;
     }
 
-    /// None once the connection has ended, or was silent for a minute.
+    /// The next event; `None` once the connection has ended or has been silent for a minute.
     pub async fn recv(&mut self) -> Option<Event> {
         self.events.recv().await
     }
@@ -171,7 +172,7 @@ impl Shared {
         };
         let inward = async {
             while let Some(payload) = frames.recv().await {
-                // A reader that is gone may have left bytes to send.
+                // Ignore a write error: the local side may have stopped reading but still have bytes to send.
                 let _ = writer.write_all(&payload).await;
                 self.send(ACK, id, &[]).await;
             }

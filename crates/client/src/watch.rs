@@ -4,8 +4,8 @@
 //! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, cut off, broken, LAGGED ─► resume after the last revision
 //!                                                             └─ COMPACTED ─► list again, some time later
 //! ```
-//! A node that comes back loses its watchers and their place in its history all at once. So whoever can resume does so
-//! first, and whoever must list again waits for a while of its own.
+//! When a node restarts, all its watchers disconnect at once, and its history of changes is lost. Watchers that can
+//! resume do so quickly. Those that must list again first wait for a random delay.
 
 use std::{
     sync::Arc,
@@ -30,32 +30,33 @@ use crate::stats::counters::Counters;
 use crate::trace::{debug, warn};
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// A stream that says nothing for so long is given up; bookmarks come three times as often.
+/// A stream that is silent for this long is abandoned. It is three times the bookmark interval.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// A node that has heard no quorum for so long is left, before leases are over. An election takes less.
+/// The watch leaves a node that has had no contact with a quorum for this long. It is longer than an election and
+/// shorter than a lease.
 const STALENESS_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Those who must list again spread over this. Meanwhile what is remembered holds for its lease.
+/// The maximum random delay before listing again. Cached entries stay valid for their lease meanwhile.
 const RELIST_SPREAD: Duration = Duration::from_secs(2);
 
-/// What the watch works for.
+/// The watch task, and the state that it updates.
 pub(crate) struct Watch {
     pub(crate) channel: Failover,
     pub(crate) cache: Arc<Cache>,
     pub(crate) counts: Arc<Counters>,
     pub(crate) network: String,
-    /// Turns true once, when the first listing is whole.
+    /// Becomes true when the first listing is complete.
     pub(crate) ready: Sender<bool>,
-    /// They hear every change, so that those to a former place are closed.
+    /// Notified of every change, so that outdated pools are closed.
     pub(crate) pools: Arc<Pools>,
 }
 
 /// Why a stream ended.
 pub(crate) enum StreamEnd {
-    /// Go on at once, from where the cache stands.
+    /// Resume from the cache's revision.
     Resume,
-    /// Go on after a pause.
+    /// Resume after a pause.
     Pause(Error),
 }
 
@@ -70,7 +71,8 @@ impl Watch {
             if let StreamEnd::Pause(error) = &ended {
                 debug!(%error, "the watch was interrupted and will resume");
             }
-            // A stream that lived for a while is forgiven; the pause keeps even a LAGGED loop civil.
+            // Reset the backoff after a long-lived stream. Always pause, so that repeated LAGGED events cause no busy
+            // loop.
             pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
@@ -105,7 +107,7 @@ impl Watch {
                 Ok(Ok(None)) => return StreamEnd::Resume,
                 Ok(Err(status)) => {
                     if let (Some(node), Code::Unavailable) = (node, status.code()) {
-                        // It said that it cannot: another one may.
+                        // This node is unavailable, so try another one next.
                         self.channel.blame(node);
                     }
                     return StreamEnd::Pause(status.into());
@@ -118,14 +120,14 @@ impl Watch {
             if let Some(ended) = self.take(message, now) {
                 return ended;
             }
-            // Who waits for its turn to list would only stand at the end of another line.
+            // Do not leave during a listing: it may just be queued, and would be queued again on the next node.
             if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
                 return self.leave(node, "it has been out of contact with a quorum for too long");
             }
         }
     }
 
-    /// Goes on at another node, if there is one.
+    /// Ends the stream, and prefers another node for the next one.
     fn leave(&self, node: Option<AnsweredBy>, why: &str) -> StreamEnd {
         if let Some(node) = node {
             warn!(node = self.channel.addr(node), why, "the watch is switching to another node");
@@ -135,7 +137,7 @@ impl Watch {
         StreamEnd::Resume
     }
 
-    /// Carries one message into the cache; Some ends the stream.
+    /// Applies one message to the cache. Returns `Some` if the stream must end.
     pub(crate) fn take(&self, message: WatchResponse, now: Instant) -> Option<StreamEnd> {
         match message.event? {
             Event::Initial(resolution) => match self.cache.read(resolution) {
@@ -156,7 +158,7 @@ impl Watch {
                 let removed = delta.removed_tenant_ids.iter().map(|id| TenantId::parse(id));
                 let removed: Result<Vec<_>, _> = removed.collect();
                 let (Ok(changed), Ok(removed)) = (changed, removed) else {
-                    // What cannot be read cannot be followed: everything is asked for anew.
+                    // A change that cannot be parsed would leave a gap, so list everything again.
                     self.cache.listing_begins();
                     return Some(StreamEnd::Pause(Error::Answer(format!("change {}", delta.revision))));
                 };
@@ -179,7 +181,7 @@ impl Watch {
     }
 }
 
-/// How long to stay away, by full jitter: those who were cut off together do not come back together.
+/// The delay before reconnecting. It uses full jitter, so that clients that disconnected together spread out.
 fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) -> Duration {
     let retry_after = match ended {
         StreamEnd::Pause(Error::Busy { pause, .. }) => *pause,
@@ -192,7 +194,7 @@ fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) ->
     retry_after + most.mul_f64(chance)
 }
 
-/// When its node last knew what the others do, as far as a message shows it: one that is cut off has nothing but bookmarks.
+/// When the node was last up to date, according to this message. A node without a quorum sends only bookmarks.
 fn abreast_at(message: &WatchResponse, now: Instant) -> Option<Instant> {
     match &message.event {
         Some(Event::Bookmark(bookmark)) => Some(vouched(bookmark.freshness.as_ref()?, now)?.1),
@@ -206,7 +208,7 @@ mod tests {
     use reeve_proto::error::{self, Reason};
 
     #[test]
-    fn those_who_must_list_again_are_spread_out_and_the_others_resume_soon() {
+    fn relisting_is_spread_out_and_resuming_is_quick() {
         let soon = |chance| away(&StreamEnd::Resume, false, PAUSE_MIN, chance);
         let late = |chance| away(&StreamEnd::Resume, true, PAUSE_MIN, chance);
         assert_eq!((soon(0.0), late(0.0)), (Duration::ZERO, Duration::ZERO));
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_says_when_to_come_back_is_obeyed() {
+    fn retry_delay_from_a_node_is_respected() {
         let retry_after = Duration::from_secs(2);
         let busy = StreamEnd::Pause(error::retry(Reason::RateLimited, "full", retry_after).into());
         assert_eq!(away(&busy, false, PAUSE_MIN, 0.0), retry_after);

@@ -20,7 +20,7 @@ use reeve_client::{
 use tower::ServiceExt;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-/// Believes the slug that a token spells.
+/// Accepts any slug as a token for that tenant.
 struct SlugVerifier;
 
 impl Verify for SlugVerifier {
@@ -56,7 +56,7 @@ async fn ask(web: &Router, headers: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn logs_name_tenants_by_their_ids_and_repeat_nothing_that_was_sent() {
+async fn logs_name_tenants_by_id_and_contain_no_request_values() {
     let logs = LogBuffer::default();
     let to = logs.clone();
     tracing_subscriber::fmt()

@@ -16,7 +16,7 @@ static HELD: AtomicUsize = AtomicUsize::new(0);
 
 struct CountingAllocator;
 
-// What it does is what the system's does.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.fetch_add(layout.size(), Ordering::Relaxed);
@@ -34,18 +34,18 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
-/// From so many on, what their fifty groups take is a small part.
+/// From this many tenants on, the fixed cost of the fifty groups is negligible.
 const FEW: u64 = 10_000;
-/// More than may have a pool, or are remembered to have had one.
+/// More tenants than a fleet keeps pools or credential leases for.
 const SOME: u64 = 2_000;
-/// For each core, however many tenants there are.
+/// The size limit of one core's local cache, regardless of the number of tenants.
 const COPIES_BYTES_MAX: usize = 550_000;
 
-/// The only test of its process, so that nobody else's memory is counted.
+/// This is the only test in its process, so that no other test's memory is counted.
 #[test]
-fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_have_changed() {
+fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
     let limits = Limits {
-        // Pools go by their number, without a wait for room.
+        // Evict pools only by their number, without waiting for the connection budget.
         connections_max: u32::MAX,
         ..Limits::default()
     };
@@ -56,7 +56,7 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
         let bytes = (HELD.load(Ordering::Relaxed) - before) / TENANTS as usize;
         println!("{bytes} bytes a tenant {when}");
         assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant {when}");
-        assert!(bytes > 50, "nothing is held: {bytes}");
+        assert!(bytes > 50, "the cache seems to be empty: {bytes}");
     };
     each("when they are listed");
     for number in 0..TENANTS {
@@ -105,12 +105,12 @@ fn a_tenant_with_a_slug_and_a_domain_is_remembered_in_300_bytes_also_after_all_h
     assert!(bytes <= BYTES_MAX, "{bytes} bytes a tenant at {tenants}");
 }
 
-/// One after the other; nothing is dialled.
+/// Opens the tenants' pools one after the other, without connecting.
 async fn open_pools(fleet: &Fleet, feed: &stand::Feed, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let tenant = stand::hospital(number, 10 + number);
         fleet.pool(&tenant.try_into().unwrap(), Access::Write).await.unwrap();
-        // The one that has made room is closed.
+        // Let the evicted pool close.
         tokio::task::yield_now().await;
         feed.hear_farewells();
     }

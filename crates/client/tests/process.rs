@@ -1,4 +1,4 @@
-//! What a process holds, as a real registry and its other fleets see it. Nothing is dialled.
+//! Tests the process-wide connection budget and credential tracking against a real registry, without PostgreSQL.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use reeve_client::{
 use reeve_local::{fake_agent, tenants, until};
 use sqlx::PgPool;
 
-/// Two more than a fleet of one pool remembers.
+/// Two more tenants than a fleet with one pool tracks credentials for.
 const TENANTS: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,9 +35,9 @@ async fn let_go(registry: &reeve_local::Fleet, slug: &str) -> Result<()> {
     .await
 }
 
-/// The only test of its process, whose budget it is about.
+/// This is the only test in its process, because the budget is process-wide.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_pool() -> Result<()> {
+async fn fleets_share_one_budget_and_release_the_credentials_of_idle_tenants() -> Result<()> {
     let registry = reeve_local::Fleet::builder().nodes(1).regions([""; 0]).start().await?;
     let _hands = fake_agent::region(&registry, "vn", 1).await?;
     let slugs: Vec<String> = (0..TENANTS).map(|number| format!("hospital-{number}")).collect();
@@ -69,7 +69,7 @@ async fn fleets_share_one_budget_and_let_go_of_tenants_that_have_long_had_no_poo
     ensure!(again == [format!("{}.2", remembered[0])], "{again:?}");
 
     let other = pool(&lab, &slugs[5]).await?;
-    ensure!(back.is_closed() && !other.is_closed(), "each fleet has a budget");
+    ensure!(back.is_closed() && !other.is_closed(), "the fleets do not share one budget");
 
     ehr.close().await;
     lab.close().await;

@@ -1,16 +1,16 @@
-//! The cache's clock. An exact reading would take about a fifth of the time of a cached resolve.
+//! The cache's clock. It is coarse, because reading the exact time would take about a fifth of a cached resolve.
 
 use std::time::Instant;
 
 use super::expiry::CacheTime;
 
-/// The kernel's coarse clock is a tick behind, which is 10 ms at the most; a busy host may hold a tick back.
+/// An upper bound on the coarse clock's lag. It normally lags by one tick (at most 10 ms), but more on a busy host.
 #[cfg(target_os = "linux")]
 const BEHIND_NS_MAX: i64 = 1_000_000_000;
 
 pub(super) struct Clock {
     pub(super) began: Instant,
-    /// What the coarse clock said just before.
+    /// The coarse clock's value just before `began`.
     #[cfg(target_os = "linux")]
     began_ns: i64,
 }
@@ -28,7 +28,7 @@ impl Clock {
         CacheTime::of(instant, self.began)
     }
 
-    /// Now, or a little later: what holds until then holds now.
+    /// An upper bound on the current time. An entry that is valid at this time is also valid now.
     #[cfg(target_os = "linux")]
     #[inline]
     pub(super) fn soon(&self) -> CacheTime {
@@ -55,9 +55,9 @@ mod tests {
     use super::{super::LEASE, *};
 
     #[test]
-    fn soon_is_never_before_now_and_goes_on_with_it() {
+    fn soon_is_between_now_and_one_lease_later() {
         let clock = Clock::begin();
-        // Longer than it is ahead.
+        // Run for longer than `BEHIND_NS_MAX`.
         while clock.began.elapsed() < Duration::from_millis(1_200) {
             let before = Instant::now();
             let soon = clock.soon();

@@ -11,36 +11,37 @@ use crate::Resolution;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// How long an active tenant may be served from the cache while no registry node answers.
 pub const GRACE: Duration = Duration::from_secs(15 * 60);
-/// A "nobody" that no watch guards is asked again soon: the tenant may be on its way.
+/// How long a "not found" result is cached if no watch covers it. It is short because the tenant may be created soon.
 pub const UNKNOWN_LEASE: Duration = Duration::from_secs(2);
 
-/// A moment, in nanoseconds from when the memory began; before that they are negative.
+/// Nanoseconds since the cache was created; negative for earlier times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CacheTime(pub(super) i64);
 
-/// Since when, and as of which revision, something is known.
+/// The time and revision at which a cache entry was known to be current.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
-    /// When it was true, at the latest bound we have.
+    /// The latest time at which the entry is known to have been current.
     as_of: CacheTime,
-    /// Each tenant is remembered with two of these: revision, where in the tenant's words its name begins, guarded.
+    /// The revision, the offset of the entry's key in the tenant's packed strings, and the `guarded` flag. They are
+    /// packed to save memory, because a tenant typically has two stamps.
     packed: u64,
 }
 
 const AT_BITS: u32 = 16;
-/// Ten thousand changes a second for centuries.
+/// Large enough for more than a century at 10,000 changes a second.
 const REVISION_MAX: u64 = u64::MAX >> (AT_BITS + 1);
 
-/// What the memory makes of a question.
+/// The result of a cache lookup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Lookup {
-    /// Good to use.
+    /// The entry is current, and the tenant is serving.
     Fresh(Arc<Resolution>),
-    /// As sure, and nobody may go there.
+    /// The entry is current, and the tenant is not serving.
     Closed(Arc<Resolution>),
-    /// Nobody has this claim, and that is recent.
+    /// The registry recently reported that no tenant has this claim.
     Nobody,
-    /// Ask. When no node answers, `fallback` may be used.
+    /// The caller must ask the registry. If no node answers, it may use `fallback`.
     Ask { fallback: Option<Arc<Resolution>> },
 }
 
@@ -61,13 +62,14 @@ impl CacheTime {
 }
 
 impl Stamp {
-    /// `guarded`: every later change arrives by watch, so that hearing from the watch keeps it true.
+    /// `guarded` means that the watch delivers every later change, so each confirmation from the watch renews the
+    /// entry.
     pub(super) fn new(revision: u64, as_of: CacheTime, guarded: bool) -> Stamp {
         let packed = revision.min(REVISION_MAX) << (AT_BITS + 1) | u64::from(guarded);
         Stamp { as_of, packed }
     }
 
-    /// Of a tenant that was refused at `revision`: what is older counts no more, and what is so now must be asked.
+    /// Marks a tenant that was not serving at `revision`. Older responses are ignored, and the next lookup asks a node.
     pub(super) fn refusal(revision: u64) -> Stamp {
         Stamp::new(revision, CacheTime(i64::MIN), false)
     }
@@ -76,7 +78,7 @@ impl Stamp {
         self.as_of == CacheTime(i64::MIN)
     }
 
-    /// The same for the name that begins there.
+    /// Returns this stamp with the key offset `at`.
     pub(super) fn at(self, at: u16) -> Stamp {
         let others = self.packed & !(u64::from(u16::MAX) << 1);
         Stamp { packed: others | u64::from(at) << 1, ..self }
@@ -86,7 +88,7 @@ impl Stamp {
         (self.packed >> 1) as u16
     }
 
-    /// The registry's revision at which this was true.
+    /// The registry's revision at which the entry was current.
     pub(super) fn revision(self) -> u64 {
         self.packed >> (AT_BITS + 1)
     }
@@ -95,8 +97,8 @@ impl Stamp {
         self.packed & 1 == 1
     }
 
-    /// Judges what is known under a claim, a tenant or nobody; `heard` is the moment up to which the watch vouches for
-    /// what it guards.
+    /// Classifies an entry by its age. `known` is `None` for a "not found" entry. `confirmed` is the time up to which
+    /// the watch has confirmed guarded entries.
     #[inline]
     pub(super) fn classify(
         self,

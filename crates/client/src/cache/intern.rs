@@ -4,16 +4,16 @@ use std::{collections::HashSet, sync::Arc};
 
 use crate::resolution::GroupEndpoints;
 
-/// Groups as they are described by answers that are remembered.
+/// The distinct group endpoints of the cached resolutions.
 #[derive(Default)]
 pub(super) struct GroupInterner {
     held: HashSet<Arc<GroupEndpoints>>,
-    /// As many as there were when those without tenants were last let go.
+    /// The size of `held` after unused entries were last removed.
     used: usize,
 }
 
 impl GroupInterner {
-    /// The one that is held already, if it is the same.
+    /// Returns the interned copy of `home`, adding it if necessary.
     pub(super) fn share(&mut self, home: Arc<GroupEndpoints>) -> Arc<GroupEndpoints> {
         if let Some(held) = self.held.get(&home) {
             return held.clone();
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_held_once_and_only_while_somebody_lives_there() {
+    fn endpoints_are_stored_once_and_dropped_when_unused() {
         let mut homes = GroupInterner::default();
         let first = homes.share(home(1));
         assert!(Arc::ptr_eq(&first, &homes.share(home(1))));

@@ -1,11 +1,11 @@
 //! A per-core cache of the most requested tenants.
 //!
-//! To hand a tenant out counts its holders up, so cores that serve the same one take its memory from each other. Copies
-//! are counted where they are used, and lie close together.
+//! Returning a tenant increments its reference count, so cores that serve the same tenant contend for one cache line.
+//! Each core therefore keeps its own copies of frequently requested tenants.
 //!
 //! ```text
-//! writer, holding the shard:  count the claim's stripe up ─► change the entry
-//! reader:  read the stripe's count ─► a copy made at that count is the entry; else ask the shard
+//! writer, holding the shard's lock:  increment the counter of the claim's stripe ─► change the entry
+//! reader:  read the stripe's counter ─► use the copy if it was made at that value; otherwise read the shard
 //! ```
 
 use std::sync::{
@@ -18,28 +18,29 @@ use parking_lot::Mutex;
 use super::Entry;
 use crate::per_core::PerCore;
 
-/// For each core: half a megabyte when all hold a copy.
+/// Slots per core. They take half a megabyte when all hold a copy.
 const SLOTS: usize = 2_048;
-/// A change takes the copies of one claim in so many along.
+/// The number of change counters. A change invalidates the copies of all claims that share its counter.
 const STRIPES: usize = 1_024;
-/// A slot is of whoever is asked for more often than a quarter of the others that would have it.
+/// A lookup adds this credit to the claim that owns the slot, and a lookup of a competing claim subtracts one. So a
+/// claim keeps its slot while it gets more than a quarter as many lookups as its competitors together.
 const CREDIT_A_CALL: u8 = 4;
 const CREDIT_MAX: u8 = 64;
-/// From the third call on: where nobody is busier than the others, little is copied.
+/// A claim is copied from its third lookup on, so that evenly spread traffic causes few copies.
 const CREDIT_FOR_A_COPY: u8 = 2 * CREDIT_A_CALL;
 
 pub(super) struct LocalCache {
-    /// No slots of a core that never asked.
+    /// A core's slots are allocated on its first lookup.
     lanes: PerCore<Mutex<Vec<Slot>>>,
     changes: Box<[AtomicU64]>,
 }
 
 #[derive(Clone, Default)]
 struct Slot {
-    /// Of the claim's hash; the copy has the claim itself.
+    /// The upper 32 bits of the claim's hash. The copy holds the full claim.
     tag: u32,
     credit: u8,
-    /// With its stripe's count of then.
+    /// The copy, and the value of its stripe's counter when it was made.
     copy: Option<(u64, Entry)>,
 }
 
@@ -50,12 +51,12 @@ impl Default for LocalCache {
 }
 
 impl LocalCache {
-    /// To be said before a claim's entry is changed, and while no reader can see it.
+    /// Invalidates a claim's copies. Call it under the shard's write lock, before changing the entry.
     pub(super) fn changes(&self, hash: u64) {
         self.changes[hash as usize % STRIPES].fetch_add(1, Ordering::Release);
     }
 
-    /// A claim's entry as it is now: a copy, or what `shared` finds. It waits for no other reader.
+    /// Returns a claim's current entry, from a copy or else from `shared`. It never waits for another reader.
     #[inline]
     pub(super) fn entry(
         &self,
@@ -87,7 +88,7 @@ impl LocalCache {
 }
 
 impl Slot {
-    /// Counts a call, and says whether its claim is worth a copy.
+    /// Counts a lookup, and returns whether the claim is requested often enough to be copied.
     #[inline]
     fn is_won_by(&mut self, tag: u32) -> bool {
         if self.tag == tag {

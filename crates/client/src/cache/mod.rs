@@ -1,13 +1,13 @@
 //! The in-memory cache of resolutions, keyed by claim.
 //!
 //! ```text
-//! watch  ─► listed, changed, heard ─┐
-//! answers ─► learn, learn_nobody ───┴─► maps by claim ─► a core's copies of the busiest ─► look_up
+//! watch ─► listed, changed, confirm ──┐
+//! responses ─► learn, learn_nobody ───┴─► sharded maps by claim ─► per-core copies ─► look_up
 //! ```
-//! Writers take turns. A reader meets one only in the same of many shards, and touches two places in memory: the slot of
-//! the claim, and the tenant with its names. No text is held twice.
+//! Writers are serialized. A reader waits for a writer only if both use the same shard. A lookup touches two memory
+//! locations: the claim's slot, and the tenant with its strings. Keys point into those strings and are not copied.
 //!
-//! Correctness never rests on it: a fenced PostgreSQL refuses by itself.
+//! Correctness does not depend on the cache: a fenced PostgreSQL server refuses connections by itself.
 
 mod clock;
 mod expiry;
@@ -42,46 +42,48 @@ use self::shard::{SHARDS, Shard, part_of};
 use self::tenants::TenantIndex;
 use crate::{Error, Resolution, Selector, v1};
 
-/// Claims of nobody are remembered up to this many: a Host header costs an attacker nothing.
+/// The maximum number of "not found" entries. It is bounded because an attacker can send any number of Host headers.
 const NOBODIES_MAX: usize = 10_000;
-/// Of a watch that never vouched for anything.
+/// The value of `confirmed` before the watch's first confirmation.
 const UNHEARD: i64 = i64::MIN;
 
-/// Answers by claim, safe to read from any task.
+/// Resolutions by claim, safe to read from any task.
 pub struct Cache {
     shards: Box<[Shard]>,
     near: LocalCache,
     nobodies: RwLock<HashMap<Box<str>, Stamp>>,
-    /// Quick, and enough for names that the registry has let in; those of nobody, which anybody makes up, have the standard
-    /// library's own.
+    /// A fast hasher, which is safe for claims that the registry has accepted. The keys of `nobodies` come from
+    /// untrusted requests, so that map uses the standard library's collision-resistant hasher.
     hasher: DefaultHashBuilder,
     clock: Clock,
-    /// Up to when the watch vouches. It moves after what was heard is in the maps, and is read before them.
+    /// The time up to which the watch has confirmed the cache. Writers advance it after they update the maps, and
+    /// readers load it before they read the maps.
     confirmed: AtomicI64,
     writing: Mutex<WriterState>,
 }
 
-/// A claim of a tenant's.
+/// The cache entry for one of a tenant's claims.
 #[derive(Clone)]
 struct Entry {
     known: Arc<Resolution>,
     stamp: Stamp,
 }
 
-/// What became of an answer.
+/// The result of inserting a response.
 #[derive(Debug, PartialEq)]
 pub enum InsertOutcome {
     Taken,
-    /// Something newer is known; under the claim that was asked for a tenant, nobody, or nothing at all.
+    /// The cache has newer data. The value is the entry for the requested claim: a tenant (`Some(Some(_))`), "not
+    /// found" (`Some(None)`), or no entry (`None`).
     Overtaken(Option<Option<Arc<Resolution>>>),
 }
 
-/// What only writers need; holding it orders all changes.
+/// The state that only writers use. Its lock serializes all changes.
 #[derive(Default)]
 struct WriterState {
     tenants: TenantIndex,
     homes: GroupInterner,
-    /// Where the watch stands. Zero: it never finished a listing.
+    /// The revision that the watch has reached; zero until a listing is complete.
     watched: u64,
     /// Tenants seen in a listing that is under way.
     listing: Option<HashSet<TenantId>>,
@@ -102,12 +104,12 @@ impl Default for Cache {
 }
 
 impl Cache {
-    /// What is remembered under a claim.
+    /// Looks up a claim at the time `now`.
     pub fn look_up(&self, selector: &Selector, now: Instant) -> Lookup {
         self.look_up_at(selector, self.clock.at(now))
     }
 
-    /// The same now. The exact time is read only where it may matter: near the end of a lease, and behind it.
+    /// Looks up a claim at the current time. The exact clock is read only if the coarse clock gives no valid entry.
     #[inline]
     pub fn look_up_now(&self, selector: &Selector) -> Lookup {
         match self.look_up_at(selector, self.clock.soon()) {
@@ -118,7 +120,7 @@ impl Cache {
 
     #[inline]
     fn look_up_at(&self, selector: &Selector, now: CacheTime) -> Lookup {
-        // Before the entry: it vouches for what was there when it was said, and not for what has gone since.
+        // Load this before the entry. Otherwise a later confirmation could renew an entry that was just removed.
         let confirmed = self.vouched();
         let (key, hash) = (selector.key(), self.hash(selector.key()));
         if let Some(Entry { known, stamp }) = self.near.entry(key, hash, || self.shared(key, hash)) {
@@ -130,14 +132,14 @@ impl Cache {
         }
     }
 
-    /// Reads an answer, so that it shares what it has in common with others.
+    /// Parses a resolution and interns its group's endpoints.
     pub fn read(&self, wire: v1::Resolution) -> Result<Arc<Resolution>, Error> {
         let mut resolution = Resolution::try_from(wire)?;
         resolution.home = self.writing.lock().homes.share(resolution.home);
         Ok(Arc::new(resolution))
     }
 
-    /// Takes an answer to a call, true at `revision` and `as_of`; an older one than what is held changes nothing.
+    /// Caches a response that was current at `revision` and `as_of`, unless the cache has newer data.
     pub fn learn(
         &self,
         selector: &Selector,
@@ -156,7 +158,7 @@ impl Cache {
         InsertOutcome::Overtaken(known.or_else(|| nobody().map(|_| None)))
     }
 
-    /// Takes "nobody", true at `revision`; zero when the answer did not say.
+    /// Caches a "not found" response that was current at `revision`, which is zero if the response had none.
     pub fn learn_nobody(&self, selector: &Selector, revision: u64, as_of: Instant) {
         let mut writing = self.writing.lock();
         let key = selector.key();
@@ -173,13 +175,13 @@ impl Cache {
         }
     }
 
-    /// No tenant older than `revision` counts under this claim any more. Of now that says nothing.
+    /// Ignores future responses for this claim that are older than `revision`. The next lookup still asks a node.
     pub fn refuse_older(&self, selector: &Selector, revision: u64) {
         let _writing = self.writing.lock();
         self.put_nobody(selector.key(), Stamp::refusal(revision));
     }
 
-    /// Drops the tenant behind a claim, unless something newer is known of it than this.
+    /// Removes the tenant that a claim resolves to, unless the entry is a newer resolution of the tenant in `former`.
     pub fn forget_former(&self, selector: &Selector, former: &Resolution) {
         let mut writing = self.writing.lock();
         if let Some(Entry { known, stamp }) = self.entry(selector.key())
@@ -190,8 +192,8 @@ impl Cache {
         }
     }
 
-    /// Drops the tenant behind a claim, which must not be served as of `revision`; whether it was dropped: not when
-    /// something newer is known of it.
+    /// Removes the tenant that a claim resolves to, because the registry refused it at `revision`. Returns false, and
+    /// keeps the tenant, if the entry is newer.
     pub fn forget(&self, selector: &Selector, revision: u64) -> bool {
         let mut writing = self.writing.lock();
         let Some(held) = self.entry(selector.key()) else {
@@ -204,22 +206,22 @@ impl Cache {
         true
     }
 
-    /// The watch sends everything from the start. Until that is whole it vouches for no later moment than it has.
+    /// Starts a full listing. The watch confirms no entries until the listing is complete.
     pub fn listing_begins(&self) {
         let mut writing = self.writing.lock();
         writing.watched = 0;
         writing.listing = Some(HashSet::new());
     }
 
-    /// One tenant of a listing.
+    /// Caches one tenant of a listing.
     pub fn listed(&self, resolution: Arc<Resolution>, now: Instant) {
         let mut writing = self.writing.lock();
         if let Some(listing) = &mut writing.listing {
             listing.insert(resolution.tenant.clone());
         }
-        // The listing's own revision comes last; until then this is known from its last change on.
+        // The listing's revision arrives at its end, so use the revision of the tenant's last change.
         let mut revision = resolution.changed.0;
-        // New roots do not count as a change of the tenant, and must replace what a call has returned since.
+        // New CA roots do not advance `changed`, but must replace an entry that a resolve cached at a later revision.
         let held = writing.tenants.get(&resolution.tenant);
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
@@ -232,7 +234,8 @@ impl Cache {
         self.put(&mut writing, resolution, stamp);
     }
 
-    /// The listing is whole as of `revision`; who was not in it is gone, unless learnt later than that.
+    /// Completes a listing at `revision`. Returns the tenants that it did not contain, and removes them unless they
+    /// were cached at a later revision.
     pub fn listing_ends(&self, revision: u64, now: Instant) -> Vec<TenantId> {
         let mut writing = self.writing.lock();
         let listed = writing.listing.take().unwrap_or_default();
@@ -247,7 +250,7 @@ impl Cache {
         missing
     }
 
-    /// All changes of one revision.
+    /// Applies all changes of one revision.
     pub fn changed(&self, revision: u64, changed: &[Arc<Resolution>], removed: &[TenantId], now: Instant) {
         let mut writing = self.writing.lock();
         let stamp = Stamp::new(revision, self.clock.at(now), true);
@@ -260,12 +263,12 @@ impl Cache {
         writing.watched = writing.watched.max(revision);
     }
 
-    /// The watch vouches for everything that it guards, up to this moment.
+    /// Records that the watch has confirmed all guarded entries up to `as_of`.
     pub fn confirm(&self, revision: u64, as_of: Instant) {
         self.hear(&mut self.writing.lock(), revision, as_of);
     }
 
-    /// Where a watch may resume; zero to list again.
+    /// The revision after which a watch may resume; zero if it must list again.
     pub fn watched(&self) -> u64 {
         self.writing.lock().watched
     }
@@ -281,14 +284,14 @@ impl Cache {
         Some((tenants.cloned().collect(), confirmed))
     }
 
-    /// How many claims are remembered, those of nobody among them.
+    /// The number of cached claims, including "not found" entries.
     #[cfg(feature = "metrics")]
     pub fn len(&self) -> usize {
         let claims: usize = self.shards.iter().map(|shard| shard.read().len()).sum();
         claims + self.nobodies.read().len()
     }
 
-    /// Up to when the watch vouches for what it guards.
+    /// The time up to which the watch has confirmed the guarded entries.
     pub fn confirmed_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
         self.clock.began.checked_add(std::time::Duration::from_nanos(nanos))
@@ -308,7 +311,7 @@ impl Cache {
         }
     }
 
-    /// Whether it was taken: not when something newer is known of any of its claims.
+    /// Stores a resolution. Returns false if any of its claims has a newer entry.
     fn put(&self, writing: &mut WriterState, resolution: Arc<Resolution>, stamp: Stamp) -> bool {
         if self.is_overtaken(writing, &resolution, stamp.revision()) {
             return false;
@@ -336,7 +339,7 @@ impl Cache {
         true
     }
 
-    /// Whether any of the claims already leads to something newer.
+    /// Whether any of the resolution's claims already has a newer entry.
     fn is_overtaken(&self, writing: &WriterState, new: &Resolution, revision: u64) -> bool {
         new.strings.names().any(|(_, name)| match self.entry(name) {
             Some(Entry { known, stamp }) if known.tenant == new.tenant => {
@@ -360,7 +363,7 @@ impl Cache {
         self.leave(writing, &known);
     }
 
-    /// Forgets a tenant that no claim leads to any more.
+    /// Removes a tenant from the index if no claim resolves to it any more.
     fn leave(&self, writing: &mut WriterState, known: &Resolution) {
         if let Some(known) = writing.tenants.get(&known.tenant)
             && !known.strings.names().any(|(_, name)| self.leads(name, &known.tenant))
@@ -382,7 +385,7 @@ impl Cache {
     fn shared(&self, key: &str, hash: u64) -> Option<Entry> {
         let shard = self.shard(hash).read();
         let entry = shard.find(hash, |held| held.is_of(key))?;
-        // Looked at before it is cloned, it is waited for together with its name: a clone lets no other memory come in.
+        // Prefetch: this load overlaps with that of the key, which the clone's atomic increment could not do.
         std::hint::black_box(entry.known.state);
         Some(entry.clone())
     }
@@ -399,7 +402,7 @@ impl Cache {
         self.nobodies.read().get(key).copied()
     }
 
-    /// What the key led to before.
+    /// Inserts an entry and returns the one that it replaces.
     fn put_in(&self, key: &str, entry: Entry) -> Option<Entry> {
         self.change(key, |slot| match slot {
             hash_table::Entry::Occupied(mut slot) => Some(std::mem::replace(slot.get_mut(), entry)),
@@ -445,7 +448,7 @@ impl Entry {
 }
 
 impl WriterState {
-    /// Whether changes after `revision` are all still to come by watch.
+    /// Whether the watch has yet to deliver all changes after `revision`, so that none can be missed.
     fn guards(&self, revision: u64) -> bool {
         self.watched > 0 && revision >= self.watched
     }
@@ -458,7 +461,7 @@ impl WriterState {
     }
 }
 
-/// With the claim that led to it among its names: a node may know more of them than it tells.
+/// Adds the requested claim to the resolution if it is missing: a node may not list all of a tenant's claims.
 fn named(resolution: Arc<Resolution>, selector: &Selector) -> Arc<Resolution> {
     if resolution.strings.has_name(selector.key()) {
         return resolution;

@@ -1,4 +1,4 @@
-//! Applies a node's response to a resolve to the cache.
+//! Updates the cache from a node's response to a resolve.
 //!
 //! A node may lag, so the response with the higher revision wins, whichever arrived first.
 
@@ -12,7 +12,7 @@ use reeve_proto::v1::{self, ErrorReason, Freshness};
 use crate::cache::{Cache, InsertOutcome, LEASE, Lookup};
 use crate::{Error, Resolution, Selector};
 
-/// Takes a tenant; what counts for whoever asked comes back.
+/// Caches a successful response, and returns the result for the caller.
 pub(crate) fn found(
     cache: &Cache,
     selector: &Selector,
@@ -23,20 +23,20 @@ pub(crate) fn found(
     let resolution = cache.read(wire)?;
     let (revision, as_of) = match vouched(freshness, requested_at) {
         Some(vouched) => vouched,
-        // True once, nobody knows when: good for this caller, and asked again by the next.
+        // The response's age is unknown: return it to this caller, but cache it as already expired.
         None => (freshness.revision, requested_at.checked_sub(LEASE).unwrap_or(requested_at)),
     };
     match cache.learn(selector, resolution.clone(), revision, as_of) {
         InsertOutcome::Taken => Ok(resolution),
-        // A node that is behind answered. What is known here already counts, whatever it says.
+        // The node is lagging, so use the newer cached data.
         InsertOutcome::Overtaken(Some(Some(known))) => Ok(known),
         InsertOutcome::Overtaken(Some(None)) => Err(unknown(selector)),
         InsertOutcome::Overtaken(None) => Err(Error::Superseded { tenant: resolution.tenant.to_string() }),
     }
 }
 
-/// Takes the reason why there is none, decided at `revision`; without one it counts as the newest word. `told` is the
-/// error for whoever asked, unless the node is behind: then it is what is known here already.
+/// Caches a refusal that was decided at `revision`; a refusal without a revision counts as the newest. Returns `error`,
+/// or the cached tenant if that is newer than the refusal.
 pub(crate) fn refused(
     cache: &Cache,
     selector: &Selector,
@@ -49,7 +49,7 @@ pub(crate) fn refused(
     if !is_definitive {
         return Err(error);
     }
-    // Never again a fallback, whatever fails next; unless a later word says that it serves.
+    // A refused tenant must not be used as a fallback, so remove it unless the cached entry is newer.
     if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
         return match cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) | Lookup::Closed(known) | Lookup::Ask { fallback: Some(known) } => Ok(known),
@@ -73,7 +73,7 @@ pub(crate) fn unknown(selector: &Selector) -> Error {
     Error::Unknown(selector.to_string())
 }
 
-/// Up to when a node's word reaches: its own clock minus how far behind it may be. None: it does not know.
+/// The revision and time at which the node's data was current: `now` minus its staleness. `None` if that is unknown.
 pub(crate) fn vouched(freshness: &Freshness, now: Instant) -> Option<(u64, Instant)> {
     let staleness = Duration::try_from(freshness.staleness?).ok()?;
     Some((freshness.revision, now.checked_sub(staleness)?))

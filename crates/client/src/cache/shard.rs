@@ -1,7 +1,7 @@
 //! One shard of the cache, behind a lock that readers on different threads do not contend for.
 //!
-//! Taking a lock writes to it, also to read. Of one that all cores take, the line of the processor's cache is mostly at
-//! another core, and fetching it costs as much as all the rest of a look. So each thread has its own, and a writer takes all.
+//! Taking a read lock writes to the lock. If all cores shared one lock, its cache line would move between them, which
+//! costs as much as the rest of a lookup. So each thread has its own lock, and a writer takes all of them.
 
 use std::sync::PoisonError;
 
@@ -10,21 +10,21 @@ use hashbrown::HashTable;
 
 use super::Entry;
 
-/// So many that a table which grows keeps few readers waiting, and so few that a thread's locks stay in its core's cache.
+/// Enough shards that resizing one blocks few readers, and few enough that a thread's locks stay in the CPU cache.
 pub(super) const SHARDS: usize = 32;
 
-/// Which part a hash belongs to. The last gets twice the share of the first: tables that doubled all at once would be half
-/// empty all at once.
+/// The shard for a hash. Shards have unequal sizes, with the last twice as large as the first. Equal shards would all
+/// double at the same time, and then all be half empty.
 #[inline]
 pub(super) fn part_of(hash: u64) -> usize {
     const ONE: u64 = 1 << 16;
-    // A table goes by the bits at both ends.
+    // Use the middle bits, because the hash table uses the lowest and the highest.
     let x = (hash >> 32) % ONE;
-    // x (4 - x) / 3 goes from 0 to 1, and is half as steep in the end.
+    // x (4 - x) / 3 maps [0, 1] to [0, 1], and its slope at 1 is half of that at 0.
     (x * (4 * ONE - x) * SHARDS as u64 / (3 * ONE * ONE)) as usize
 }
 
-/// Each write is one call of the table's, which is whole after a panic, too.
+/// Lock poisoning is ignored: each write is a single table operation, which leaves the table valid after a panic.
 #[derive(Default)]
 pub(super) struct Shard(ShardedLock<HashTable<Entry>>);
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_gets_a_share_and_the_last_about_twice_that_of_the_first() {
+    fn last_shard_gets_about_twice_as_many_hashes_as_the_first() {
         let mut shares = [0; SHARDS];
         (0..1 << 16).for_each(|x| shares[part_of(x << 32 | u64::MAX << 48)] += 1);
         assert!(shares.is_sorted());

@@ -8,7 +8,7 @@ use reeve_types::TenantId;
 use super::shard::{SHARDS, part_of};
 use crate::Resolution;
 
-/// In parts, as the claims are, so that they do not grow all at once.
+/// Sharded like the claims, so that the tables do not all grow at the same time.
 #[derive(Default)]
 pub(super) struct TenantIndex {
     parts: [HashTable<Arc<Resolution>>; SHARDS],
@@ -21,7 +21,7 @@ impl TenantIndex {
         self.parts[part_of(hash)].find(hash, |held| held.tenant == *tenant)
     }
 
-    /// What was held of the same tenant before.
+    /// Stores a resolution, and returns the tenant's previous one.
     pub(super) fn replace(&mut self, resolution: Arc<Resolution>) -> Option<Arc<Resolution>> {
         let hash = self.hasher.hash_one(&resolution.tenant);
         let part = &mut self.parts[part_of(hash)];

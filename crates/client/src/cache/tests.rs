@@ -41,7 +41,7 @@ fn is_fresh(cache: &Cache, tenant: u8, at: Instant) -> bool {
 const ASK: Lookup = Lookup::Ask { fallback: None };
 
 #[test]
-fn an_answer_holds_for_its_lease_and_an_active_tenant_for_the_grace() {
+fn entry_is_fresh_for_the_lease_and_a_fallback_for_the_grace_period() {
     let (cache, now) = (Cache::default(), Instant::now());
     let active = resolution(1, State::Active, 5);
     cache.learn(&slug(1), active.clone(), 5, now);
@@ -53,7 +53,7 @@ fn an_answer_holds_for_its_lease_and_an_active_tenant_for_the_grace() {
 }
 
 #[test]
-fn by_the_quick_clock_no_lease_is_longer() {
+fn coarse_clock_never_extends_a_lease() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (fresh, over) = (resolution(1, State::Active, 5), resolution(2, State::Active, 5));
     cache.learn(&slug(2), over.clone(), 5, now - LEASE - Duration::from_nanos(1));
@@ -63,20 +63,20 @@ fn by_the_quick_clock_no_lease_is_longer() {
 }
 
 #[test]
-fn only_what_a_caller_found_outdated_is_dropped_for_it() {
+fn forget_former_keeps_a_newer_resolution() {
     let (cache, now) = (Cache::default(), Instant::now());
     let mut newer = wire(1, State::Active, 6, &[]);
     newer.epoch = 2;
     let newer = Resolution::try_from(newer).unwrap();
     cache.learn(&slug(1), Arc::new(newer.clone()), 6, now);
     cache.forget_former(&slug(1), &resolution(1, State::Active, 5));
-    assert!(is_fresh(&cache, 1, now), "everybody lives on the newer one");
+    assert!(is_fresh(&cache, 1, now), "the newer resolution must stay cached");
     cache.forget_former(&slug(1), &newer);
     assert_eq!(cache.look_up(&slug(1), now), ASK);
 }
 
 #[test]
-fn what_does_not_serve_fails_closed_after_its_lease() {
+fn non_serving_tenant_is_no_fallback_after_its_lease() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Suspended, 5), 5, now);
     let mut fenced = wire(2, State::Active, 5, &[]);
@@ -88,7 +88,7 @@ fn what_does_not_serve_fails_closed_after_its_lease() {
 }
 
 #[test]
-fn a_living_watch_keeps_what_it_guards() {
+fn watch_confirmations_renew_only_guarded_entries() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.listing_begins();
     cache.listed(resolution(1, State::Active, 3), now);
@@ -98,25 +98,30 @@ fn a_living_watch_keeps_what_it_guards() {
     let later = now + 10 * LEASE;
     cache.confirm(20, later);
     assert!(is_fresh(&cache, 1, later));
-    assert!(!is_fresh(&cache, 2, later), "its change may have passed before it was learnt");
+    assert!(!is_fresh(&cache, 2, later), "the watch may have skipped a change of this entry");
     assert!(is_fresh(&cache, 3, later));
-    assert!(!is_fresh(&cache, 1, later + LEASE + Duration::from_millis(1)), "the watch fell silent");
+    assert!(
+        !is_fresh(&cache, 1, later + LEASE + Duration::from_millis(1)),
+        "the watch has stopped confirming"
+    );
 }
 
 #[test]
-fn a_change_is_seen_at_once_and_an_older_answer_does_not_undo_it() {
+fn watch_change_applies_at_once_and_an_older_response_does_not_undo_it() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.listing_begins();
     cache.listed(resolution(1, State::Active, 3), now);
     cache.listing_ends(10, now);
     cache.changed(11, &[resolution(1, State::Suspended, 11)], &[], now);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
-    let Lookup::Closed(held) = cache.look_up(&slug(1), now) else { panic!("it is open, or nothing is held") };
+    let Lookup::Closed(held) = cache.look_up(&slug(1), now) else {
+        panic!("the entry is serving or missing")
+    };
     assert_eq!(held.state, State::Suspended);
 }
 
 #[test]
-fn a_removed_tenant_is_gone_and_a_late_answer_does_not_bring_it_back_for_long() {
+fn stale_response_restores_a_removed_tenant_for_one_lease_at_most() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.listing_begins();
     cache.listed(resolution(1, State::Active, 3), now);
@@ -125,11 +130,11 @@ fn a_removed_tenant_is_gone_and_a_late_answer_does_not_bring_it_back_for_long() 
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 3), 10, now);
     cache.confirm(12, now + 2 * LEASE);
-    assert!(!is_fresh(&cache, 1, now + 2 * LEASE), "the watch must not vouch for it");
+    assert!(!is_fresh(&cache, 1, now + 2 * LEASE), "the watch must not renew it");
 }
 
 #[test]
-fn who_is_missing_from_a_new_listing_is_gone() {
+fn tenant_missing_from_a_new_listing_is_removed() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.listing_begins();
     cache.listed(resolution(1, State::Active, 3), now);
@@ -142,11 +147,11 @@ fn who_is_missing_from_a_new_listing_is_gone() {
     cache.listing_ends(20, now);
     assert_eq!(cache.look_up(&slug(1), now), ASK);
     assert!(is_fresh(&cache, 2, now));
-    assert!(is_fresh(&cache, 3, now), "learnt later than the listing");
+    assert!(is_fresh(&cache, 3, now), "it was cached at a later revision than the listing");
 }
 
 #[test]
-fn a_new_listing_takes_neither_lease_nor_grace_from_who_has_not_changed_for_long() {
+fn relisting_keeps_the_lease_and_grace_of_an_unchanged_tenant() {
     let (cache, now) = (Cache::default(), Instant::now());
     let active = resolution(1, State::Active, 3);
     cache.listing_begins();
@@ -156,7 +161,7 @@ fn a_new_listing_takes_neither_lease_nor_grace_from_who_has_not_changed_for_long
     cache.confirm(20, later);
     cache.listing_begins();
     assert!(is_fresh(&cache, 1, later + LEASE));
-    // What a stream says that has not listed everything renews nothing.
+    // A confirmation during an incomplete listing renews nothing.
     cache.confirm(30, later + GRACE);
     let fallback = Some(active);
     assert_eq!(cache.look_up(&slug(1), later + GRACE), Lookup::Ask { fallback });
@@ -164,23 +169,23 @@ fn a_new_listing_takes_neither_lease_nor_grace_from_who_has_not_changed_for_long
 }
 
 #[test]
-fn nobody_is_remembered_shortly_and_knows_its_revision() {
+fn not_found_is_cached_briefly_and_ordered_by_revision() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn_nobody(&slug(1), 5, now);
     assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE), Lookup::Nobody);
     assert_eq!(cache.look_up(&slug(1), now + UNKNOWN_LEASE + Duration::from_millis(1)), ASK);
     cache.learn(&slug(1), resolution(1, State::Active, 4), 4, now);
-    assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody, "an older answer");
+    assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody, "an older response must be ignored");
     cache.learn(&slug(1), resolution(1, State::Active, 6), 6, now);
     assert!(is_fresh(&cache, 1, now));
     cache.learn_nobody(&slug(1), 5, now);
-    assert!(is_fresh(&cache, 1, now), "an older nobody");
+    assert!(is_fresh(&cache, 1, now), "an older not-found response must be ignored");
     cache.learn_nobody(&slug(1), 7, now);
     assert_eq!(cache.look_up(&slug(1), now), Lookup::Nobody);
 }
 
 #[test]
-fn claims_that_a_tenant_gave_up_lead_nowhere() {
+fn removed_claim_no_longer_resolves() {
     let (cache, now) = (Cache::default(), Instant::now());
     let domain = Selector::domain("a.example").unwrap();
     let with_domain = cache.read(wire(1, State::Active, 3, &[&domain])).unwrap();
@@ -192,7 +197,7 @@ fn claims_that_a_tenant_gave_up_lead_nowhere() {
 }
 
 #[test]
-fn what_the_registry_refused_is_no_fallback() {
+fn refused_tenant_is_not_used_as_a_fallback() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Active, 3), 3, now);
     assert!(cache.forget(&slug(1), 3));
@@ -200,12 +205,12 @@ fn what_the_registry_refused_is_no_fallback() {
 }
 
 #[test]
-fn a_refusal_drops_nothing_that_is_known_from_later_on() {
+fn refusal_keeps_a_newer_entry() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Active, 3), 9, now);
     assert!(!cache.forget(&slug(1), 8));
     assert!(is_fresh(&cache, 1, now));
-    // The watch has brought everything up to its revision, whenever this last changed.
+    // A guarded entry is current at the watch's revision, even if the tenant last changed earlier.
     cache.listing_begins();
     cache.listed(resolution(2, State::Active, 3), now);
     cache.listing_ends(10, now);
@@ -216,7 +221,7 @@ fn a_refusal_drops_nothing_that_is_known_from_later_on() {
 }
 
 #[test]
-fn strangers_cannot_fill_the_memory() {
+fn not_found_entries_are_bounded() {
     let (cache, now) = (Cache::default(), Instant::now());
     cache.learn(&slug(1), resolution(1, State::Active, 3), 3, now);
     for n in 0..NOBODIES_MAX + 10 {
@@ -228,19 +233,19 @@ fn strangers_cannot_fill_the_memory() {
 }
 
 #[test]
-fn an_answer_that_was_overtaken_says_by_what() {
+fn overtaken_response_returns_the_newer_entry() {
     let (cache, now) = (Cache::default(), Instant::now());
     let (new, old) = (resolution(1, State::Active, 9), resolution(1, State::Active, 5));
     assert_eq!(cache.learn(&slug(1), new.clone(), 9, now), InsertOutcome::Taken);
     assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(Some(new))));
     cache.learn_nobody(&slug(1), 11, now);
     assert_eq!(cache.learn(&slug(1), old.clone(), 7, now), InsertOutcome::Overtaken(Some(None)));
-    // Under another name of the same tenant nothing is known at all.
+    // The requested claim has no entry at all.
     assert_eq!(cache.learn(&slug(2), old, 7, now), InsertOutcome::Overtaken(None));
 }
 
 #[test]
-fn a_claim_that_a_node_does_not_tell_of_leads_there_until_the_next_word_of_the_tenant() {
+fn unlisted_claim_resolves_until_the_tenant_next_changes() {
     let (cache, now) = (Cache::default(), Instant::now());
     let alias = Selector::header("x-tenant", "one").unwrap();
     cache.learn(&alias, resolution(1, State::Active, 3), 3, now);
@@ -251,7 +256,7 @@ fn a_claim_that_a_node_does_not_tell_of_leads_there_until_the_next_word_of_the_t
 }
 
 #[test]
-fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
+fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
     let (cache, now) = (Cache::default(), Instant::now());
     let domain = Selector::domain("a.example").unwrap();
     let both = |tenant, changed| cache.read(wire(tenant, State::Active, changed, &[&domain])).unwrap();
@@ -259,35 +264,35 @@ fn a_claim_leads_to_whoever_has_it_now_and_who_has_none_is_forgotten() {
     cache.listed(both(1, 3), now);
     cache.listing_ends(10, now);
     cache.changed(11, &[both(2, 11)], &[], now);
-    // What is late of the former owner takes nothing back, and its end takes nothing along.
+    // Updating or removing the previous owner does not affect the claim.
     cache.changed(12, &[resolution(1, State::Active, 12)], &[], now);
     cache.changed(13, &[], &[resolution(1, State::Active, 12).tenant.clone()], now);
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
     assert_eq!(held.slug(), "s2");
     assert_eq!(cache.look_up(&slug(1), now), ASK);
-    // Nor does the end of one who was never heard to have lost it.
+    // That also holds if no update ever removed the claim from the previous owner.
     cache.changed(14, &[both(3, 14)], &[], now);
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("nothing held") };
     assert_eq!(held.slug(), "s3");
     cache.learn_nobody(&domain, 16, now);
     cache.learn_nobody(&slug(3), 16, now);
-    assert!(cache.writing.lock().tenants.ids().next().is_none(), "who has no name is remembered");
+    assert!(cache.writing.lock().tenants.ids().next().is_none(), "a tenant without claims is still indexed");
 }
 
 #[test]
-fn who_is_asked_for_often_is_a_copy_that_no_change_leaves_behind() {
+fn per_core_copy_follows_every_change() {
     let (cache, now) = (Cache::default(), Instant::now());
     let often = |at| (0..10).map(|_| cache.look_up(&slug(1), at)).last().unwrap();
     let active = resolution(1, State::Active, 3);
     cache.learn(&slug(1), active.clone(), 3, now);
     let is_copy =
         |found| matches!(found, Lookup::Fresh(held) if held == active && !Arc::ptr_eq(&held, &active));
-    // On whichever cores.
+    // Repeat, because the thread may move between cores.
     assert!((0..100).any(|_| is_copy(often(now))));
-    assert!(matches!(often(now + 2 * LEASE), Lookup::Ask { .. }), "it ages");
+    assert!(matches!(often(now + 2 * LEASE), Lookup::Ask { .. }), "the copy must expire");
     cache.learn(&slug(1), active.clone(), 4, now + 2 * LEASE);
-    assert!(is_fresh(&cache, 1, now + 2 * LEASE), "and is renewed");
+    assert!(is_fresh(&cache, 1, now + 2 * LEASE), "the copy must be renewed");
     cache.changed(5, &[resolution(1, State::Suspended, 5)], &[], now);
     assert!(matches!(cache.look_up(&slug(1), now), Lookup::Closed(_)));
     cache.changed(6, &[], std::slice::from_ref(&active.tenant), now);
@@ -295,7 +300,7 @@ fn who_is_asked_for_often_is_a_copy_that_no_change_leaves_behind() {
 }
 
 #[test]
-fn no_thread_is_given_what_is_older_than_a_change_that_has_ended() {
+fn readers_never_see_data_older_than_a_completed_change() {
     const LAST: u64 = 20_000;
     let (cache, now) = (Cache::default(), Instant::now());
     let ended = std::sync::atomic::AtomicU64::new(0);

@@ -76,7 +76,7 @@ mod tests {
     use tonic::Status;
 
     #[test]
-    fn kinds_follow_what_the_caller_would_do() {
+    fn statuses_map_to_error_variants() {
         let of = |reason| Error::from(error::status(reason, "x", &[]));
         assert!(matches!(of(ErrorReason::NoLeader), Error::Retry(_)));
         assert!(matches!(of(ErrorReason::RateLimited), Error::Busy { .. }));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_that_was_asked_for_is_kept() {
+    fn retry_delay_is_preserved() {
         let retry_after = Duration::from_secs(7);
         let busy = Error::from(error::retry(ErrorReason::RateLimited, "x", retry_after));
         assert!(matches!(busy, Error::Busy { pause, .. } if pause == retry_after));

@@ -63,7 +63,7 @@ pub fn reason(status: &Status) -> Option<ErrorReason> {
     Some(info(status).reason).filter(|reason| *reason != ErrorReason::Unspecified)
 }
 
-/// The revision that a refusal was decided at, if it says so.
+/// The revision at which the registry refused the call, if the status includes it.
 pub(crate) fn revision(status: &Status) -> Option<u64> {
     info(status).metadata.get("revision")?.parse().ok()
 }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{Fleet, RENEWAL_PAUSE};
 use crate::{Access, Error, Resolution};
 
-/// The database refuses the login; the server has ended the session.
+/// The SQLSTATEs for a refused login and for a session that the server terminated.
 const CLOSED_BY_SERVER: [&str; 2] = ["42501", "57P01"];
 
 impl Fleet {
@@ -28,7 +28,7 @@ impl Fleet {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
             };
-            // sqlx counts the time in a hold towards the pool's one timeout.
+            // sqlx counts the time that a pool is held towards its acquire timeout.
             let was_held = self.inner.pools.was_held(&tenant.tenant, asked_at);
             let is_transient =
                 may_have_moved(&error) || was_held && matches!(error, sqlx::Error::PoolTimedOut);
@@ -37,9 +37,9 @@ impl Fleet {
                 return Err(Error::Database(Arc::new(error)));
             };
             sleep(RENEWAL_PAUSE).await;
-            // Without a watch, the cache would repeat itself until its lease expires.
+            // Without a watch, the cache would return the same resolution until its lease expires.
             if let (0, Ok(_seat)) = (self.inner.cache.watched(), self.inner.asking.try_acquire()) {
-                // The answer goes into the cache. If there is none, the cache stays usable.
+                // The response updates the cache. If the call fails, the cached entry stays usable.
                 let _ = timeout(deadline.remaining(), self.ask(&selector)).await;
             }
             let found = self.resolve(&selector).await?;

@@ -20,7 +20,7 @@ use crate::stats::counters::Counters;
 use crate::watch::Watch;
 use crate::{Error, IdentityFiles, Limits, identity};
 
-/// Who this service is.
+/// Where this service's certificate and key come from.
 enum IdentitySource {
     InMemory(Credentials),
     OnDisk(IdentityFiles),

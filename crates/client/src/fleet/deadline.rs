@@ -9,7 +9,7 @@ pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Deadline {
     began: Instant,
-    /// From `began`.
+    /// The current time limit, measured from `began`.
     limit: Duration,
     timeout: Duration,
     switch_timeout: Duration,

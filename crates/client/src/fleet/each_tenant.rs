@@ -1,4 +1,4 @@
-//! Lists the tenants that a job is for, and runs the job for each.
+//! Lists the tenants that match a filter, and runs a job for each.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::error::status::unanswered;
 use crate::{Error, Fleet, Resolution};
 
-/// The longest pause within a listing.
+/// The longest wait for the next message of a listing.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Selects among the active tenants. The default selects all except restored copies.

@@ -11,12 +11,12 @@ use crate::{Error, Resolution, Selector};
 
 /// The state in [`Error::NotServing`] during an election.
 pub(crate) const CHANGING_PRIMARY: &str = "its group is changing its primary";
-/// The same during the switch of an online move.
+/// The state in [`Error::NotServing`] during the switch of an online move.
 pub(crate) const SWITCHING: &str = "it is switching to another group";
 
-/// Between two looks at the cache, which the watch updates.
+/// The interval between two checks of the cache, which the watch updates.
 const CACHE_POLL: Duration = Duration::from_millis(10);
-/// Between two calls to the registry, where the cache has no answer.
+/// The interval between two calls to the registry, if the cache has no current entry.
 const REGISTRY_POLL: Duration = Duration::from_millis(200);
 
 type Found = (Source, Result<Arc<Resolution>, Error>);

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::resolution::{GroupEndpoints, PackedStrings};
 use crate::{Error, Fleet, Host, Resolution, Selector, Setting, TenantFilter};
 
-/// How long a pool that leads nowhere lets its callers wait.
+/// The acquire timeout of a pool that has no database.
 const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A [`Fleet`] with made-up tenants, for testing layers, extractors and handlers without a registry.
@@ -57,7 +57,7 @@ pub enum Failure {
     Denied,
 }
 
-/// What the mock answers by.
+/// The tenants and failures that a test has set up.
 #[derive(Default)]
 pub(crate) struct MockRegistry {
     state: Mutex<MockState>,
@@ -172,7 +172,7 @@ impl MockRegistry {
         selected.into_values().collect()
     }
 
-    /// One pool for each tenant, as long as its database is the same.
+    /// Returns the tenant's pool, which is reused until its database changes.
     pub(crate) fn pool(&self, tenant: &TenantId) -> PgPool {
         let mut state = self.state.lock();
         if let Some(pool) = state.pools.get(tenant) {

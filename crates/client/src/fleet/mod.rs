@@ -46,11 +46,11 @@ use crate::{Access, Error, Resolution, Selector};
 
 /// How long a resolve may look for a node that answers.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Resolves that one process has under way at once.
+/// The maximum number of concurrent resolve calls to the registry.
 const ASKING_MAX: usize = 64;
 const CREDENTIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a tenant that has changed is resolved anew for one pool, and how long is waited in between.
+/// How often `pool` resolves a changed tenant again. `RENEWAL_PAUSE` is the delay between attempts.
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -69,17 +69,17 @@ pub(crate) struct FleetInner {
     pools: Arc<Pools>,
     switch_timeout: Duration,
     flights: SingleFlight<String>,
-    /// Seats for questions that are under way.
+    /// Limits the number of concurrent resolve calls.
     asking: Semaphore,
     away: Reachability,
     offline: Option<Arc<OfflineCache>>,
     ready: watch::Receiver<bool>,
     counts: Arc<Counters>,
     tasks: Vec<JoinHandle<()>>,
-    /// Answers in the registry's stead.
+    /// The mock that replaces the registry.
     #[cfg(feature = "mock")]
     script: Option<Arc<MockRegistry>>,
-    /// Of every role, without asking the registry.
+    /// A password for every role, used instead of fetching credentials.
     #[cfg(feature = "stand")]
     password: Option<String>,
 }
@@ -134,7 +134,7 @@ impl FleetInner {
         &self.pools
     }
 
-    /// Calls for which a second node was asked, and those of them that it answered.
+    /// The number of hedged calls, and how many of them the second node answered.
     #[cfg(feature = "metrics")]
     pub(crate) fn hedges(&self) -> [u64; 2] {
         self.api.channel().hedges()
@@ -153,7 +153,7 @@ impl Drop for FleetInner {
 }
 
 impl Fleet {
-    /// A fleet of what a test wrote, without a node, a task or a runtime.
+    /// A fleet backed by a mock registry. It needs no node, task or runtime.
     #[cfg(feature = "mock")]
     pub(crate) fn played(script: Arc<MockRegistry>) -> Fleet {
         let mut inner = FleetInner::without_nodes(Limits::default(), watch::channel(true).1);
@@ -162,7 +162,7 @@ impl Fleet {
         Fleet { inner }
     }
 
-    /// A fleet of what its watch is told, without a node, a task or a runtime.
+    /// A fleet whose watch events the caller supplies. It needs no node, task or runtime.
     #[cfg(feature = "stand")]
     pub(crate) fn offline(limits: Limits, password: String) -> (Fleet, Watch) {
         let (ready, is_ready) = watch::channel(false);
@@ -195,7 +195,7 @@ impl Fleet {
         let span = Span::resolve();
         let (mut source, mut found) = match span.within(|| self.remembered(selector)) {
             Some(settled) => (Source::Memory, settled),
-            // On the heap: a future that is large would be moved about by those who never come here.
+            // Boxed, so that this large future does not slow down callers that hit the cache.
             None => span.around(Box::pin(self.find(selector))).await,
         };
         if election::is_under_way(&found) {
@@ -221,20 +221,20 @@ impl Fleet {
             Ok(leave) => leave,
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
-        // Whoever waits for another's answer waits as long as one who asks, and no longer.
+        // Waiting for another caller's resolve has the same timeout as the resolve itself.
         let flight = self.inner.flights.enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
         let Ok(_flight) = flight.await else {
             return self.without_answer(selector, unanswered());
         };
-        // Whoever went before may have found that nobody answers.
+        // The previous caller may have found the registry unreachable.
         if let (CallPermit::Anybody, Err(fallback)) = (leave, self.leave(selector)) {
             return (Source::Fallback, Ok(fallback));
         }
         if let Some(settled) = self.remembered(selector) {
             return (Source::Memory, settled);
         }
-        // Names that nobody has cost whoever sends them nothing, and must not take the registry from the others. That all
-        // seats are taken says nothing of whether nodes answer.
+        // Limit concurrency, so that requests for unknown names cannot overload the registry. A timeout here does not
+        // mean that the registry is unreachable.
         let Ok(Ok(_seat)) = timeout(RESOLVE_TIMEOUT, self.inner.asking.acquire()).await else {
             return self.without_answer(selector, unanswered());
         };
@@ -253,7 +253,7 @@ impl Fleet {
         }
     }
 
-    /// What counts where no node has answered: what is remembered by now, if that may still be used.
+    /// The result when no node has answered: the cached or saved entry if it is still usable, or else `error`.
     fn without_answer(&self, selector: &Selector, error: Error) -> (Source, Result<Arc<Resolution>, Error>) {
         match self.inner.cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) => (Source::Memory, Ok(known)),
@@ -269,12 +269,12 @@ impl Fleet {
         }
     }
 
-    /// The offline cache, while it finds that no node answers.
+    /// The offline cache, if its last call reached no node.
     fn cut_off(&self) -> Option<&OfflineCache> {
         self.inner.offline.as_deref().filter(|offline| offline.is_cut_off())
     }
 
-    /// Whether a node may be asked; else what there is to fall back on, while nobody answers and another one tries.
+    /// Permits a call to the registry, or returns the fallback if the registry is unreachable and no probe is due.
     fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
         let now = Instant::now();
         match self.inner.cache.look_up(selector, now) {
@@ -315,7 +315,7 @@ impl Fleet {
             }
             pool = self.open(&newer, access).await;
             if pool.is_err() {
-                // The node that answered has not heard of the change yet.
+                // The node that answered has not applied the change yet.
                 tokio::time::sleep(RENEWAL_PAUSE).await;
             }
         }
@@ -330,7 +330,7 @@ impl Fleet {
         let unseal = || self.credential(tenant);
         let pool = self.inner.pools.get(tenant, access, unseal).await;
         if let (Err(Error::Superseded { .. }), Some(selector)) = (&pool, tenant.selector()) {
-            // So that resolving again asks a node, instead of finding the same answer here.
+            // Remove the outdated entry, so that the next resolve asks a node.
             self.inner.cache.forget_former(&selector, tenant);
         }
         pool
@@ -361,7 +361,7 @@ impl Fleet {
         }
         let held = self.inner.pools.close().await;
         let acks = held.iter().map(|one| {
-            // It is a courtesy: who is not told waits for the grace of the next change.
+            // Best effort: without this acknowledgement, the next rotation waits for its grace period.
             acknowledge::say(&self.inner.api, one, FAREWELL_TIMEOUT)
         });
         futures::future::join_all(acks).await;
@@ -401,7 +401,7 @@ impl Fleet {
         self.inner.server_ca.complete(&mut wire, &ca);
         let freshness = response.freshness.unwrap_or_default();
         if let (true, Some(node)) = (freshness.stale, node) {
-            // It hears no quorum; another node may.
+            // The node has no contact with a quorum, so prefer another one.
             self.inner.api.channel().pass_over(node);
         }
         responses::found(&self.inner.cache, selector, wire, &freshness, requested_at)
@@ -460,7 +460,7 @@ impl Fleet {
         request.set_timeout(CREDENTIAL_TIMEOUT);
         let given = self.inner.api.resolver().get_credential(request).await;
         given.map(tonic::Response::into_inner).map_err(|status| match reason(&status) {
-            // Another version is in force than the one that was resolved.
+            // The resolved credential version is no longer the current one.
             Some(ErrorReason::Fenced) => Error::Superseded { tenant: tenant.to_string() },
             Some(ErrorReason::TenantNotServing) => {
                 Error::NotServing { tenant: tenant.to_string(), state: status.message().to_owned() }

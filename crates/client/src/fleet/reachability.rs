@@ -4,25 +4,26 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// After nobody answered, before one asks again; and how long that one is waited for.
+/// The delay after a failed call before the next probe. `PROBE` is how long a probe blocks further ones.
 const PAUSE: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(4);
 
-/// None while nodes answer; else from when on one may ask.
+/// `None` while the registry is reachable; otherwise the time at which the next probe may start.
 #[derive(Default)]
 pub(crate) struct Reachability(Mutex<Option<Instant>>);
 
-/// Leave to ask.
+/// Permission to call the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallPermit {
-    /// Nodes answer, as far as is known.
+    /// The registry is believed to be reachable, so any caller may call it.
     Anybody,
-    /// Nobody answers, and this is the one who tries.
+    /// The registry is unreachable, and this caller probes it.
     One,
 }
 
 impl Reachability {
-    /// Whether this caller may ask, or falls back: while nobody answers only one asks at a time.
+    /// Returns `None` if the caller must use its fallback. While the registry is unreachable, one caller probes at a
+    /// time.
     pub(crate) fn leave(&self, now: Instant) -> Option<CallPermit> {
         let mut next = self.0.lock();
         match *next {
@@ -49,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn while_nobody_answers_one_asks_at_a_time() {
+    fn one_caller_probes_at_a_time_while_the_registry_is_unreachable() {
         let (away, began) = (Reachability::default(), Instant::now());
         let leave = |ms| away.leave(began + Duration::from_millis(ms));
         assert_eq!([leave(0), leave(0)], [Some(CallPermit::Anybody); 2]);
         away.silent(began);
         assert_eq!(leave(999), None);
-        assert_eq!(leave(1_000), Some(CallPermit::One), "one tries");
-        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "and the others wait for that");
-        assert_eq!(leave(5_000), Some(CallPermit::One), "unless it never came back");
+        assert_eq!(leave(1_000), Some(CallPermit::One), "one caller probes");
+        assert_eq!([leave(1_001), leave(4_999)], [None; 2], "the others wait for the probe");
+        assert_eq!(leave(5_000), Some(CallPermit::One), "the probe has timed out");
         away.answered();
         assert_eq!([leave(5_001), leave(5_001)], [Some(CallPermit::Anybody); 2]);
     }

@@ -1,9 +1,9 @@
 //! Resolves many tenants in batches, to fill the cache before the first request.
 //!
 //! ```text
-//! selectors ─► once each ─► not in memory ─► batches ─► BatchResolve, a few at a time ─► memory, by the rules of single answers
+//! selectors ─► deduplicate ─► skip cached ones ─► batches ─► BatchResolve, a few at a time ─► cache
 //! ```
-//! Each tenant's answer stands for itself, and a batch that fails changes nothing.
+//! Each tenant's result is cached like that of a single resolve. A failed batch does not change the cache.
 
 use std::{
     collections::HashSet,
@@ -25,12 +25,12 @@ use crate::error::status::unanswered;
 use crate::stats::counters::{Outcome, Source};
 use crate::{Error, Fleet, Resolution, Selector};
 
-/// Half of what a node takes, so that an answer whose tenants have many names is no message too long.
+/// Half of a node's limit, so that the response fits in one message even if its tenants have many claims.
 const BATCH: usize = 500;
-/// Under way at once: no service that starts keeps others from the registry.
+/// The maximum number of concurrent batches, so that a starting service does not overload the registry.
 const BATCHES_AT_ONCE: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// How often a batch comes back to a node that asks to slow down.
+/// The maximum number of attempts for a batch that is rate limited.
 const TRIES_MAX: u32 = 4;
 
 /// The result of [`Fleet::warm_up`]. Duplicate selectors are counted once.
@@ -92,7 +92,7 @@ impl Fleet {
         warm
     }
 
-    /// What needs no node.
+    /// The result from the mock or the cache, if no call is needed.
     fn at_hand(&self, selector: &Selector) -> Option<(Source, Result<Arc<Resolution>, Error>)> {
         #[cfg(feature = "mock")]
         if let Some(script) = self.inner().script() {
@@ -110,7 +110,7 @@ impl Fleet {
         }
     }
 
-    /// One batch, with an answer for each of its tenants.
+    /// Resolves one batch, and returns a result for each selector.
     async fn fetch(&self, batch: Vec<Selector>) -> Vec<SelectorResult> {
         let answered = self.ask_patiently(&batch).await;
         let answer = |(n, selector): (usize, &Selector)| match &answered {
@@ -122,7 +122,7 @@ impl Fleet {
         all.map(|(selector, answer)| (selector, Source::Registry, answer)).collect()
     }
 
-    /// Comes back to a node that asks to slow down, a few times.
+    /// Sends a batch, and retries a few times if it is rate limited.
     async fn ask_patiently(&self, batch: &[Selector]) -> Result<BatchResponse, Error> {
         for _ in 1..TRIES_MAX {
             match self.ask_batch(batch).await {
@@ -152,7 +152,7 @@ impl Fleet {
             let claim = item.claim.as_ref().and_then(Selector::from_wire);
             claim.as_ref() == Some(selector)
         };
-        // Nothing is believed of an answer to something else.
+        // Reject the entire response if its claims differ from the requested ones.
         if response.items.len() != batch.len() || !batch.iter().zip(&response.items).all(is_of) {
             let why = "the batch response does not match the requested selectors";
             return Err(Error::Answer(why.to_owned()));
@@ -197,7 +197,7 @@ impl Fleet {
     }
 }
 
-/// A batch's answer, for exactly the claims that were asked for.
+/// A batch's response, verified to contain exactly the requested claims.
 struct BatchResponse {
     items: Vec<Item>,
     freshness: Freshness,

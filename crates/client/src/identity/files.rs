@@ -21,14 +21,14 @@ pub struct IdentityFiles {
     root: PathBuf,
 }
 
-/// Who renews now, of all processes with the same files.
+/// The lock that lets only one of the processes that share the files renew them.
 pub(super) enum RenewalLock {
-    /// This process, until the file is dropped.
+    /// This process holds the lock until the file is dropped.
     Ours {
         _lock: File,
     },
     Anothers,
-    /// Nothing can be written there; what is renewed is kept in memory alone.
+    /// The files cannot be written, so a renewed certificate is kept only in memory.
     Nobodys,
 }
 
@@ -77,9 +77,9 @@ impl IdentityFiles {
     /// Reads the files, after completing any interrupted renewal.
     pub fn credentials(&self) -> Result<Credentials, Error> {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
-        // Once more, because both may have been replaced between reading one and the other.
+        // Retry once, because a renewal may have replaced the files between the reads of the chain and the key.
         read().or_else(|_| read()).or_else(|error| {
-            // The chain is put in its place before the key.
+            // A renewal renames the chain before the key, so the matching key may still be staged.
             let next = next_of(&self.key);
             let whole = Credentials::from_files(&self.chain, &next, &self.root);
             let completed = whole.ok().filter(|_| fs::rename(&next, &self.key).is_ok());
@@ -117,7 +117,7 @@ impl IdentityFiles {
         }
     }
 
-    /// Takes what is on disk, when that lasts longer than what is in use.
+    /// Loads the certificate on disk if it expires later than the one in use. Returns whether it did.
     pub(super) fn take_newer(&self, held: &Credentials) -> Result<bool, Error> {
         let there = self.credentials()?;
         let is_newer = there.not_after() > held.not_after();
@@ -127,7 +127,7 @@ impl IdentityFiles {
         Ok(is_newer)
     }
 
-    /// Puts the next ones in place: both are on disk before the first is renamed.
+    /// Replaces the chain and the key. Both are staged on disk before the first is renamed.
     pub(super) fn write(&self, chain: &str, key: &str) -> Result<(), Error> {
         self.write_roots(chain).map_err(|error| Error::Invalid {
             what: "identity",
@@ -138,7 +138,7 @@ impl IdentityFiles {
         let renamed = written.and_then(|()| {
             fs::rename(next_of(&self.chain), &self.chain)?;
             match fs::rename(next_of(&self.key), &self.key) {
-                // Who read them in between has completed it.
+                // A concurrent reader has already renamed the key.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 renamed => renamed,
             }

@@ -1,10 +1,10 @@
 //! Renews a service's certificate at half its lifetime, and when the issuing CA or the roots change.
 //!
 //! ```text
-//! half of its life ─► is a newer one on disk? ─┬─► yes: taken
+//! half of lifetime ─► is a newer one on disk? ─┬─► yes: load it
 //!                                              └─► no: a new key ─► RenewCertificate ─► on disk ─► in use
 //! ```
-//! Connections that are open go on; those that are made from then on show the next certificate.
+//! Open connections are not affected; new connections use the new certificate.
 
 mod files;
 
@@ -23,26 +23,26 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Before it is tried again. Some hundred tries fit into what is left of a certificate.
+/// The delay before a failed renewal is retried. It allows hundreds of attempts before the certificate expires.
 const PAUSE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// A program that ends sooner has no need to check its certificate.
+/// The delay before the first check, so that short-lived programs skip it.
 const FIRST_CHECK: Duration = Duration::from_secs(5);
-/// While somebody else renews it, which takes moments.
+/// The retry delay while another process is renewing the certificate.
 const ANOTHERS_PAUSE: Duration = Duration::from_secs(1);
 
-/// What one certificate's renewal came to.
+/// The result of a renewal attempt.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RenewalOutcome {
     Renewed,
-    /// Somebody else had put a newer one on disk.
+    /// Another process had already written a newer certificate, which is now in use.
     Taken,
-    /// Somebody else is at it.
+    /// Another process is renewing the certificate.
     Later,
 }
 
-/// Keeps a service's certificate fresh, for ever. A person's is renewed only when they run a command. Once the roots have
-/// changed, `trust` gets them before each check.
+/// Renews a service's certificate for as long as it runs. Returns at once for a person's certificate, which is renewed
+/// only when they run a command. Once the roots have changed, `trust` is called with them before each check.
 pub(crate) async fn keep_fresh(
     api: Api,
     credentials: Credentials,
@@ -59,7 +59,8 @@ pub(crate) async fn keep_fresh(
     }
 }
 
-/// Renews whenever the registry says so. A check that finds nothing to do tells it that this service has caught up.
+/// Renews the certificate whenever the registry requires it. Each check also reports this service's progress in a CA
+/// rotation.
 async fn follow_ca(
     api: &Api,
     credentials: &Credentials,
@@ -120,7 +121,7 @@ async fn renew_at_half_life(api: &Api, credentials: &Credentials, files: Option<
     loop {
         let left = until_half_life(credentials, SystemTime::now());
         if !left.is_zero() {
-            // Clocks jump and machines sleep: it is looked at again and again.
+            // Sleep in short steps, because the clock may jump or the machine may be suspended.
             tokio::time::sleep(left.min(POLL_INTERVAL)).await;
             continue;
         }
@@ -144,13 +145,13 @@ pub(crate) async fn renew(
     credentials: &Credentials,
     files: Option<&IdentityFiles>,
 ) -> Result<RenewalOutcome, Error> {
-    // Held until the files are written: of several processes with the same files one renews, and the others take it.
+    // Held until the files are written, so that one process renews and the others load its result.
     let renewal_lock = files.map_or(RenewalLock::Nobodys, IdentityFiles::renewal_lock);
     if let Some(files) = files {
         match files.take_newer(credentials) {
             Ok(true) => return Ok(RenewalOutcome::Taken),
             Ok(false) => {}
-            // What is in use is good all the same, and is renewed from memory.
+            // The certificate in memory is still valid, and can authenticate the renewal.
             Err(error) => warn!(%error, "the certificate on disk cannot be used"),
         }
         if matches!(renewal_lock, RenewalLock::Anothers) {
@@ -180,7 +181,7 @@ async fn request_certificate(api: &Api, credentials: &Credentials) -> Result<(St
     Ok((chain, own))
 }
 
-/// Whether the certificate was issued for less than this. It holds whole seconds.
+/// Whether the certificate's lifetime is shorter than `wanted`, allowing for its rounding to seconds.
 pub(crate) fn lasts_less_than(credentials: &Credentials, wanted: Duration) -> bool {
     lifetime(credentials) < wanted.saturating_sub(Duration::from_secs(2))
 }
@@ -195,7 +196,7 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     half.duration_since(now).unwrap_or_default()
 }
 
-/// With some of it by chance, so that those who were enrolled together do not come together for ever.
+/// A random duration between half of `most` and `most`, so that services enrolled together do not stay synchronized.
 fn jittered(most: Duration) -> Duration {
     most.mul_f64(0.5 + rand::random::<f64>() / 2.0)
 }

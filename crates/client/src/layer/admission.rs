@@ -13,7 +13,7 @@ use crate::{
 /// How many of a token's tenants are resolved concurrently.
 const LOOKUPS_AT_ONCE: usize = 16;
 
-/// Whose tenants are let in, and how they are named.
+/// The fleet and the selection rules that a layer or an interceptor applies.
 pub(crate) struct Admission {
     fleet: Fleet,
     select: Select,
@@ -24,7 +24,7 @@ impl Admission {
         Admission { fleet, select }
     }
 
-    /// Whether the host that was asked for may name a tenant here.
+    /// Whether the selection rules use the request's host.
     pub(crate) fn reads_host(&self) -> bool {
         self.select.reads_host()
     }
@@ -38,7 +38,7 @@ impl Admission {
         self.select.read(&Head { uri, headers, peer: peer::of(extensions) })
     }
 
-    /// The tenant that all names lead to, and that another door has found, if there is one around this.
+    /// Returns the tenant that all selectors resolve to. It must match `outer`, the tenant of an enclosing layer.
     pub(crate) async fn admit(
         &self,
         wishes: Result<Vec<SelectorCandidate>, Refused>,
@@ -99,7 +99,7 @@ impl Admission {
         failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
     }
 
-    /// Counts and logs a refusal: ids and kinds, never what was sent.
+    /// Counts and logs a rejection. The log has tenant ids and selector kinds, but never values from the request.
     fn note(&self, refused: &Refused) {
         match refused {
             Refused::Mismatch(Mismatch { one, other }) => {
@@ -112,7 +112,7 @@ impl Admission {
                     "rejected a request that names two different tenants"
                 );
             }
-            // What these say repeats what was sent.
+            // These errors contain the request's selector, so they are not logged.
             Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
                 debug!(reason = refused.reason(), "rejected a request whose tenant is unavailable");
             }
@@ -124,7 +124,7 @@ impl Admission {
     }
 }
 
-/// A door around this one has found a tenant, too: the same, or the request is refused.
+/// Rejects the request if an enclosing layer has selected a different tenant.
 fn beside(
     outer: Option<&TenantDb>,
     found: TenantDb,

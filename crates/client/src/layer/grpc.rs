@@ -16,19 +16,19 @@ use tonic::{
 
 use crate::{Refused, TenantService};
 
-/// So that it can be added to a tonic server beside services of no tenant, such as health.
+/// Lets the service be added to a tonic server together with services that need no tenant, such as health.
 impl<S: NamedService> NamedService for TenantService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-/// The status, its message a fixed sentence; `reeve-reason` in its metadata is to decide by.
+/// The status has a fixed message. Callers should match on `reeve-reason` in its metadata.
 impl From<Refused> for Status {
     fn from(refused: Refused) -> Status {
         status(&refused)
     }
 }
 
-/// Only what a gRPC caller sends: to anybody else an answer with status 200 would say that all went well.
+/// Whether this is a gRPC request. The check is strict: other clients would take a gRPC error's HTTP 200 for success.
 pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
     const GRPC: &[u8] = b"application/grpc";
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -38,14 +38,14 @@ pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
 
 pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
     let mut response = status(refused).into_http();
-    // It is a 200 to whoever does not know gRPC, a cache in between perhaps.
+    // An HTTP cache sees only status 200, and might store the error.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-/// The address of the caller, where tonic's server accepted the connection itself.
+/// The caller's address, if tonic's server accepted the connection itself.
 pub(super) fn peer(extensions: &Extensions) -> Option<IpAddr> {
-    // tonic knows where it has put it, with TLS of its own and without.
+    // Let tonic read the address, because it uses different extensions with and without TLS.
     let probe = tonic::Request::from_parts(MetadataMap::new(), extensions.clone(), ());
     Some(probe.remote_addr()?.ip())
 }
@@ -56,7 +56,7 @@ fn status(refused: &Refused) -> Status {
     let metadata = status.metadata_mut();
     metadata.insert("reeve-reason", MetadataValue::from_static(details.reason));
     if let Some(pause) = details.retry_after {
-        // What gRPC's own retries wait for.
+        // gRPC's built-in retries wait for this long.
         metadata.insert("grpc-retry-pushback-ms", (pause.as_millis() as u64).into());
     }
     status

@@ -1,11 +1,11 @@
 //! A tonic interceptor that finds the tenant of each call.
 //!
 //! ```text
-//! call ─► read ─► look up ─┬─ in memory ─► they disagree: refused    they agree: TenantDb ─► method ─► tenant()
-//!                          └─ not yet ───► the question goes along ────────────────────────► method ─► tenant() waits for it
+//! call ─► read selectors ─┬─ cached ─────► reject, or add TenantDb ─► method ─► tenant()
+//!                         └─ not cached ─► add the pending lookup ──► method ─► tenant() awaits it
 //! ```
-//! An interceptor cannot wait, and to find a tenant is to wait for the registry when memory does not have it. So who gets
-//! a [`TenantDb`] has waited, and been let in by the same rules as behind a [`TenantLayer`](crate::TenantLayer).
+//! An interceptor is synchronous, so it cannot wait for the registry after a cache miss. [`tenant`] waits instead, and
+//! returns a [`TenantDb`] only after the same checks as a [`TenantLayer`](crate::TenantLayer).
 
 use std::sync::Arc;
 
@@ -34,11 +34,11 @@ pub struct TenantInterceptor {
 /// What [`keep_host`] returns.
 pub type KeepHost = MapRequestLayer<fn(http::Request<Body>) -> http::Request<Body>>;
 
-/// The target of a call, with the host that was asked for.
+/// The call's URI, including the requested host.
 #[derive(Clone)]
 struct RequestUri(Uri);
 
-/// A tenant that is being looked for.
+/// A tenant lookup that has not finished yet.
 #[derive(Clone)]
 struct PendingTenant(Shared<BoxFuture<'static, Result<TenantDb, Refused>>>);
 
@@ -65,7 +65,7 @@ pub async fn tenant(extensions: &Extensions) -> Result<TenantDb, Refused> {
     Ok(tenant)
 }
 
-/// What the doors that a call has come through make of it, once they know; none when it came through none.
+/// Awaits the tenant that earlier layers or interceptors selected; `None` if the call passed through none.
 pub(super) fn found(
     extensions: &Extensions,
 ) -> impl Future<Output = Result<Option<TenantDb>, Refused>> + Send + use<> {
@@ -88,7 +88,7 @@ impl TenantInterceptor {
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
         let request_uri = request.extensions().get::<RequestUri>();
         if request_uri.is_none() && self.admission.reads_host() {
-            // To go on would be to pass over a name.
+            // Continuing would ignore the host, which may name a different tenant.
             return Err(set_up_wrongly("the server", "it has no layer grpc::keep_host()"));
         }
         let uri = request_uri.map(|request_uri| request_uri.0.clone()).unwrap_or_default();
@@ -113,9 +113,10 @@ impl Interceptor for TenantInterceptor {
                 extensions.insert(found?);
             }
             None => {
-                // tonic waits for the message before it calls the method. Whoever never sends it holds up nobody's turn.
+                // tonic calls the method only after the request message arrives. Run the lookup in a task, so that a
+                // client that never sends the message does not block other lookups of the same selector.
                 tokio::spawn(finding.clone());
-                // What an outer door has found counts only once this one agrees.
+                // Hide an outer layer's tenant until this lookup has confirmed it.
                 extensions.remove::<TenantDb>();
                 extensions.insert(PendingTenant(finding));
             }

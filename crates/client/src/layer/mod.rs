@@ -80,7 +80,7 @@ where
 
     fn call(&mut self, mut request: Request<ReqB>) -> Self::Future {
         let admission = self.admission.clone();
-        // The one that was asked whether it is ready is the one that is called.
+        // Call the instance that `poll_ready` was called on, and keep the clone.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let wishes = admission.read(request.uri(), request.headers(), request.extensions());
@@ -108,7 +108,7 @@ where
     }
 }
 
-/// A gRPC method, or HTTP's: another path may hold a patient's number.
+/// The gRPC method path, or the HTTP method. An HTTP path is not logged, because it may contain patient data.
 fn operation<B>(request: &Request<B>) -> &str {
     match grpc::is_grpc(request.method(), request.headers()) {
         true => request.uri().path(),

@@ -13,7 +13,7 @@ use crate::Refused;
 
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
 
-/// In the words of whoever sent this.
+/// Builds the response in the request's protocol.
 pub(super) fn to(method: &Method, headers: &HeaderMap, refused: &Refused) -> Response<Full<Bytes>> {
     if grpc::is_grpc(method, headers) {
         return grpc::answer(refused);
@@ -21,7 +21,7 @@ pub(super) fn to(method: &Method, headers: &HeaderMap, refused: &Refused) -> Res
     http(refused)
 }
 
-/// Problem details (RFC 9457), with our reason beside them.
+/// Builds a problem details response (RFC 9457) with an additional `reason` field.
 pub(super) fn http(refused: &Refused) -> Response<Full<Bytes>> {
     let details = refused.details();
     let problem = json!({
@@ -35,10 +35,10 @@ pub(super) fn http(refused: &Refused) -> Response<Full<Bytes>> {
     *response.status_mut() = details.status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, PROBLEM);
-    // A 404 may be kept otherwise, and the tenant come a moment later.
+    // A cached 404 would hide a tenant that is created a moment later.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if let Some(pause) = details.retry_after {
-        // Whole seconds, and never "at once".
+        // The header takes seconds. Send at least 1, so that clients do not retry immediately.
         headers.insert(RETRY_AFTER, pause.as_secs().max(1).into());
     }
     if details.status == StatusCode::UNAUTHORIZED {

@@ -42,7 +42,7 @@ struct Record {
 #[derive(Clone)]
 pub(super) struct CacheFile {
     pub(super) path: PathBuf,
-    /// The service and its network. What another one saved is not used.
+    /// The service and its network. A file with a different owner is ignored.
     pub(super) owner: String,
 }
 
@@ -65,7 +65,7 @@ impl CacheFile {
         Ok(tenants.map(|saved| (saved.resolution.tenant.clone(), saved)).collect())
     }
 
-    /// So that a folder that cannot be written is found at the start, and not when the link fails.
+    /// Creates an empty file, so that an unwritable folder is noticed at startup and not during an outage.
     fn create(&self) -> Result<HashMap<TenantId, SavedTenant>, Error> {
         let empty = HashMap::new();
         self.write(&empty).map(|()| empty)

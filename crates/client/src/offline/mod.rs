@@ -41,7 +41,7 @@ struct Saved {
 struct SavedTenant {
     resolution: Arc<Resolution>,
     credential: GetCredentialResponse,
-    /// By the wall clock, since it must outlast the process.
+    /// A wall-clock time, because it must remain valid after a restart.
     expires: SystemTime,
 }
 
@@ -60,7 +60,7 @@ impl OfflineCache {
         Ok(cache)
     }
 
-    /// While this holds, callers use what is saved without waiting for a node first.
+    /// While this is true, callers use the saved data without waiting for a node first.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::Relaxed)
     }

@@ -18,17 +18,18 @@ use crate::trace::{debug, warn};
 use crate::{Error, IdentityFiles, Resolution, identity};
 
 const TICK: Duration = Duration::from_millis(200);
-/// Between two requests for the limits, which also show whether a node answers.
+/// The interval between requests for the offline limits. They also detect whether the registry is reachable.
 const LIMITS_EVERY: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Passwords that are fetched before the file is written.
+/// The maximum number of passwords that are fetched before the file is written.
 const FETCHES_MAX: usize = 50;
-/// The file is not written for the passing of time more often than this, or a tenth of the limit.
+/// Expiry times are extended in steps of this size, or of a tenth of the offline limit if that is less. This limits how
+/// often the file is rewritten.
 const EXTEND_EVERY_MAX: Duration = Duration::from_secs(600);
-/// Between two attempts to write a file that cannot be written, or to renew a certificate.
+/// The delay before retrying a file write or a certificate renewal.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// What the task works with.
+/// The task that updates the offline cache.
 pub(crate) struct OfflineSync {
     pub(crate) offline: Arc<OfflineCache>,
     pub(crate) api: Api,
@@ -38,10 +39,10 @@ pub(crate) struct OfflineSync {
     pub(crate) files: Option<IdentityFiles>,
 }
 
-/// What the task remembers between its rounds.
+/// The state that the task keeps between rounds.
 #[derive(Default)]
 struct Memory {
-    /// By group. `None` until a node has answered.
+    /// The offline limit of each group. `None` until a node has answered.
     limits: Option<HashMap<String, Duration>>,
     next_limits: Option<Instant>,
     /// The certificate lifetime for which a renewal has succeeded.
@@ -49,9 +50,9 @@ struct Memory {
     next_renewal: Option<Instant>,
     /// A saved password counts as held, so a rotation waits until the file has the next one.
     leases: HashMap<TenantId, (Arc<Resolution>, CredentialLease)>,
-    /// Those of the passwords that only the file still has.
+    /// The leases of replaced passwords that are still in the file.
     outdated: Vec<CredentialLease>,
-    /// When to write the file, if it is behind.
+    /// When to write the file, if it is out of date.
     next_write: Option<Instant>,
 }
 
@@ -116,7 +117,7 @@ impl OfflineSync {
 
         let wanted = response.certificate_lifetime.and_then(|lifetime| Duration::try_from(lifetime).ok());
         let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
-        // Near the end of the issuing CA no renewal gives the full lifetime, so each value is renewed for once.
+        // Renew only once per requested lifetime: an issuing CA that expires soon cannot grant the full lifetime.
         if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
             memory.next_renewal = Some(Instant::now() + RETRY);
             match identity::renew(&self.api, &self.credentials, self.files.as_ref()).await {

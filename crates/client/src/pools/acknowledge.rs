@@ -18,10 +18,11 @@ use crate::trace::debug;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Farewells draw on the rate that credentials are given at: so they take a tenth of it, unless they fall behind.
+/// The delay between farewells. They share the rate limit for fetching credentials, and at this pace use a tenth of it.
+/// The delay is skipped when there is a backlog.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Carries them out in their order; a farewell when none is due, for a rotation may be waiting for those.
+/// Sends acknowledgements in order. They take priority over farewells, because a rotation may be waiting for them.
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
     let mut last_pause = Instant::now();
     loop {
@@ -40,7 +41,7 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
         };
         let mut pause = PAUSE_MIN;
         while let Err(error) = say(&api, &one, TIMEOUT).await {
-            // What was refused for what it says would be refused again; all else may be mended meanwhile.
+            // A rejected request would be rejected again, so drop it. Other errors may be temporary.
             let is_nodes_fault =
                 |rpc_error: &RpcError| rpc_error.status().code() == Code::Internal && pause < PAUSE_MAX;
             if matches!(&error, Error::Refused(rpc_error) if !is_nodes_fault(rpc_error)) {
@@ -53,7 +54,7 @@ pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedRec
     }
 }
 
-/// Says one.
+/// Sends one acknowledgement.
 pub(crate) async fn say(api: &Api, one: &Acknowledgement, timeout: Duration) -> Result<(), Error> {
     let mut request = Request::new(AcknowledgeCredentialRequest {
         tenant_id: one.tenant.to_string(),

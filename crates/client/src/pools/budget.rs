@@ -1,6 +1,7 @@
 //! The connections that all fleets of a process may hold together.
 //!
-//! Each fleet keeps within its own limit, and all together within the largest limit of those that have asked for a pool.
+//! Each fleet stays within its own limit. Their total stays within the largest limit among the fleets that have
+//! requested a pool.
 
 use std::sync::{
     Arc, LazyLock, Weak,
@@ -15,28 +16,28 @@ use super::lru::PoolCache;
 
 static OF_PROCESS: LazyLock<Arc<Budget>> = LazyLock::new(Arc::default);
 
-/// What is taken, and by whom.
+/// The number of reserved connections, and the fleets that share them.
 #[derive(Default)]
 pub(crate) struct Budget {
     taken: Arc<AtomicU32>,
-    /// Held while a share is taken; to give one back needs no lock.
+    /// Locked while a share is reserved. Releasing a share needs no lock.
     accounts: Mutex<Vec<Weak<Account>>>,
 }
 
-/// One fleet's pools, where others find them when they need the room.
+/// One fleet's pools. Other fleets may evict them to free connections.
 pub(super) struct Account {
     pub(super) pool_cache: Mutex<PoolCache<OpenPool>>,
     pub(super) tally: Arc<PoolCounters>,
     connections_max: u32,
-    /// Connections of one pool.
+    /// The number of connections that each pool reserves.
     pub(super) share_size: u32,
     taken: Arc<AtomicU32>,
 }
 
-/// A pool's part of the budget; it returns when dropped.
+/// The connections reserved for one pool. Dropping it releases them.
 pub(super) struct Share {
     size: u32,
-    /// Of its fleet, and of the process.
+    /// The counters of the fleet and of the process.
     counted_in: [Arc<AtomicU32>; 2],
 }
 
@@ -51,7 +52,7 @@ impl Account {
         }
     }
 
-    /// Whether one more pool fits beside what is counted there, once these shares are given back.
+    /// Whether one more pool fits within `max`, once the shares in `closed` are subtracted from `taken`.
     fn fits(&self, taken: &Arc<AtomicU32>, max: u32, closed: &[Share]) -> bool {
         let is_counted = |share: &&Share| share.counted_in.iter().any(|one| Arc::ptr_eq(one, taken));
         let back: u32 = closed.iter().filter(is_counted).map(|share| share.size).sum();
@@ -60,13 +61,13 @@ impl Account {
 }
 
 impl Budget {
-    /// The one that all fleets share.
+    /// The budget that all fleets of this process share.
     pub(crate) fn of_process() -> Arc<Budget> {
         OF_PROCESS.clone()
     }
 
-    /// A share for one more pool, in exchange for those of closed ones: nobody comes in between. Else they are kept,
-    /// and it says of whose pools one more must go.
+    /// Reserves a share for one more pool, atomically releasing the shares in `closed`. If it does not fit, `closed` is
+    /// kept, and the error lists the fleets from which a pool can be evicted to make it fit.
     pub(super) fn take(
         &self,
         own: &Arc<Account>,

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Access, Gate, OpenPool, Pools, reset};
 
-/// No socket can exist below it, so a connection attempt fails at once.
+/// A socket directory in which no socket can exist, so that a connection attempt fails at once.
 pub(super) const NO_SERVER: &str = "/dev/null";
 
 impl Pools {

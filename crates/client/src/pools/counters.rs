@@ -8,7 +8,7 @@ use crate::stats::latency::LatencyHistogram;
 
 #[derive(Debug, Default)]
 pub(crate) struct PoolCounters {
-    /// From asking for a pool that was not open, to having it.
+    /// The time from requesting a pool that is not open until it is returned.
     pub(crate) openings: LatencyHistogram,
     pub(crate) resets: LatencyHistogram,
     sessions: AtomicU64,
@@ -23,22 +23,22 @@ impl PoolCounters {
         self.sessions.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A pool waits for room in the budget.
+    /// Counts a new pool that has to wait for the connection budget.
     pub(super) fn record_capacity_wait(&self) {
         self.capacity_waits.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A caller gets a pool of which every session is in use.
+    /// Counts a caller that gets a pool whose connections are all in use.
     pub(super) fn waits_for_session(&self) {
         self.session_waits.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A pool goes to make room for another tenant's.
+    /// Counts a pool that is closed to free connections for another tenant.
     pub(super) fn evicts(&self) {
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A pool goes because it leads to where its tenant is no more, or by a former credential.
+    /// Counts a pool that is closed because its server or credential is outdated.
     pub(super) fn supersedes(&self) {
         self.superseded.fetch_add(1, Ordering::Relaxed);
     }

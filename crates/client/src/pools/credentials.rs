@@ -1,11 +1,11 @@
 //! Tracks which credential versions this process holds, and when it can acknowledge releasing them.
 //!
-//! A version is held from before it is asked for until the last connection of its pools is closed. Pure: what is to be
-//! said goes into a channel.
+//! A version is held from just before it is fetched until the last connection of its pools is closed. This module does
+//! no I/O: it sends acknowledgements to a channel.
 //!
-//! Of tenants that nothing is held of, only the latest are remembered. To the others the process bids farewell: it says
-//! that it holds no version at all. Who comes back is asked for under a new name, so that a farewell which arrives late
-//! takes nothing away from it.
+//! Of the tenants without a lease, only the most recently used are tracked. For the others, the process sends a
+//! *farewell*: an acknowledgement that it holds no version at all. If such a tenant is used again, its credential is
+//! fetched under a new instance name, so that a delayed farewell does not release the new lease.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,16 +15,16 @@ use tokio::sync::{Notify, mpsc::UnboundedSender};
 
 use super::Rank;
 
-/// Nothing before `version` is held any more.
+/// Reports that this process holds no credential older than `version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {
     pub(crate) tenant: TenantId,
     pub(crate) version: u64,
-    /// The name under which it was asked for.
+    /// The instance name under which the credential was fetched.
     pub(crate) instance: String,
 }
 
-/// The tenants for which the registry may wait for this process.
+/// Tracks the tenants whose rotations may wait for this process.
 #[derive(Clone)]
 pub(crate) struct CredentialTracker {
     instance: Arc<str>,
@@ -39,28 +39,29 @@ struct TrackerState {
     tenants: HashMap<TenantId, TenantVersions>,
     /// How many tenants have been forgotten.
     farewells: u64,
-    /// The last of them, which may not have been heard yet.
+    /// The latest farewell, which may not have reached the registry yet.
     farewell: Option<Acknowledgement>,
     /// How many leases have ended.
     ends: u64,
 }
 
-/// Ordered by rank: after a registry came back from a copy, a later placement may have an earlier version.
+/// One tenant's leases. They are compared by rank, not by version: after the registry is restored from a backup, a
+/// later placement may have an earlier credential version.
 #[derive(Default)]
 struct TenantVersions {
-    /// The rank of each lease: one or two, and mostly none.
+    /// The rank of each lease. There are usually none, and rarely more than two.
     leases: Vec<Rank>,
-    /// The highest that was heard of.
+    /// The highest rank seen.
     newest: Rank,
-    /// The version that was acknowledged last, or begun with.
+    /// The last acknowledged version, or else the first one that was leased.
     acknowledged: u64,
-    /// [`TrackerState::farewells`] when it came: a part of its name.
+    /// The value of [`TrackerState::farewells`] when the tenant was added. It is part of the instance name.
     generation: u64,
-    /// [`TrackerState::ends`] when its last lease ended.
+    /// The value of [`TrackerState::ends`] when the tenant's last lease ended.
     ended: u64,
 }
 
-/// A version in use; it ends when dropped.
+/// Marks a credential version as in use until it is dropped.
 pub(crate) struct CredentialLease {
     held: CredentialTracker,
     tenant: TenantId,
@@ -82,13 +83,13 @@ impl CredentialTracker {
         }
     }
 
-    /// The name under which a tenant's credential is asked for, while a lease of it lasts.
+    /// The instance name under which to fetch a tenant's credential. It is stable while the tenant has a lease.
     pub(crate) fn instance(&self, tenant: &TenantId) -> String {
         let book = self.book.lock();
         self.name(book.tenants.get(tenant).map_or(0, |versions| versions.generation))
     }
 
-    /// Begins to hold a version; none when a later one has been heard of.
+    /// Leases a version. Returns `None` if a later rank is known.
     pub(super) fn lease(&self, tenant: &TenantId, rank: Rank) -> Option<CredentialLease> {
         let mut book = self.book.lock();
         let generation = book.farewells;
@@ -106,7 +107,7 @@ impl CredentialTracker {
         Some(CredentialLease { held: self.clone(), tenant: tenant.clone(), rank })
     }
 
-    /// Hears what is in force.
+    /// Records the tenant's current rank.
     pub(super) fn hear(&self, tenant: &TenantId, rank: Rank) {
         if let Some(versions) = self.book.lock().tenants.get_mut(tenant) {
             versions.newest = versions.newest.max(rank);
@@ -114,27 +115,28 @@ impl CredentialTracker {
         }
     }
 
-    /// Whether twice as many tenants are remembered as should be.
+    /// Whether more than twice the maximum number of tenants are tracked.
     pub(crate) fn is_crowded(&self) -> bool {
         self.book.lock().tenants.len() / 2 > self.remembered_max
     }
 
-    /// Waits until too many tenants are remembered, and forgets one. Who asks has got the farewell before it across.
+    /// Waits until too many tenants are tracked, forgets one, and returns its farewell. The caller must have delivered
+    /// the previous farewell.
     pub(crate) async fn farewell(&self) -> Acknowledgement {
         self.when(CredentialTracker::forget_one).await
     }
 
-    /// Waits until nothing is held, and forgets everything: what was held, by the version behind it.
+    /// Waits until no lease is left, forgets all tenants, and returns their farewells.
     pub(super) async fn take_all(&self) -> Vec<Acknowledgement> {
         self.when(CredentialTracker::take_if_idle).await
     }
 
-    /// Looks now, and after the end of each lease.
+    /// Runs `check` now and whenever a lease ends, until it returns a value.
     async fn when<T>(&self, check: impl Fn(&CredentialTracker) -> Option<T>) -> T {
         loop {
             let ended = self.ended.notified();
             tokio::pin!(ended);
-            // From here on it hears every end, also one before it is waited for.
+            // Register before the check, so that a lease that ends in between is not missed.
             ended.as_mut().enable();
             if let Some(found) = check(self) {
                 return found;
@@ -153,7 +155,7 @@ impl CredentialTracker {
         let resting = book.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
         let tenant = resting.min_by_key(|(_, versions)| versions.ended)?.0.clone();
         let versions = book.tenants.remove(&tenant)?;
-        // While no node answered, many may have gathered.
+        // The map may have grown large while the registry was unreachable.
         book.tenants.shrink_to(remembered + remembered / 2);
         book.farewells += 1;
         book.farewell = Some(self.behind(tenant, &versions));
@@ -171,7 +173,7 @@ impl CredentialTracker {
         Some(all.chain(farewell).collect())
     }
 
-    /// That no version at all is held.
+    /// Builds a farewell, which acknowledges the version after the newest one.
     fn behind(&self, tenant: TenantId, versions: &TenantVersions) -> Acknowledgement {
         Acknowledgement { tenant, version: versions.newest.2 + 1, instance: self.name(versions.generation) }
     }
@@ -188,7 +190,7 @@ impl CredentialTracker {
         let is_free = oldest.is_none_or(|oldest| *oldest >= versions.newest);
         if is_free && versions.acknowledged != versions.newest.2 {
             versions.acknowledged = versions.newest.2;
-            // Nobody listens where the fleet is going.
+            // Sending fails only while the fleet is being dropped.
             let _ = self.ack_sender.send(Acknowledgement {
                 tenant: tenant.clone(),
                 version: versions.newest.2,
@@ -199,7 +201,7 @@ impl CredentialTracker {
 }
 
 impl CredentialLease {
-    /// Whether nothing later has been heard of.
+    /// Whether no later rank is known.
     pub(super) fn is_newest(&self) -> bool {
         let book = self.held.book.lock();
         book.tenants.get(&self.tenant).is_some_and(|versions| versions.newest == self.rank)
@@ -242,27 +244,27 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_acknowledged_once_when_the_last_use_of_every_earlier_one_has_ended() {
+    fn version_is_acknowledged_once_after_all_earlier_leases_end() {
         let (held, mut acks, tenant) = held();
         let (one, two) = (held.lease(&tenant, v(1)).unwrap(), held.lease(&tenant, v(1)).unwrap());
         held.hear(&tenant, v(2));
         assert!(!one.is_newest());
         drop(one);
         let newer = held.lease(&tenant, v(2)).unwrap();
-        assert!(acks.try_recv().is_err(), "a connection of the first is open");
-        assert!(held.lease(&tenant, v(1)).is_none(), "the first is begun again");
+        assert!(acks.try_recv().is_err(), "version 1 still has a lease");
+        assert!(held.lease(&tenant, v(1)).is_none(), "version 1 was leased again");
         drop(two);
         assert_eq!(acks.try_recv().unwrap().version, 2);
         assert!(newer.is_newest());
         drop(newer);
         held.hear(&tenant, v(2));
-        assert!(acks.try_recv().is_err(), "it is said twice");
+        assert!(acks.try_recv().is_err(), "the version was acknowledged twice");
         held.hear(&tenant, (1, 2, 2));
-        assert!(acks.try_recv().is_err(), "a failover is no other credential");
+        assert!(acks.try_recv().is_err(), "a failover does not change the credential");
     }
 
     #[tokio::test]
-    async fn who_uses_nothing_acknowledges_at_once_and_a_stranger_not_at_all() {
+    async fn idle_tenant_is_acknowledged_at_once_and_an_untracked_one_never() {
         let (held, mut acks, tenant) = held();
         held.hear(&tenant, v(7));
         assert!(acks.try_recv().is_err(), "nothing was ever held");
@@ -270,7 +272,7 @@ mod tests {
         held.hear(&tenant, v(8));
         assert_eq!(acks.try_recv().unwrap().version, 8);
         let in_use = held.lease(&tenant, v(8)).unwrap();
-        assert!(held.take_if_idle().is_none(), "something is in use");
+        assert!(held.take_if_idle().is_none(), "a lease is still held");
         let (all, ()) = tokio::join!(held.take_all(), async {
             tokio::task::yield_now().await;
             drop(in_use);
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_rested_longest_is_forgotten_and_comes_back_under_another_name() {
+    fn longest_idle_tenant_is_forgotten_and_returns_under_a_new_instance_name() {
         let (held, mut acks, _) = held();
         let [a, b, c, d] = [1, 2, 3, 4].map(TenantId::from_random);
         let in_use = held.lease(&a, v(1));
@@ -288,9 +290,9 @@ mod tests {
         }
         assert_eq!(held.forget_one(), Some(ack_of(&c, 6, "p")));
         assert_eq!(held.forget_one(), Some(ack_of(&d, 6, "p")));
-        assert_eq!(held.forget_one(), None, "two may stay");
+        assert_eq!(held.forget_one(), None, "two tenants are within the limit");
         held.hear(&c, v(6));
-        assert!(acks.try_recv().is_err(), "it is a stranger");
+        assert!(acks.try_recv().is_err(), "the tenant is no longer tracked");
 
         let back = held.lease(&d, v(5));
         assert_eq!([held.instance(&a), held.instance(&d)], ["p", "p.2"]);
@@ -300,22 +302,22 @@ mod tests {
         assert_eq!(acks.try_recv(), Ok(ack_of(&d, 6, "p.2")));
         let all = held.take_if_idle().unwrap();
         assert_eq!(all.len(), 3);
-        assert!(all.contains(&ack_of(&b, 6, "p")), "a farewell under way is lost");
+        assert!(all.contains(&ack_of(&b, 6, "p")), "an undelivered farewell was lost");
     }
 
     #[test]
-    fn who_is_in_use_is_never_forgotten() {
+    fn tenant_with_a_lease_is_never_forgotten() {
         let (held, _acks, _) = held();
         let _in_use = [1, 2, 3].map(|n| held.lease(&TenantId::from_random(n), v(1)));
         assert_eq!(held.forget_one(), None);
     }
 
     #[test]
-    fn a_registry_that_came_back_may_count_from_an_earlier_version() {
+    fn restored_registry_may_use_an_earlier_credential_version() {
         let (held, mut acks, tenant) = held();
         drop(held.lease(&tenant, (1, 1, 5)));
         let restored = held.lease(&tenant, (1_000, 1_000, 4));
-        assert!(restored.is_some(), "the process would have to be started again");
+        assert!(restored.is_some(), "the process would need a restart");
         assert_eq!(acks.try_recv().unwrap().version, 4);
     }
 }

@@ -13,10 +13,10 @@ use tokio::{
 
 use crate::Error;
 
-/// For each address of a host that has several.
+/// The connect timeout for each address of a host that has several.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Undoes the two variables. Without them the options are returned as they are.
+/// Cancels the effect of `PGHOSTADDR` and `PGOPTIONS`. If neither is set, the options are returned unchanged.
 pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOptions, Error> {
     if options.get_options().is_some() {
         // sqlx can only append to `options`. The NUL bytes end that startup parameter and add a second, empty one, and
@@ -35,7 +35,7 @@ pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOpt
     Ok(options)
 }
 
-/// Whether options hold an address that overrides their host.
+/// Whether connect options contain a fixed address that overrides their host.
 pub(super) fn pins_address() -> bool {
     std::env::var_os("PGHOSTADDR").is_some()
 }

@@ -16,7 +16,7 @@ use super::lru::{EvictionFilter, LENT};
 use super::{OpenPool, Pools, shut};
 use crate::{Error, error::status::unanswered};
 
-/// What keeps a pool from being opened, as told to those who stand behind another's try.
+/// Why a pool is not open yet. It determines the error of callers that time out waiting for another caller's attempt.
 #[derive(Clone, Copy, Default)]
 pub(super) enum WaitReason {
     #[default]
@@ -27,12 +27,12 @@ pub(super) enum WaitReason {
 /// Where a share comes from.
 enum ShareSource {
     Free(Share),
-    /// When this one is closed.
+    /// The share becomes available once this pool is closed.
     Of(OpenPool),
 }
 
 impl Pools {
-    /// Takes a pool's worth of the budget, closing other pools until it is there; `waits` is called when it is not at once.
+    /// Reserves connections for one pool, closing other pools if necessary. Calls `waits` if it has to wait.
     pub(super) async fn share(&self, waits: impl FnOnce()) -> Result<Share, Error> {
         if let Ok(share) = self.budget.take(&self.account, &mut Vec::new()) {
             return Ok(share);
@@ -50,18 +50,19 @@ impl Pools {
         }
     }
 
-    /// How long an idle pool is waited for, however many wait before: where nothing is ever idle, that alone must not use
-    /// up their patience.
+    /// How long to wait for an idle pool before evicting a busy one. It includes the time in the queue, so that callers
+    /// do not time out just because no pool is ever idle.
     pub(super) fn a_while(&self) -> Duration {
         self.limits.patience / 10
     }
 
-    /// The share of a pool goes to who had it closed: in the budget, whoever comes last would find it first.
+    /// Evicts pools and takes over their shares directly. If the shares returned to the budget, a later caller could
+    /// take them first.
     async fn free_capacity(&self) -> Share {
         let a_while = self.a_while();
         let until = Instant::now() + a_while;
         let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
-        // Of another fleet's pools it may take several.
+        // If another fleet has smaller pools, several of them may be needed.
         let mut closed = Vec::new();
         loop {
             let is_first = shutting.is_empty();
@@ -69,7 +70,7 @@ impl Pools {
                 if !is_first {
                     sleep(a_while).await;
                 }
-                // While a session of the first is in use for long, others may become idle; no second goes that is not.
+                // The first evicted pool may be slow to close. Meanwhile evict further pools, but only idle ones.
                 self.find_capacity(is_first.then_some(until), &mut closed).await
             };
             tokio::select! {
@@ -82,18 +83,18 @@ impl Pools {
                 }
                 source = next => match source {
                     ShareSource::Free(share) => return share,
-                    // On its own: what a caller gives up must not let go of what is in use.
+                    // Close it in its own task, so that cancelling the caller does not release a share still in use.
                     ShareSource::Of(pool) => shutting.push(pool.runtime.clone().spawn(shut(pool))),
                 },
             }
         }
     }
 
-    /// Room that is free by now, or that of a pool which nobody needs; when there is none until then, that of the one
-    /// that was lent longest ago. One caller at a time looks for it; who waits for an idle one without an end keeps nobody
-    /// waiting.
+    /// Returns a free share or an idle pool to close. After `until`, it returns the least recently used pool, even if
+    /// that is busy. Callers with a deadline search one at a time. Callers without one do not take the lock, so they
+    /// block no others.
     async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
-        // Who has a part already stands in no line: whoever is at its head may lack just that.
+        // A caller that already has part of a share skips the queue, because the first in line may need that part.
         let is_in_line = until.is_some() && closed.is_empty();
         let _lock = OptionFuture::from(is_in_line.then(|| self.eviction_lock.lock())).await;
         loop {
@@ -108,7 +109,7 @@ impl Pools {
                 return ShareSource::Of(pool);
             }
             if is_late {
-                // The rest is with others who wait as well.
+                // Other waiting callers hold the rest of the budget. Release this part to avoid a deadlock.
                 closed.clear();
             }
             drop(among);
@@ -117,7 +118,7 @@ impl Pools {
     }
 }
 
-/// Takes the pool whose turn it is off its shelf, whichever fleet's that is.
+/// Removes the next pool to evict from its cache, choosing among all the given fleets.
 fn evict(among: &[Arc<Account>], which: EvictionFilter) -> Option<OpenPool> {
     let account = match among {
         [only] => only,

@@ -35,7 +35,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(super) struct Gate {
     state: watch::Sender<State>,
-    /// Of the listener, which starts with the first hold and ends with the pool.
+    /// The port of the local listener, which starts with the first hold and stops with the pool.
     port: OnceLock<Option<u16>>,
 }
 

@@ -7,32 +7,32 @@ use std::{
 
 use super::{PoolKey, PoolTarget};
 
-/// Whoever was lent a pool has a session of it by then, or has none to wait for: until then a pool that looks idle is
-/// not.
+/// How long a pool counts as in use after it was returned to a caller, which may not have acquired a connection yet.
 pub(super) const LENT: Duration = Duration::from_millis(20);
 
-/// What makes room for others.
+/// A pool that can be evicted.
 pub(super) trait Evictable: Clone {
     /// Whether no session is in use.
     fn is_idle(&self) -> bool;
 }
 
-/// Open pools by place; of those that are idle, the one lent longest ago is the first to go.
+/// Open pools by target. The least recently used idle pool is evicted first.
 pub(super) struct PoolCache<P> {
     pools: HashMap<PoolTarget, Slot<P>>,
-    /// Of former credentials: lent to nobody any more, and open for who has them unless their room is needed.
+    /// Pools with an old credential. New callers do not get them, but they stay open for existing callers unless their
+    /// connections are needed.
     draining: Vec<Slot<P>>,
     /// The tenants that are switching, with the placement that they had when the hold began.
     held: HashMap<String, u64>,
     pools_max: usize,
 }
 
-/// Which pools may go.
+/// Which pools may be evicted.
 #[derive(Clone, Copy)]
 pub(super) enum EvictionFilter {
-    /// Those that nobody needs then.
+    /// Only pools that are idle at this time.
     IdleAt(Instant),
-    /// Whoever has just got them; not one that is leaving, for what is still in use there will be for long.
+    /// Also busy pools, except draining ones: a connection still in use there is unlikely to be released soon.
     Any,
 }
 
@@ -42,20 +42,20 @@ struct Slot<P> {
     lent_at: Instant,
 }
 
-/// What was taken off the shelf, to be closed.
+/// A pool that was removed from the cache and must be closed.
 #[derive(Debug, PartialEq)]
 pub(super) struct EvictedPool<P> {
     pub(super) key: PoolKey,
     pub(super) pool: P,
 }
 
-/// What the shelf makes of a wish.
+/// The result of looking up a pool.
 #[derive(Debug, PartialEq)]
 pub(super) enum PoolLookup<P> {
     Open(P),
-    /// Nothing of that key; open it and `put` it.
+    /// No pool has this key; open one and `put` it.
     Missing,
-    /// The wish is for a place that has been left.
+    /// The key is older than that of the cached pool.
     Superseded,
     /// The tenant is switching to another group.
     Held,
@@ -85,7 +85,7 @@ impl<P: Evictable> PoolCache<P> {
         }
     }
 
-    /// Shelves a pool. What comes back must be closed: its predecessor, and what no longer fits.
+    /// Adds a pool. Returns the pools that must be closed: the one that it replaces, and any beyond the limit.
     pub(super) fn put(&mut self, key: PoolKey, pool: P, now: Instant) -> Vec<EvictedPool<P>> {
         let slot = Slot { pool, lent_at: now, key: key.clone() };
         let mut out: Vec<EvictedPool<P>> =
@@ -99,18 +99,18 @@ impl<P: Evictable> PoolCache<P> {
         out
     }
 
-    /// Keeps a pool that is lent no more, until it is taken by its key or its room is needed. It counts as in somebody's
-    /// hand until `lent_at`.
+    /// Keeps a pool as draining, until it is taken by its key or evicted. It counts as in use until `lent_at`.
     pub(super) fn leave(&mut self, EvictedPool { key, pool }: EvictedPool<P>, lent_at: Instant) {
         self.draining.push(Slot { key, pool, lent_at });
     }
 
-    /// Whether the pool that [`PoolCache::evict`] would take is leaving, and when it was lent: the least goes first.
+    /// The sort key of the pool that [`PoolCache::evict`] would take: whether it is draining, and when it was last
+    /// used. The pool with the smallest key is evicted first.
     pub(super) fn eviction_order(&self, which: EvictionFilter) -> Option<(bool, Instant)> {
         self.next(which).map(|(is_draining, slot)| (is_draining, slot.lent_at))
     }
 
-    /// Takes off the pool that was lent longest ago, to make room in the budget; one that is leaving only if no other may go.
+    /// Removes the least recently used pool. A draining pool is removed only if no other pool qualifies.
     pub(super) fn evict(&mut self, which: EvictionFilter) -> Option<EvictedPool<P>> {
         let key = self.next(which)?.1.key.clone();
         self.take(&key)
@@ -124,7 +124,7 @@ impl<P: Evictable> PoolCache<P> {
         }
     }
 
-    /// Takes off the pool of this very key.
+    /// Removes the pool with exactly this key.
     pub(super) fn take(&mut self, key: &PoolKey) -> Option<EvictedPool<P>> {
         if let Some(at) = self.draining.iter().position(|slot| slot.key == *key) {
             return Some(self.draining.swap_remove(at).into());
@@ -134,13 +134,13 @@ impl<P: Evictable> PoolCache<P> {
         slot.map(EvictedPool::from)
     }
 
-    /// Takes off every pool that is still lent and whose key matches.
+    /// Removes every pool whose key matches, except draining ones.
     pub(super) fn take_if(&mut self, matches: impl Fn(&PoolKey) -> bool) -> Vec<EvictedPool<P>> {
         let taken = self.pools.extract_if(|_, slot| matches(&slot.key));
         taken.map(|(_, slot)| slot.into()).collect()
     }
 
-    /// Takes off every pool of a tenant that is older than this rank, but for those that are leaving its place already.
+    /// Removes a tenant's pools that are older than `rank`, except draining ones of the same placement and epoch.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
         let old = |slot: &Slot<P>| slot.key.target.tenant == tenant && slot.key.rank < *rank;
         let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);
@@ -154,13 +154,13 @@ impl<P: Evictable> PoolCache<P> {
         self.held.get(tenant).copied()
     }
 
-    /// Lends no pool of the tenant until `release`. Returns its pools.
+    /// Stops returning the tenant's pools from `find` until `release`. Returns its pools.
     pub(super) fn hold(&mut self, tenant: &str, placement: u64) -> Vec<P> {
         self.held.entry(tenant.to_owned()).or_insert(placement);
         self.of_tenant(tenant)
     }
 
-    /// Returns the tenant's pools, if it was held.
+    /// Ends the hold. Returns the tenant's pools, if it was held.
     pub(super) fn release(&mut self, tenant: &str) -> Vec<P> {
         match self.held.remove(tenant) {
             Some(_) => self.of_tenant(tenant),
@@ -217,7 +217,7 @@ mod tests {
         }
     }
 
-    /// Idle, unless its name says otherwise.
+    /// A fake pool, which is idle unless its name starts with "busy".
     impl Evictable for &'static str {
         fn is_idle(&self) -> bool {
             !self.starts_with("busy")
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_wish_finds_the_same_pool() {
+    fn same_key_finds_the_same_pool() {
         let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
         assert_eq!(pool_cache.find(&key("a", 1, 1), now), PoolLookup::Missing);
         assert!(pool_cache.put(key("a", 1, 1), "pool", now).is_empty());
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn placement_counts_before_epoch() {
+    fn placement_takes_precedence_over_epoch() {
         let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
         pool_cache.put(key("a", 2, 1), "new", now);
         assert_eq!(pool_cache.find(&key("a", 1, 9), now), PoolLookup::Superseded);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_lent_longest_ago_goes_first() {
+    fn least_recently_used_pool_is_evicted_first() {
         let (mut pool_cache, now) = (PoolCache::new(2), Instant::now());
         let at = |n| now + n * LENT;
         pool_cache.put(key("a", 1, 1), "a", at(0));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_use_or_has_just_been_lent_goes_last() {
+    fn busy_or_just_returned_pool_is_evicted_last() {
         let (mut pool_cache, now) = (PoolCache::new(3), Instant::now());
         let at = |n| now + n * LENT;
         pool_cache.put(key("a", 1, 1), "busy a", at(0));
@@ -272,12 +272,12 @@ mod tests {
         let then = at(2) + Duration::from_nanos(1);
         assert_eq!(pools(pool_cache.put(key("d", 1, 1), "d", then)), ["b"]);
         assert_eq!(pool_cache.evict(EvictionFilter::IdleAt(then)), None, "c and d have just been lent");
-        assert_eq!(pools(pool_cache.put(key("e", 1, 1), "e", then)), ["busy a"], "when all are needed");
+        assert_eq!(pools(pool_cache.put(key("e", 1, 1), "e", then)), ["busy a"], "no pool is idle");
         assert_eq!(pools(pool_cache.evict(EvictionFilter::IdleAt(at(3)))), ["c"]);
     }
 
     #[test]
-    fn what_is_leaving_is_lent_no_more_and_makes_room_last() {
+    fn draining_pool_is_not_returned_and_is_evicted_last() {
         let (mut pool_cache, now) = (PoolCache::new(2), Instant::now());
         let at = |n| now + n * LENT;
         pool_cache.put(key("a", 1, 1), "a", at(0));
@@ -291,13 +291,13 @@ mod tests {
 
         let busy = EvictedPool { key: key("a", 1, 1), pool: "busy a" };
         pool_cache.leave(busy, at(0));
-        assert_eq!(pool_cache.evict(EvictionFilter::Any), None, "its room would not come soon");
-        assert!(pool_cache.take_older("a", &(1, 1, 2)).is_empty(), "it is leaving already");
+        assert_eq!(pool_cache.evict(EvictionFilter::Any), None, "a busy draining pool would not close soon");
+        assert!(pool_cache.take_older("a", &(1, 1, 2)).is_empty(), "it is already draining");
         assert_eq!(pools(pool_cache.take_older("a", &(1, 2, 2))), ["busy a"]);
     }
 
     #[test]
-    fn a_change_of_place_closes_that_tenants_pools_alone() {
+    fn take_older_removes_only_that_tenants_pools() {
         let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
         pool_cache.put(key("a", 1, 1), "a", now);
         pool_cache.put(key("b", 1, 1), "b", now);

@@ -1,9 +1,10 @@
 //! Connection pools, one per tenant, placement and credential, within one budget for the process.
 //!
-//! Another placement, epoch or credential is another pool, and the former one is closed; only the switch of an online
-//! move keeps a pool, and points it to the new group. One of a former credential leads to the right place still: it
-//! closes a moment later, or when its room is needed, so that a caller that has just got it is not turned away. A session
-//! is made as new when it comes back, so nothing of one caller reaches the next, wherever that one was cancelled.
+//! A new placement, epoch or credential gets a new pool, and the old pool is closed. There are two exceptions. The
+//! switch of an online move keeps the pool and points it to the new group. A pool with an old credential stays open
+//! briefly, unless its connections are needed, so that a caller that has just received it does not fail.
+//!
+//! Each session is reset when it is released, so no state reaches the next caller, even after a cancellation.
 
 pub(crate) mod acknowledge;
 mod budget;
@@ -94,7 +95,7 @@ impl Default for Limits {
     }
 }
 
-/// Where a pool leads, whatever its age; only the newest of a place is kept.
+/// What a pool connects to, regardless of its rank. Only the newest pool of each target is cached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PoolTarget {
     tenant: String,
@@ -104,7 +105,7 @@ struct PoolTarget {
 
 /// Placement number, epoch, credential version.
 type Rank = (u64, u64, u64);
-/// Later than every place that a tenant may have.
+/// A rank that is higher than any real one.
 const NOWHERE: Rank = (u64::MAX, u64::MAX, u64::MAX);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -115,13 +116,13 @@ struct PoolKey {
     rank: Rank,
 }
 
-/// A pool with its share of the budget, which returns when the last connection is closed.
+/// A pool and its share of the budget, which is released when the last connection is closed.
 #[derive(Clone)]
 struct OpenPool {
     pool: PgPool,
     share: Arc<Share>,
     lease: Arc<CredentialLease>,
-    /// Where it is closed, whichever fleet wants its room.
+    /// The runtime on which to close the pool, even if another fleet evicts it.
     runtime: Handle,
     /// Cancelled when its server may never answer again.
     abandoned: CancellationToken,
@@ -132,12 +133,12 @@ struct OpenPool {
 
 impl Evictable for OpenPool {
     fn is_idle(&self) -> bool {
-        // A session that is being opened or made as new counts as in use.
+        // A connection that is being opened or reset counts as in use.
         self.pool.num_idle() >= self.pool.size() as usize
     }
 }
 
-/// What all pools together hold.
+/// Totals over all pools.
 #[cfg(feature = "metrics")]
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PoolSizes {
@@ -146,12 +147,12 @@ pub(crate) struct PoolSizes {
     pub(crate) in_use: usize,
 }
 
-/// How much longer than anybody waits for a connection a pool of a former credential stays open: who has it in the hand,
-/// or stands in its line, is not turned away. Only where no other pool can make room it goes earlier, when it is idle.
+/// A pool with an old credential stays open for the acquire timeout plus this long, so that callers that have it or
+/// wait on it do not fail. It is closed earlier only if it is idle and no other pool can be evicted.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// So many times as many tenants as it may have pools a fleet remembers to have held a credential of: to be forgotten
-/// costs a tenant one write at the registry.
+/// A fleet tracks the credentials of this many tenants for each pool that it may open. Forgetting a tenant costs one
+/// write in the registry.
 const REMEMBERED_A_POOL: usize = 8;
 
 /// All pools of a fleet.
@@ -163,16 +164,16 @@ pub(crate) struct Pools {
     flights: SingleFlight<PoolKey, WaitReason>,
     held: CredentialTracker,
     standbys: StandbyTracker,
-    /// Nothing is opened any more, and nothing stays open out of courtesy.
+    /// Cancelled when the fleet closes. No pool is opened after that, and draining pools close at once.
     closing: CancellationToken,
-    /// Held by whoever looks for a pool that can go.
+    /// Held while a caller searches for a pool to evict.
     eviction_lock: tokio::sync::Mutex<()>,
     /// The roots of this service's identity, once they have changed. A resolution may be from before that.
     roots_pem: parking_lot::Mutex<String>,
 }
 
 impl Pools {
-    /// Versions of credentials that nothing earlier is held of are said to `said`.
+    /// Creates an empty set of pools, which sends its credential acknowledgements to `ack_sender`.
     pub(crate) fn new(
         limits: Limits,
         budget: Arc<Budget>,
@@ -229,7 +230,7 @@ impl Pools {
             if let Some(pool) = self.at(&key, resolution, &unseal).await? {
                 return Ok(pool);
             }
-            // Its sessions are dead: when it serves again, it begins anew.
+            // The standby is unavailable. Drop its pool, so that a new one is opened when it recovers.
             let gone = self.account.pool_cache.lock().take(&key);
             self.abandon(gone);
         }
@@ -238,7 +239,7 @@ impl Pools {
         pool.ok_or_else(|| superseded(&key))
     }
 
-    /// The pool of a place, opened if it is not yet; none when that is a standby which does not serve now.
+    /// Returns the pool for `key`, opening it if necessary. Returns `None` if its server is an unavailable standby.
     async fn at<F>(
         &self,
         key: &PoolKey,
@@ -256,10 +257,10 @@ impl Pools {
             return Ok(Some(pool));
         }
         let requested_at = Instant::now();
-        // Whoever waits for another's try waits as long as for a session, and no longer.
+        // Wait for another caller's attempt no longer than for a connection.
         let flight = self.flights.enter(key.clone(), self.limits.patience);
         let flight = flight.await.map_err(|lack| self.waited_in_vain(lack))?;
-        // Whoever went before may have been turned away, or have opened it.
+        // The previous caller may have found the standby unavailable, or may have opened the pool.
         if is_standby && !self.standbys.answers(&key.host).await {
             return Ok(None);
         }
@@ -270,7 +271,7 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
-        // Without a watch this is the first word of a change.
+        // Without a watch, this is where a changed resolution is first noticed.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
@@ -292,7 +293,7 @@ impl Pools {
         Ok(Some(pool))
     }
 
-    /// Shelves a new pool, unless something has changed while it was opened: then it goes as it came.
+    /// Caches a new pool. Drops it instead if the tenant changed or the fleet closed while it was being opened.
     fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
             let mut pool_cache = self.account.pool_cache.lock();
@@ -310,8 +311,8 @@ impl Pools {
         Ok(())
     }
 
-    /// Closes the pools that lead to where the tenant no longer is; all of them while it does not serve. While it
-    /// switches to another group, they are held instead.
+    /// Closes a tenant's outdated pools, or all of them if it is not serving. While the tenant switches to another
+    /// group, its pools are held instead.
     pub(crate) fn supersede(&self, resolution: &Resolution) {
         if self.follow_switch(resolution) {
             return;
@@ -343,7 +344,7 @@ impl Pools {
         }
     }
 
-    /// Closes all pools of a tenant that is not here any more.
+    /// Closes all pools of a tenant that was removed or is not serving.
     pub(crate) fn gone(&self, tenant: &TenantId) {
         self.leave(tenant, NOWHERE);
         self.account.pool_cache.lock().release(tenant.as_str());
@@ -354,8 +355,7 @@ impl Pools {
         self.retire(retired, tenant.as_str(), newest);
     }
 
-    /// Closes what was taken off the shelf to make room for the newest of a tenant; what leads to the same place, a
-    /// moment later.
+    /// Closes pools that were removed from the cache. If only a pool's credential is outdated, it is drained first.
     fn retire(&self, retired: Vec<EvictedPool<OpenPool>>, tenant: &str, newest: Rank) {
         for one in retired {
             let is_own = one.key.target.tenant == tenant;
@@ -383,15 +383,16 @@ impl Pools {
         }
     }
 
-    /// Closes a pool of a former credential when nobody can be waiting for it any more; its share is its own until then.
+    /// Drains a pool with an old credential, and closes it once no caller can be waiting on it. It keeps its share of
+    /// the budget until then.
     fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
-        // It is the last to make room, and does so before one that is in use must.
+        // It becomes evictable after half of `a_while`, so it is chosen before a busy pool is.
         let in_hand_until = Instant::now() + self.a_while() / 2;
         self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
-            // Either way it is closed now, unless it has made room meanwhile.
+            // After the timeout, or when the fleet closes, close the pool unless it was evicted meanwhile.
             let _ = tokio::time::timeout(stays, closing.cancelled()).await;
             if let Some(former) = account.upgrade().and_then(|account| account.pool_cache.lock().take(&key)) {
                 shut(former.pool).await;
@@ -399,7 +400,7 @@ impl Pools {
         });
     }
 
-    /// Closes everything and waits for connections in use to come back: what was held, and is no more.
+    /// Closes all pools and waits for their connections to be released. Returns the farewells to send.
     pub(crate) async fn close(&self) -> Vec<Acknowledgement> {
         self.closing.cancel();
         let all = self.account.pool_cache.lock().take_all();
@@ -417,7 +418,7 @@ impl Pools {
             PoolSizes {
                 pools: sizes.pools + 1,
                 idle: sizes.idle + idle,
-                // The two are read one after the other.
+                // The two numbers are not read atomically.
                 in_use: sizes.in_use + all.saturating_sub(idle),
             }
         })
@@ -479,7 +480,7 @@ impl Pools {
     }
 }
 
-/// By what it is known: `Access::Read` is a standby's; the primary has one pool, whoever uses it.
+/// Builds a pool's key. `Access::Read` means a standby; reads on the primary share the `Access::Write` pool.
 fn key(resolution: &Resolution, access: Access, host: &Host) -> PoolKey {
     let target = PoolTarget {
         tenant: resolution.tenant.to_string(),
@@ -497,7 +498,7 @@ fn switching(key: &PoolKey) -> Error {
     Error::NotServing { tenant: key.target.tenant.clone(), state: SWITCHING.to_owned() }
 }
 
-/// Whether a pool leads to the same place as the newest, with an earlier credential.
+/// Whether a pool has the same placement and epoch as `newest`, but an earlier credential.
 fn precedes(key: &PoolKey, newest: Rank) -> bool {
     (key.rank.0, key.rank.1) == (newest.0, newest.1) && key.rank.2 < newest.2
 }

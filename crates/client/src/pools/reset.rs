@@ -1,26 +1,27 @@
 //! Resets a session before another caller reuses it.
 //!
-//! A caller may be cancelled between any two of its statements, and what it has set stays in the session. Whoever comes
-//! next is of the same tenant, and of another request: another person's settings, another search path, half a
-//! transaction. Statements that sqlx itself has prepared stay, as it goes on using them.
+//! A caller may be cancelled between any two statements, leaving settings, a search path or an open transaction in the
+//! session. The next caller belongs to the same tenant, but may act for a different user. Statements that sqlx has
+//! prepared are kept, because sqlx continues to use them.
 
 use sqlx::{Column, Executor, PgConnection, Row};
 
 use crate::trace::debug;
 
-/// All in one round trip. The last answers with the statements that a caller has prepared by itself.
+/// Resets a session in one round trip. The last query lists the statements that a caller created with `PREPARE`.
 ///
-/// sqlx does not tell whether a transaction is open, and `ROLLBACK` without one logs a warning. After `BEGIN` there is one.
+/// sqlx does not report whether a transaction is open, and `ROLLBACK` without one logs a warning, so `BEGIN` comes
+/// first.
 pub(crate) const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; \
     CLOSE ALL; UNLISTEN *; SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; \
     SELECT quote_ident(name) AS prepared FROM pg_prepared_statements WHERE from_sql";
 
-/// The SQLSTATE with which a failed transaction refuses everything but its end.
+/// The SQLSTATE for a statement in a failed transaction.
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
-/// Makes a session as it was when it began; false when it cannot be, and is fit for nobody.
+/// Resets a session to its initial state. Returns false if that fails, in which case it must not be reused.
 ///
-/// Never an error: sqlx would end the TLS session first, and wait in vain for a server that knows of nothing to answer.
+/// It never returns an error, because sqlx would then shut down TLS and wait for a reply that the server never sends.
 pub(super) async fn reset(session: &mut PgConnection) -> bool {
     match clean(session).await {
         Ok(()) => true,

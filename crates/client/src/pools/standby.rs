@@ -1,11 +1,8 @@
 //! Tracks which standbys are reachable, so that reads do not wait for one that is down.
 //!
-//! ```text
-//! read ─► does it answer? (knocked at once a second) ─► is its pool open? ─► lent
-//!              └─ no: the next standby, then the primary       └─ no: does it let a session in? ─► lent
-//!                                                                        └─ no: likewise, and it is left alone for a while
-//! ```
-//! One that starts, or has not heard of a new database or credential yet, lets nobody in.
+//! A read tries each standby, and then the primary. A standby is used if it accepts TCP connections, which is checked
+//! at most once a second. Before a new pool is returned, a login must also succeed; if it fails, the standby is skipped
+//! for a while. Logins fail while a standby starts, or until it has replayed a new database or credential.
 
 use std::{
     collections::HashMap,
@@ -18,11 +15,11 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{Host, TenantId};
 
-/// How long a knock may take, and how long what came of it is believed.
+/// The timeout of a TCP probe, and how long its result is cached.
 const KNOCK: Duration = Duration::from_secs(1);
-/// For a session, TLS and login included.
+/// The timeout for opening a session, including TLS and login.
 const LOGIN: Duration = Duration::from_secs(2);
-/// For one that lets nobody in.
+/// How long a standby is skipped after a failed login.
 const REST: Duration = Duration::from_secs(5);
 
 /// The order in which a tenant tries the standbys. It differs between tenants, which spreads their reads.
@@ -47,14 +44,14 @@ struct StandbyStatus {
 }
 
 impl StandbyTracker {
-    /// Whether somebody listens there, or did a second ago.
+    /// Whether the standby accepts TCP connections. The result is cached for a second.
     pub(super) async fn answers(&self, host: &Host) -> bool {
         let now = Instant::now();
         if let Some(known) = self.0.lock().get_mut(host) {
             if now < known.until {
                 return known.answers;
             }
-            // One knocks; the others go by the last word meanwhile.
+            // This caller probes; the others use the previous result meanwhile.
             known.until = now + KNOCK;
         }
         let knocked = timeout(KNOCK, TcpStream::connect((host.host.as_str(), host.port))).await;
@@ -63,7 +60,7 @@ impl StandbyTracker {
         answers
     }
 
-    /// Whether it lets this pool's sessions in.
+    /// Whether the pool can log in to the standby.
     pub(super) async fn lets_in(&self, host: &Host, pool: &PgPool) -> bool {
         let is_in = matches!(timeout(LOGIN, pool.acquire()).await, Ok(Ok(_)));
         if !is_in {

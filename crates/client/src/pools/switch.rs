@@ -20,7 +20,7 @@ impl Pools {
             }
             drop(pool_cache);
             if !has_moved {
-                // An election at the source ends its pools as at any other time.
+                // An election in the source group closes the pools as usual.
                 self.leave(&resolution.tenant, rank(resolution));
             }
             return true;
@@ -62,7 +62,7 @@ impl Pools {
         pools.iter().any(|open| open.gate.was_held(since))
     }
 
-    /// Ends a hold whose end the watch has not reported, because the tenant has since resolved in another way.
+    /// Ends a hold when a resolve shows that the tenant is serving, although the watch has not reported that yet.
     pub(crate) fn end_hold(&self, serving: &Resolution) {
         let held_at = self.account.pool_cache.lock().held_at(serving.tenant.as_str());
         if held_at.is_some() {

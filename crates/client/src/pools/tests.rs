@@ -74,7 +74,7 @@ async fn get(pools: &Pools, resolution: &Resolution) -> Result<PgPool, Error> {
 }
 
 #[tokio::test]
-async fn the_budget_holds_over_all_pools() {
+async fn budget_is_shared_by_all_pools() {
     let pools = pools(10, 8);
     let a = get(&pools, &resolution(1, 1)).await.unwrap();
     let b = get(&pools, &resolution(2, 1)).await.unwrap();
@@ -82,8 +82,8 @@ async fn the_budget_holds_over_all_pools() {
     let c = get(&pools, &resolution(3, 1)).await.unwrap();
     assert!(a.is_closed() && !b.is_closed() && !c.is_closed());
     let sizes = PoolSizes { pools: 2, ..PoolSizes::default() };
-    assert_eq!(pools.sizes(), sizes, "nothing is dialled yet");
-    assert_eq!(pools.tally().capacity_waits(), 1, "only the last had to make room");
+    assert_eq!(pools.sizes(), sizes, "no connection is open yet");
+    assert_eq!(pools.tally().capacity_waits(), 1, "only the last pool had to wait for an eviction");
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
     assert_eq!(free(&pools), 0);
     pools.close().await;
@@ -92,17 +92,17 @@ async fn the_budget_holds_over_all_pools() {
 }
 
 #[tokio::test]
-async fn who_reads_shares_the_primarys_pool_while_there_is_no_standby() {
+async fn reads_share_the_primarys_pool_without_a_standby() {
     let (pools, tenant) = (pools(10, 100), resolution(1, 1));
     get(&pools, &tenant).await.unwrap();
-    let unseal = async || -> Result<GetCredentialResponse, Error> { panic!("it is open") };
+    let unseal = async || -> Result<GetCredentialResponse, Error> { panic!("the pool is already open") };
     pools.get(&tenant, Access::Read, unseal).await.unwrap();
     assert_eq!(pools.sizes().pools, 1);
 }
 
-/// Each of them would find an idle pool a moment later, and all of them together far too late.
+/// If each caller waited for an idle pool in turn, the later ones would time out.
 #[tokio::test]
-async fn a_crowd_does_not_wait_for_idle_pools_one_after_the_other() {
+async fn concurrent_callers_do_not_wait_for_idle_pools_in_turn() {
     let crowd = 2 * Limits::default().patience.as_millis() / LENT.as_millis();
     let limits = Limits { connections_max: 8, connections_per_pool_max: 4, ..Limits::default() };
     let pools = within(limits, Arc::default());
@@ -113,7 +113,7 @@ async fn a_crowd_does_not_wait_for_idle_pools_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_new_placement_closes_the_former_pool_and_refuses_the_former_wish() {
+async fn new_placement_closes_the_old_pool_and_rejects_the_old_resolution() {
     let pools = pools(10, 100);
     let old = get(&pools, &resolution(1, 1)).await.unwrap();
     pools.supersede(&resolution(1, 2));
@@ -129,20 +129,20 @@ async fn closes(pool: &PgPool, within: Duration) -> bool {
 }
 
 #[tokio::test]
-async fn whoever_does_not_serve_or_is_gone_has_no_pool() {
+async fn pools_of_a_suspended_or_removed_tenant_are_closed() {
     let pools = pools(10, 100);
     let lent = get(&pools, &resolution(1, 1)).await.unwrap();
     let suspended = Resolution { state: State::Suspended, ..resolution(1, 1) };
     pools.supersede(&suspended);
     assert!(closes(&lent, Duration::from_secs(5)).await, "suspended");
-    // The same place again, once it is active again.
+    // The tenant is active again, with the same placement.
     let lent = get(&pools, &resolution(1, 1)).await.unwrap();
     pools.gone(&resolution(1, 1).tenant);
     assert!(closes(&lent, Duration::from_secs(5)).await, "gone");
 }
 
 #[tokio::test]
-async fn whoever_makes_room_for_another_tenant_is_not_taken_for_one_with_a_new_credential() {
+async fn evicted_pool_is_not_drained_like_one_with_an_old_credential() {
     let limits = Limits { pools_max: 1, patience: Duration::from_secs(600), ..Limits::default() };
     let pools = within(limits, Arc::default());
     let evicted = get(&pools, &resolution(1, 1)).await.unwrap();
@@ -151,9 +151,9 @@ async fn whoever_makes_room_for_another_tenant_is_not_taken_for_one_with_a_new_c
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
 }
 
-/// Each in the line would try for itself, as long as whoever stood before it.
+/// Without a shared timeout, each waiting caller would make its own attempt after the previous one failed.
 #[tokio::test]
-async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
+async fn callers_waiting_for_a_pool_that_cannot_open_fail_together() {
     let (pools, tenant) = (pools(10, 100), resolution(1, 1));
     let tries = Cell::new(0);
     let unseal = async || {
@@ -168,7 +168,7 @@ async fn a_crowd_before_a_pool_that_cannot_be_opened_is_sent_away_together() {
 }
 
 #[tokio::test]
-async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() {
+async fn queued_callers_get_exhausted_when_the_budget_is_full() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let _all = pools.share(|| ()).await.unwrap();
     for result in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
@@ -177,10 +177,10 @@ async fn who_stands_behind_one_that_finds_no_room_does_not_blame_the_registry() 
 }
 
 #[tokio::test]
-async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget_holds_by_then() {
+async fn queued_caller_gets_the_error_that_blocks_the_first_caller() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let all = pools.share(|| ()).await.unwrap();
-    // Neither of those ahead is ever looked after again.
+    // Each `ahead` future is polled only once.
     let mut ahead = Box::pin(get(&pools, &tenant));
     assert!(futures::poll!(&mut ahead).is_pending());
     drop(all);
@@ -196,7 +196,7 @@ async fn who_stands_behind_another_hears_what_that_one_lacks_whatever_the_budget
 }
 
 #[tokio::test]
-async fn room_is_for_who_has_made_it() {
+async fn freed_share_goes_to_the_caller_that_evicted_the_pool() {
     let (pools, first, second) = (pools(10, 4), resolution(1, 1), resolution(2, 1));
     let former = get(&pools, &first).await.unwrap();
     tokio::time::sleep(LENT).await;
@@ -204,18 +204,18 @@ async fn room_is_for_who_has_made_it() {
     assert!(futures::poll!(&mut maker).is_pending());
     former.close_event().await;
     tokio::task::yield_now().await;
-    assert_eq!(free(&pools), 0, "whoever comes now takes it");
+    assert_eq!(free(&pools), 0, "a later caller could take the freed share");
     maker.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_pool_is_opened_once_however_many_ask() {
+async fn concurrent_callers_open_a_pool_once() {
     let pools = pools(10, 100);
     let tenant = resolution(1, 1);
     let unsealed = Cell::new(0);
     let unseal = async || {
         unsealed.set(unsealed.get() + 1);
-        // All others come while the first waits for its answer.
+        // All other callers arrive while the first waits for its credential.
         tokio::task::yield_now().await;
         Ok(credential(&tenant))
     };
@@ -226,7 +226,7 @@ async fn a_pool_is_opened_once_however_many_ask() {
 }
 
 #[tokio::test]
-async fn nothing_is_opened_for_who_does_not_serve_or_with_a_foreign_credential() {
+async fn no_pool_opens_for_a_suspended_tenant_or_with_another_roles_credential() {
     let pools = pools(10, 100);
     let mut suspended = resolution(1, 1);
     suspended.state = State::Suspended;
@@ -238,12 +238,12 @@ async fn nothing_is_opened_for_who_does_not_serve_or_with_a_foreign_credential()
 }
 
 #[test]
-fn the_pin_is_of_the_certificate() {
+fn empty_pin_is_accepted_and_an_unmatched_pin_is_not() {
     assert!(is_pinned("", &[]));
     assert!(!is_pinned("", &[1; 32]));
 }
 
-/// The same place, with the next credential.
+/// The same resolution with the next credential.
 fn rotated(from: &Resolution) -> Resolution {
     Resolution {
         strings: PackedStrings::new("a", &format!("{}_b", from.tenant), from.database(), []).unwrap(),
@@ -253,7 +253,7 @@ fn rotated(from: &Resolution) -> Resolution {
 }
 
 #[tokio::test]
-async fn a_pool_of_a_former_credential_stays_for_who_has_it_and_counts_as_long() {
+async fn pool_with_an_old_credential_stays_open_and_keeps_its_share() {
     let pools = beside(&pools(10, 8), 8, 4);
     let tenant = resolution(1, 1);
     let old = get(&pools, &tenant).await.unwrap();
@@ -270,7 +270,7 @@ async fn a_pool_of_a_former_credential_stays_for_who_has_it_and_counts_as_long()
 }
 
 #[tokio::test]
-async fn a_pool_of_a_former_credential_makes_room_for_its_successor_where_there_is_no_other() {
+async fn pool_with_an_old_credential_is_evicted_for_its_successor_as_a_last_resort() {
     let pools = beside(&pools(10, 4), 4, 4);
     let tenant = resolution(1, 1);
     let old = get(&pools, &tenant).await.unwrap();
@@ -280,7 +280,7 @@ async fn a_pool_of_a_former_credential_makes_room_for_its_successor_where_there_
 }
 
 #[tokio::test]
-async fn a_pool_of_a_former_credential_ends_by_itself() {
+async fn pool_with_an_old_credential_closes_after_a_delay() {
     let (pools, tenant) = (pools(10, 8), resolution(1, 1));
     let old = get(&pools, &tenant).await.unwrap();
     pools.supersede(&rotated(&tenant));
@@ -288,7 +288,7 @@ async fn a_pool_of_a_former_credential_ends_by_itself() {
 }
 
 #[tokio::test]
-async fn fleets_of_one_process_take_room_from_each_other_also_where_their_pools_differ_in_size() {
+async fn fleets_evict_each_others_pools_even_if_pool_sizes_differ() {
     let small = beside(&pools(10, 8), 8, 2);
     let large = beside(&small, 8, 4);
     let mut lent = Vec::new();
@@ -309,7 +309,7 @@ async fn fleets_of_one_process_take_room_from_each_other_also_where_their_pools_
 }
 
 #[tokio::test]
-async fn room_that_is_gathered_from_smaller_pools_is_for_who_has_made_it() {
+async fn shares_collected_from_smaller_pools_stay_with_the_evicting_caller() {
     let small = beside(&pools(10, 4), 4, 2);
     let (mut large, tenant) = (beside(&small, 4, 4), resolution(3, 1));
     large.limits.patience = Duration::from_secs(600);
@@ -321,11 +321,11 @@ async fn room_that_is_gathered_from_smaller_pools_is_for_who_has_made_it() {
     first.close_event().await;
     tokio::task::yield_now().await;
     assert!(futures::poll!(&mut maker).is_pending());
-    assert_eq!(small.budget.taken(), 4, "whoever comes now takes the half");
+    assert_eq!(small.budget.taken(), 4, "a later caller could take the freed half");
 }
 
 #[tokio::test]
-async fn two_that_have_each_gathered_a_half_do_not_wait_for_each_other_for_ever() {
+async fn two_callers_with_half_a_share_each_do_not_deadlock() {
     let small = beside(&pools(10, 4), 4, 2);
     let mut large = beside(&small, 4, 4);
     large.limits.patience = Duration::from_secs(20);
@@ -339,7 +339,7 @@ async fn two_that_have_each_gathered_a_half_do_not_wait_for_each_other_for_ever(
 }
 
 #[tokio::test]
-async fn each_fleet_keeps_within_its_own_limit_and_one_without_pools_raises_nobodys() {
+async fn each_fleet_keeps_its_own_limit_and_an_unused_fleet_does_not_raise_the_total() {
     let large = beside(&pools(10, 8), 12, 4);
     let (small, _without_pools) = (beside(&large, 4, 4), beside(&large, 100, 4));
     let oldest = get(&large, &resolution(1, 1)).await.unwrap();
@@ -353,7 +353,7 @@ async fn each_fleet_keeps_within_its_own_limit_and_one_without_pools_raises_nobo
 }
 
 #[tokio::test]
-async fn what_changed_while_it_was_opened_is_not_lent() {
+async fn pool_superseded_while_opening_is_not_returned() {
     let pools = pools(10, 100);
     let tenant = resolution(1, 1);
     let unseal = || async {

@@ -128,17 +128,17 @@ impl Resolution {
         self.state == State::Active && self.home.write.is_some()
     }
 
-    /// Whether only an election or a switch keeps it from serving.
+    /// Whether only an election or a switch keeps the tenant from serving.
     pub(crate) fn is_changing_primary(&self) -> bool {
         self.state == State::Active && self.home.changing_primary
     }
 
-    /// Whether the switch of an online move holds it.
+    /// Whether the tenant is paused for the switch of an online move.
     pub(crate) fn is_switching(&self) -> bool {
         self.is_changing_primary() && self.home.switching
     }
 
-    /// A claim that leads here.
+    /// A selector that resolves to this tenant.
     pub(crate) fn selector(&self) -> Option<Selector> {
         self.strings.names().find_map(|(_, name)| Selector::of_key(name))
     }
@@ -148,7 +148,7 @@ impl Resolution {
         (self.placement, self.epoch, self.credential_version)
     }
 
-    /// Why it does not serve, for an error.
+    /// The error that explains why the tenant is not serving.
     pub(crate) fn not_serving(&self) -> Error {
         let state = match self.state {
             State::Active if self.home.switching => SWITCHING,

@@ -4,7 +4,8 @@
 //! t_0123456789ab_aScho-ray⏎Dcho-ray.example⏎
 //! └ database ──┘   └ slug
 //! ```
-//! What is a part of another text already is held with it, as database and slug nearly always are.
+//! A string that occurs inside another one is not stored again. That nearly always applies to the database and the
+//! slug.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -13,14 +14,14 @@ use reeve_types::values::Setting;
 
 use crate::Selector;
 
-/// Texts up to this length need no memory elsewhere; those of most tenants do not.
+/// Text up to this length is stored inline, without an allocation. That covers most tenants.
 const INLINE_BYTES: usize = 76;
-/// Ends each name; no claim has one in it.
+/// Terminates each claim key. No claim contains it.
 const END: char = '\n';
 
 pub(crate) type Settings = BTreeMap<String, Setting>;
 
-/// Slug, role, database, the claims that lead here, and settings.
+/// A tenant's slug, role, database, claim keys and settings.
 #[derive(Clone, PartialEq)]
 pub(crate) enum PackedStrings {
     Inline {
@@ -35,7 +36,7 @@ pub(crate) enum PackedStrings {
     },
 }
 
-/// Places in the text: where role, database and slug begin and end, and where the names begin.
+/// Offsets in the text: the start and end of role, database and slug, and the start of the claim keys.
 type Offsets<T> = [T; 7];
 
 const ROLE: usize = 0;
@@ -44,7 +45,7 @@ const SLUG: usize = 4;
 const NAMES: usize = 6;
 
 impl PackedStrings {
-    /// None when it is more than any registry would say.
+    /// Returns `None` if the text is too long for 16-bit offsets.
     pub(crate) fn new(
         slug: &str,
         role: &str,
@@ -80,7 +81,7 @@ impl PackedStrings {
         self.within(DATABASE)
     }
 
-    /// The keys of the claims that lead here, and where each begins.
+    /// Each claim key with its offset.
     pub(crate) fn names(&self) -> impl Iterator<Item = (u16, &str)> {
         let mut at = usize::from(self.marks()[NAMES]);
         let names = self.text()[at..].split_terminator(END);
@@ -95,20 +96,20 @@ impl PackedStrings {
         self.names().any(|(_, name)| name == key)
     }
 
-    /// The name that begins there.
+    /// The claim key at offset `at`.
     pub(crate) fn name(&self, at: u16) -> &str {
         let rest = self.text().get(at.into()..).unwrap_or_default();
         rest.split_once(END).map_or(rest, |(name, _)| name)
     }
 
-    /// Whether the name that begins there is this one.
+    /// Whether the claim key at offset `at` equals `key`.
     pub(crate) fn is_name(&self, at: u16, key: &str) -> bool {
         let rest = self.text().as_bytes().get(at.into()..);
         rest.and_then(|rest| rest.strip_prefix(key.as_bytes()))
             .is_some_and(|rest| rest.first() == Some(&(END as u8)))
     }
 
-    /// The same with one name more.
+    /// Returns a copy with one more claim.
     pub(crate) fn with(&self, name: &Selector) -> PackedStrings {
         let more = PackedStrings::of(format!("{}{}{END}", self.text(), name.key()), self.marks());
         more.with_settings(self.settings().cloned())
@@ -121,7 +122,7 @@ impl PackedStrings {
         }
     }
 
-    /// The same with these settings, if there are any.
+    /// Attaches these settings, if there are any.
     pub(crate) fn with_settings(self, settings: Option<Arc<Settings>>) -> PackedStrings {
         if settings.is_none() {
             return self;
@@ -131,7 +132,7 @@ impl PackedStrings {
 
     fn of(text: String, marks: Offsets<u16>) -> PackedStrings {
         match ArrayString::from(&text) {
-            // No mark lies behind the text.
+            // The offsets fit in a byte, because none exceeds the text's length.
             Ok(text) => PackedStrings::Inline { text, marks: marks.map(|mark| mark as u8) },
             Err(_) => PackedStrings::Elsewhere { text: text.into_boxed_str(), marks, settings: None },
         }
@@ -158,7 +159,7 @@ impl PackedStrings {
     }
 }
 
-/// Where a word begins and ends in the text, which grows by it if it is not there.
+/// Returns the start and end of `part` in `text`, appending it if it is not there yet.
 fn put(text: &mut String, part: &str) -> Option<(u16, u16)> {
     let at = text.find(part).unwrap_or(text.len());
     if at == text.len() {
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_text_comes_back_whole() {
+    fn packed_strings_round_trip() {
         let (slug, domain) =
             (Selector::slug("cho-ray").unwrap(), Selector::domain("cho-ray.example").unwrap());
         let long = Selector::domain(&format!("{0}.{0}.example", "a".repeat(60))).unwrap();

@@ -54,7 +54,7 @@ impl Api {
         Ok(Api { channel: Failover::new(nodes, connector, tuning)? })
     }
 
-    /// Over no node: every call fails at once.
+    /// Clients without any node. Every call fails at once.
     #[cfg(feature = "mock")]
     pub(crate) fn nowhere() -> Api {
         Api { channel: Failover::nowhere() }

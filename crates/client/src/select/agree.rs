@@ -17,7 +17,7 @@ pub struct Mismatch {
     pub other: (Kind, Option<TenantId>),
 }
 
-/// Judges the answers, of which there is at least one, in the order of their names.
+/// Returns the tenant that all lookups resolved to, or the reason to reject the request.
 pub(crate) fn agree(
     answers: Vec<(Kind, Result<Arc<Resolution>, Error>)>,
 ) -> Result<Arc<Resolution>, Refused> {
@@ -30,7 +30,7 @@ pub(crate) fn agree(
             }
             (Ok(_), Some(_)) => {}
             (Ok(tenant), None) => found = Some((kind, tenant)),
-            // Whoever could not be asked decides nothing; who is known not to be there does.
+            // A failed lookup takes precedence over a definite "not found" or "not serving".
             (Err(error), _) => match &failed {
                 Some((_, held)) if is_known(&error) || !is_known(held) => {}
                 _ => failed = Some((kind, error)),
@@ -38,7 +38,7 @@ pub(crate) fn agree(
         }
     }
     match (found, failed) {
-        // A name of nobody, beside one of somebody: to say more would tell who exists.
+        // Only some selectors resolve. Report a plain mismatch, so as not to reveal which tenants exist.
         (Some((first, one)), Some((kind, error))) if is_known(&error) => {
             Err(mismatch(first, &one, kind, None))
         }
@@ -48,7 +48,7 @@ pub(crate) fn agree(
     }
 }
 
-/// Whether the registry has spoken: nobody, or nobody who serves.
+/// Whether the error is a definite answer: the tenant is unknown or is not serving.
 pub(crate) fn is_known(error: &Error) -> bool {
     matches!(error, Error::Unknown(_) | Error::NotServing { .. })
 }

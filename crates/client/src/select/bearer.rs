@@ -5,7 +5,7 @@ use http::{HeaderMap, header::AUTHORIZATION};
 use super::{InvalidToken, Kind, SelectorCandidate, Verify, only};
 use crate::Refused;
 
-/// Verifies the bearer token, if there is one. Another scheme is somebody else's, and no token.
+/// Verifies the bearer token, if there is one. Any other scheme counts as a missing token.
 pub(super) fn read(
     headers: &HeaderMap,
     verify: &dyn Verify,
@@ -13,7 +13,7 @@ pub(super) fn read(
 ) -> Result<(), Refused> {
     let value = only(headers, &AUTHORIZATION)?;
     let after = value.and_then(after_bearer).ok_or(Refused::TokenMissing)?;
-    // One space and one word: what another reader might take for a token is none that is passed over here.
+    // Reject a malformed value instead of ignoring it, because another parser might accept it as a token.
     let token = after.strip_prefix(' ').map(|rest| rest.trim_matches(' '));
     let is_token = |token: &&str| !token.is_empty() && !token.contains(char::is_whitespace);
     let token = token.filter(is_token).ok_or(Refused::TokenInvalid(InvalidToken::Malformed))?;
@@ -27,7 +27,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// What follows the scheme, when it is this one.
+/// The text after the scheme, if the scheme is `Bearer`.
 fn after_bearer(value: &str) -> Option<&str> {
     let is_letter = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     let end = value.find(|c| !is_letter(c)).unwrap_or(value.len());

@@ -57,19 +57,19 @@ impl Hosts {
     fn host<'a>(&self, head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
         let requested = requested_host(head)?;
         if !self.proxies.is_empty() && head.peer.is_none() && head.headers.contains_key(FORWARDED) {
-            // To pass it over would pass over a name, and to believe it would believe anybody.
+            // Ignoring the header could select the wrong tenant, and trusting it would let any client choose one.
             return Err(refused("the address of the proxy that sent it is unknown"));
         }
         let is_trusted = |peer: IpAddr| self.proxies.iter().any(|range| range.contains(peer));
         if head.peer.is_some_and(is_trusted) {
-            // Several proxies in a row join theirs by commas, which no domain has.
+            // Chained proxies join their values with commas. Such a value is rejected later as an invalid domain.
             return Ok(only(head.headers, &FORWARDED)?.or(requested));
         }
         Ok(requested)
     }
 }
 
-/// `:authority`, or the authority of an absolute target, or `Host`. Two that differ are an attack or a defect.
+/// The host from `:authority`, an absolute request target or `Host`. The request is rejected if they differ.
 fn requested_host<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
     let host = only(head.headers, &HOST)?;
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
@@ -81,7 +81,7 @@ fn requested_host<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
     }
 }
 
-/// An address is a fine host, but nobody's name.
+/// Whether the host is an IP address, which cannot identify a tenant.
 fn is_address(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     host.starts_with('[') || name.parse::<IpAddr>().is_ok()

@@ -141,13 +141,13 @@ impl Select {
 }
 
 impl Rule {
-    /// Adds what is there to the wishes, or says what is missing.
+    /// Adds the selectors that are present to `wishes`, or returns what is missing or malformed.
     fn read(&self, head: &Head<'_>, wishes: &mut Vec<SelectorCandidate>) -> Read {
         let wish = match self {
             Rule::Domain(hosts) => hosts.read(head)?.map(SelectorCandidate::domain),
             Rule::Header(name) => header(head.headers, name)?.map(SelectorCandidate::header),
             Rule::Token(verify) => return bearer::read(head.headers, verify.as_ref(), wishes),
-            // Both sides are read, so that nothing that is there stays unread.
+            // Always read both sides, so that no selector in the request is ignored.
             Rule::And(left, right) => return both(left.read(head, wishes), right.read(head, wishes)),
             Rule::Beside(left, right) => return first(left.read(head, wishes), right.read(head, wishes)),
             Rule::Or(left, right) => return either(left.read(head, wishes), right.read(head, wishes)),
@@ -171,18 +171,18 @@ impl Rule {
 
 type Read = Result<(), Refused>;
 
-/// One of them is enough; but what is there and cannot be read is never made good by the other.
+/// Requires either selector. A malformed one rejects the request even if the other is valid.
 fn either(left: Read, right: Read) -> Read {
     match (left, right) {
         (Err(refused), _) | (_, Err(refused)) if !refused.is_absence() => Err(refused),
-        // Of two that are missing the token is the one that a caller can bring.
+        // If both are missing, report the token, because the caller can supply it.
         (Err(Refused::TokenMissing), Err(_)) => Err(Refused::TokenMissing),
         (Err(_), right) => right,
         (Ok(()), _) => Ok(()),
     }
 }
 
-/// The first must be there, and what is there of the other must be readable.
+/// Requires the first selector. The second is optional, but must not be malformed.
 fn first(left: Read, right: Read) -> Read {
     match (left, right) {
         (Err(refused), _) | (_, Err(refused)) if !refused.is_absence() => Err(refused),
@@ -208,7 +208,8 @@ fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Selector>, Re
     })
 }
 
-/// The one value of a header. Two are refused even when they are alike: whoever stands in between may read another one.
+/// A header's only value. A repeated header is rejected, even with equal values, because proxies may differ in which
+/// one they read.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refused> {
     let refused = |why| Refused::Malformed { what: "a header that names the tenant", why };
     let mut values = headers.get_all(name).iter();

@@ -1,6 +1,7 @@
 //! The reasons for rejecting a request, and the status and message of each.
 //!
-//! The sender learns a status, a stable reason and one fixed sentence: neither what was sent nor who else exists.
+//! The client gets a status, a stable reason and a fixed message. The response neither repeats the request nor reveals
+//! which other tenants exist.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use http::StatusCode;
 use super::{InvalidToken, Mismatch};
 use crate::Error;
 
-/// How long a sender should wait for a tenant that is suspended, moving or failing over.
+/// How long a client should wait for a tenant that is suspended, moving or failing over.
 const SERVING_PAUSE: Duration = Duration::from_secs(5);
 const REGISTRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ pub enum Refused {
     Failed(#[from] Error),
 }
 
-/// What is said to the sender.
+/// The contents of the response to a rejected request.
 pub(crate) struct RejectionDetails {
     pub(crate) status: StatusCode,
     pub(crate) reason: &'static str,
@@ -77,7 +78,7 @@ impl Refused {
         self.details().retry_after
     }
 
-    /// Whether a name is only missing, so that another one may stand for it.
+    /// Whether a selector is only missing, so that another one may be used instead.
     pub(crate) fn is_absence(&self) -> bool {
         matches!(self, Refused::Unnamed | Refused::TokenMissing)
     }
@@ -139,7 +140,7 @@ fn failed(error: &Error) -> RejectionDetails {
         Error::Database(_) => later("DATABASE_UNAVAILABLE", "the tenant is unavailable", REGISTRY_PAUSE),
         Error::Busy { pause, .. } => later("BUSY", "too many concurrent requests", *pause),
         Error::Exhausted { .. } => later("BUSY", "too many concurrent requests", REGISTRY_PAUSE),
-        // Our own certificate, setting or program is at fault: the sender can do nothing about it.
+        // This service's certificate, settings or code is at fault, and not the request.
         Error::Denied(_) | Error::Refused(_) | Error::Invalid { .. } | Error::Answer(_) => RejectionDetails {
             status: StatusCode::INTERNAL_SERVER_ERROR,
             reason: "INTERNAL",
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_is_told_to_wait_only_when_waiting_helps() {
+    fn retry_after_is_set_only_when_waiting_helps() {
         let failed = |error| Refused::from(error);
         let status = |reason| failed(Error::from(error::status(reason, "x", &[])));
         let not_serving = Error::NotServing { tenant: "t".into(), state: "suspended".into() };

@@ -10,7 +10,7 @@ use reeve_proto::v1;
 
 const TENANT: HeaderName = HeaderName::from_static("x-tenant");
 
-/// Believes `ok <slug>` and nothing else.
+/// Accepts only tokens of the form `ok-<slug>`.
 struct FakeVerifier;
 
 impl Verify for FakeVerifier {
@@ -20,7 +20,7 @@ impl Verify for FakeVerifier {
     }
 }
 
-/// Reads a request of this target and these headers, and tells it in one word.
+/// Returns the selectors of a request as text, or the reason for rejecting it.
 fn read_from(peer: Option<&str>, select: &Select, target: &str, headers: &[(&str, &str)]) -> String {
     let mut request = Request::builder().uri(target);
     for (name, value) in headers {
@@ -50,7 +50,7 @@ fn an_international_shared_host_matches_what_browsers_send() {
 }
 
 #[test]
-fn a_host_is_read_from_where_the_request_was_sent_and_nowhere_else() {
+fn host_is_read_only_from_the_target_and_the_host_header() {
     let select = Select::domain();
     let hosts =
         |target: &str, headers: &[(&str, &str)]| read_from(Some("10.0.0.1"), &select, target, headers);
@@ -60,7 +60,7 @@ fn a_host_is_read_from_where_the_request_was_sent_and_nowhere_else() {
     assert_eq!(
         hosts("/", &[("host", "a.example"), ("x-forwarded-host", "b.example")]),
         "domain a.example",
-        "nobody was told to trust it"
+        "no proxy is trusted"
     );
     assert_eq!(hosts("http://a.example/", &[("host", "b.example")]), "TENANT_UNREADABLE");
     assert_eq!(hosts("/", &[("host", "a.example"), ("host", "a.example")]), "TENANT_UNREADABLE");
@@ -75,16 +75,16 @@ fn a_host_is_read_from_where_the_request_was_sent_and_nowhere_else() {
 }
 
 #[test]
-fn a_proxy_is_believed_by_its_address() {
+fn forwarded_host_is_trusted_only_from_a_proxy_address() {
     let hosts = Hosts::default().behind("10.0.0.0/8").unwrap();
     let select = Select::domain_of(hosts);
     let both = [("host", "proxy.example"), ("x-forwarded-host", "a.example")];
     let from = |peer| read_from(peer, &select, "/", &both);
     assert_eq!(from(Some("10.1.2.3")), "domain a.example");
     assert_eq!(from(Some("203.0.113.9")), "domain proxy.example");
-    assert_eq!(from(None), "TENANT_UNREADABLE", "nobody knows who sent it");
+    assert_eq!(from(None), "TENANT_UNREADABLE", "the peer address is unknown");
     let behind = |headers: &[(&str, &str)]| read_from(Some("10.1.2.3"), &select, "/", headers);
-    assert_eq!(behind(&both[..1]), "domain proxy.example", "it forwarded nothing");
+    assert_eq!(behind(&both[..1]), "domain proxy.example", "there is no forwarded host");
     let twice = [both[0], both[1], ("x-forwarded-host", "b.example")];
     assert_eq!(behind(&twice), "TENANT_UNREADABLE");
     let joined = [both[0], ("x-forwarded-host", "a.example, b.example")];
@@ -93,7 +93,7 @@ fn a_proxy_is_believed_by_its_address() {
 }
 
 #[test]
-fn a_shared_host_names_nobody_and_something_else_must() {
+fn shared_host_needs_another_selector() {
     let hosts = Hosts::default().shared("Api.example").unwrap();
     let select = Select::domain_of(hosts).or(Select::header(TENANT));
     let api = ("host", "api.example:443");
@@ -103,7 +103,7 @@ fn a_shared_host_names_nobody_and_something_else_must() {
 }
 
 #[test]
-fn all_names_that_are_there_are_read() {
+fn every_selector_in_the_request_is_read() {
     let select = Select::domain().or(Select::header(TENANT)).or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "domain a.example");
@@ -114,7 +114,7 @@ fn all_names_that_are_there_are_read() {
     assert_eq!(
         read(&select, &[host, ("authorization", "Basic dXNlcg==")]),
         "domain a.example",
-        "another scheme is no token"
+        "another scheme is not a bearer token"
     );
     assert_eq!(read(&select, &[]), "TOKEN_MISSING");
     let turned = Select::token(FakeVerifier).or(Select::domain());
@@ -122,7 +122,7 @@ fn all_names_that_are_there_are_read() {
 }
 
 #[test]
-fn what_is_there_and_unreadable_is_never_passed_over() {
+fn malformed_selector_is_never_ignored() {
     let select = Select::domain().or(Select::header(TENANT)).or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     for (bad, reason) in [
@@ -141,7 +141,7 @@ fn what_is_there_and_unreadable_is_never_passed_over() {
 }
 
 #[test]
-fn a_token_that_is_demanded_must_be_there() {
+fn required_token_must_be_present() {
     let select = Select::domain().and(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     assert_eq!(read(&select, &[host]), "TOKEN_MISSING");
@@ -155,7 +155,7 @@ fn tenant(n: u64) -> Arc<Resolution> {
 }
 
 #[test]
-fn names_must_lead_to_one_tenant() {
+fn all_selectors_must_resolve_to_one_tenant() {
     let ok = |n| Ok(tenant(n));
     let nobody = || Err(Error::Unknown("x".into()));
     let away = || Err(tonic::Status::unavailable("down").into());
@@ -181,7 +181,7 @@ fn names_must_lead_to_one_tenant() {
 }
 
 #[test]
-fn a_bearer_that_cannot_be_read_is_a_token_all_the_same() {
+fn malformed_bearer_value_is_an_invalid_token() {
     let select = Select::domain().or(Select::token(FakeVerifier));
     let host = ("host", "a.example");
     for odd in ["Bearer", "bearer ", "Bearer\tok-b", "Bearer ok-b ok-c", "Bearer,ok-b", "BEARER  \t"] {
@@ -194,7 +194,7 @@ fn a_bearer_that_cannot_be_read_is_a_token_all_the_same() {
 }
 
 #[test]
-fn beside_a_token_a_host_is_read_and_alone_it_lets_nobody_in() {
+fn beside_checks_the_host_but_still_requires_the_token() {
     let hosts = Hosts::default().shared("api.example").unwrap();
     let select = Select::token(FakeVerifier).beside(Select::domain_of(hosts));
     let (token, host) = (("authorization", "Bearer ok-a"), ("host", "a.example"));
@@ -205,10 +205,10 @@ fn beside_a_token_a_host_is_read_and_alone_it_lets_nobody_in() {
 }
 
 #[test]
-fn who_forwards_a_host_must_be_known() {
+fn forwarded_host_is_rejected_without_a_peer_address() {
     let select = Select::domain_of(Hosts::default().behind("10.0.0.0/8").unwrap());
     let headers = [("host", "a.example"), ("x-forwarded-host", "b.example")];
     assert_eq!(read(&select, &headers), "TENANT_UNREADABLE");
     assert_eq!(read(&select, &headers[..1]), "domain a.example");
-    assert_eq!(read(&Select::domain(), &headers), "domain a.example", "nobody is trusted");
+    assert_eq!(read(&Select::domain(), &headers), "domain a.example", "no proxy is trusted");
 }

@@ -6,16 +6,16 @@ use super::latency::LatencyHistogram;
 use crate::Error;
 use crate::per_core::PerCore;
 
-/// Where an answer came from.
+/// Where a resolve's result came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Memory,
     Registry,
-    /// Memory, past its lease, because no node answered.
+    /// An expired entry, used because no node answered.
     Fallback,
 }
 
-/// What became of a resolve.
+/// The outcome of a resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Served,
@@ -26,9 +26,9 @@ pub(crate) enum Outcome {
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// By source and outcome.
+    /// Counts by source and outcome.
     resolves: PerCore<[[AtomicU64; 4]; 3]>,
-    /// Of those that went to a node.
+    /// The latency of resolves that called a node.
     pub(crate) resolve_latency: LatencyHistogram,
     mismatches: AtomicU64,
     watching: AtomicBool,
@@ -48,7 +48,7 @@ impl Counters {
         self.mismatches.load(Ordering::Relaxed)
     }
 
-    /// Whether a stream of changes is open now.
+    /// Records whether the watch stream is open.
     pub(crate) fn watches(&self, is_open: bool) {
         self.watching.store(is_open, Ordering::Relaxed);
     }

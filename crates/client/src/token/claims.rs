@@ -1,6 +1,7 @@
 //! Parses a token's claims and rejects duplicate names.
 //!
-//! JSON lets a name stand twice, and readers differ in which one they take: what one has checked another would not obey.
+//! JSON allows duplicate names, and parsers differ in which value they use. One parser might then act on a value that
+//! another did not check.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -16,7 +17,7 @@ const REPEATED: &str = "it has a duplicate claim";
 pub(super) struct Claims(Map<String, Value>);
 
 impl Claims {
-    /// A claim that is a text; none when it is missing or something else.
+    /// A string claim; `None` if it is missing or has another type.
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.as_str()
     }
@@ -52,10 +53,10 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
     }
 }
 
-/// Whether reading failed for a claim that is there twice.
+/// Whether parsing failed because of a duplicate claim.
 pub(super) fn is_repeated(error: &serde_json::Error) -> bool {
     let message = error.to_string();
-    // The second is serde's own, for those claims that the library knows.
+    // The second message is serde's, for the claims that the JWT library parses itself.
     message.starts_with(REPEATED) || message.starts_with("duplicate field")
 }
 

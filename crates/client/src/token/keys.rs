@@ -20,7 +20,7 @@ struct Document {
 /// The keys of one issuer; a set is never changed, only replaced.
 #[derive(Debug)]
 pub(super) struct KeySet {
-    /// By their ids; the one without an id under none.
+    /// Keys by id. A key without an id is stored under `None`.
     keys: HashMap<Option<String>, Key>,
 }
 
@@ -56,7 +56,7 @@ impl KeySet {
         Ok(KeySet { keys })
     }
 
-    /// The key of this id. A token that names none is for the only key there is.
+    /// The key with this id. Without an id, it returns the only key if there is exactly one.
     pub(super) fn find(&self, id: Option<&str>) -> Option<&Key> {
         match id {
             Some(id) => self.keys.get(&Some(id.to_owned())),
@@ -85,7 +85,7 @@ impl Key {
     }
 }
 
-/// The family of a key, and the algorithm that it is for unless it says another one.
+/// A key's algorithm family, and its default algorithm.
 fn kind(parameters: &AlgorithmParameters) -> Option<(AlgorithmFamily, Algorithm)> {
     match parameters {
         AlgorithmParameters::RSA(_) => Some((AlgorithmFamily::Rsa, Algorithm::RS256)),
@@ -101,7 +101,7 @@ fn kind(parameters: &AlgorithmParameters) -> Option<(AlgorithmFamily, Algorithm)
     }
 }
 
-/// A curve has one algorithm; an RSA key may say which of its family's.
+/// Whether a key may use the `named` algorithm. A curve has one algorithm; an RSA key may use any of its family.
 fn fits(named: Algorithm, family: AlgorithmFamily, usual: Algorithm) -> bool {
     named.family() == family && (named == usual || family == AlgorithmFamily::Rsa)
 }

@@ -48,7 +48,7 @@ const LEEWAY_S: u64 = 30;
 ///
 /// // A request must come to a tenant's host, with a token of that tenant.
 /// let select = Select::domain().and(Select::token(tokens.clone()));
-/// // Later, when the issuer has another key; the layer goes on with it.
+/// // When the issuer rotates its keys, replace them. The layer then uses the new ones.
 /// tokens.replace_keys("https://id.example", jwks)?;
 /// # let _ = select;
 /// # Ok(())
@@ -99,12 +99,12 @@ struct TrustedIssuer {
 impl Tokens {
     /// Trusts this issuer. `jwks` is the text of the JWKS document with its public keys.
     pub fn issuer(mut self, issuer: Issuer, jwks: &str) -> Result<Tokens, Error> {
-        // The first one wins, and another one that the program chose is as good.
+        // This fails if the program has already installed a provider, which works just as well.
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
         let keys = Arc::new(ArcSwap::from_pointee(KeySet::parse(jwks)?));
         let name = issuer.name.clone();
         let invalid = |why: &str| Error::Invalid { what: "issuer", why: format!("{name:?} {why}") };
-        // What follows the line is the tenant's part of the name that is resolved.
+        // `|` separates the issuer from the tenant's name in a subject selector.
         if name.is_empty() || name.contains('|') || name.contains(char::is_whitespace) {
             return Err(invalid("is not a valid issuer name"));
         }
@@ -143,7 +143,7 @@ impl Verify for Tokens {
         if !header.typ.as_deref().is_none_or(is_to_come_in_with) {
             return Err(InvalidToken::Kind);
         }
-        // Read before it is verified, and only to choose who must have signed it.
+        // These claims are not verified yet, and are used only to choose the issuer's keys.
         let claimed: Claims = insecure_decode_claims(token).map_err(|e| why(&e))?;
         let known = claimed.text("iss").and_then(|iss| self.issuers.get(iss));
         let known = known.ok_or(InvalidToken::Issuer)?;
@@ -178,7 +178,7 @@ impl Issuer {
     }
 }
 
-/// Issuers sign other things with the same keys: logouts, events, proofs of possession. Those say so in `typ`.
+/// Whether `typ` marks an access token. Issuers also sign logout tokens, events and DPoP proofs with the same keys.
 fn is_to_come_in_with(typ: &str) -> bool {
     const PREFIX: &str = "application/";
     let has_prefix = typ.get(..PREFIX.len()).is_some_and(|own| own.eq_ignore_ascii_case(PREFIX));

@@ -18,7 +18,7 @@ use super::*;
 
 const ISSUER: &str = "https://id.example";
 
-/// Somebody with a key, who says whatever a test wants.
+/// Signs arbitrary tokens with a test key.
 struct Signer {
     key: EncodingKey,
     public: Vec<u8>,
@@ -54,7 +54,7 @@ impl Signer {
         encode(header, claims, &self.key).unwrap()
     }
 
-    /// Signs header and payload as they stand.
+    /// Signs a header and a payload without validating them.
     fn sign_raw(&self, header: &str, payload: &str) -> String {
         let message = format!("{}.{}", B64.encode(header), B64.encode(payload));
         let signature = crypto::sign(message.as_bytes(), &self.key, Algorithm::ES256).unwrap();
@@ -87,7 +87,7 @@ fn good() -> Value {
     json!({ "iss": ISSUER, "aud": "ehr", "sub": "dr-lan", "tid": "cho-ray", "exp": now() + 300 })
 }
 
-/// The good claims, with one of them otherwise; null takes it out.
+/// The valid claims with one replaced; null removes it.
 fn with(name: &str, value: Value) -> Value {
     let mut claims = good();
     let map = claims.as_object_mut().unwrap();
@@ -103,7 +103,7 @@ fn refusal(tokens: &Tokens, token: &str) -> InvalidToken {
 }
 
 #[test]
-fn a_good_token_speaks_for_its_tenant() {
+fn valid_token_yields_its_tenant() {
     let signer = Signer::new("one");
     let jwks = set(&[signer.jwk()]);
     for (tenant, named) in [
@@ -115,7 +115,7 @@ fn a_good_token_speaks_for_its_tenant() {
         let verified = tokens.verify(&signer.sign(&good())).unwrap();
         assert_eq!(verified.tenant.to_string(), named);
         assert_eq!(verified.claims["sub"], "dr-lan");
-        assert!(!format!("{verified:?}").contains("lan"), "claims are not for logs");
+        assert!(!format!("{verified:?}").contains("lan"), "claims must not appear in debug output");
     }
     let several = with("aud", json!(["lab", "ehr"]));
     assert!(believing(&signer).verify(&signer.sign(&several)).is_ok());
@@ -152,7 +152,7 @@ fn tokens_with_many_groups_are_accepted() {
 }
 
 #[test]
-fn a_signature_counts_only_from_the_key_it_names() {
+fn signature_must_be_from_the_key_that_the_token_names() {
     let (signer, other, stranger) = (Signer::new("one"), Signer::new("two"), Signer::new("one"));
     let tokens = Tokens::default().issuer(issuer(ISSUER, tid()), &set(&[signer.jwk(), other.jwk()])).unwrap();
     assert!(tokens.verify(&signer.sign(&good())).is_ok());
@@ -164,8 +164,8 @@ fn a_signature_counts_only_from_the_key_it_names() {
     let as_three = signer.sign_as(&named(Some("three")), &good());
     assert_eq!(refusal(&tokens, &as_three), InvalidToken::UnknownKey);
     let unnamed = signer.sign_as(&named(None), &good());
-    assert_eq!(refusal(&tokens, &unnamed), InvalidToken::UnknownKey, "of two keys it names none");
-    assert!(believing(&signer).verify(&unnamed).is_ok(), "there is only one");
+    assert_eq!(refusal(&tokens, &unnamed), InvalidToken::UnknownKey, "a key id is required with two keys");
+    assert!(believing(&signer).verify(&unnamed).is_ok(), "no key id is needed with one key");
 
     let mut changed = signer.sign(&good()).split('.').map(str::to_owned).collect::<Vec<_>>();
     changed[1] = B64.encode(with("tid", json!("charite")).to_string());
@@ -176,7 +176,7 @@ fn a_signature_counts_only_from_the_key_it_names() {
 fn the_key_chooses_the_algorithm() {
     let signer = Signer::new("one");
     let tokens = believing(&signer);
-    // The public key as a secret: whoever reads the JWKS could sign.
+    // Algorithm confusion: if the public key were accepted as an HMAC secret, anyone with the JWKS could sign.
     let confused = Header { kid: Some("one".to_owned()), ..Header::new(Algorithm::HS256) };
     for secret in [signer.public.clone(), set(&[signer.jwk()]).into_bytes()] {
         let forged = encode(&confused, &good(), &EncodingKey::from_secret(&secret)).unwrap();
@@ -203,7 +203,7 @@ fn the_key_chooses_the_algorithm() {
     assert!(tokens.verify(&unnamed).is_ok());
 }
 
-/// What most hospitals' directories sign with.
+/// Most identity providers sign with RSA.
 #[test]
 fn an_rsa_key_verifies_the_one_algorithm_it_is_for() {
     let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
@@ -232,7 +232,7 @@ fn an_rsa_key_verifies_the_one_algorithm_it_is_for() {
 }
 
 #[test]
-fn a_token_has_its_time_its_issuer_and_its_audience() {
+fn validity_period_issuer_and_audience_are_checked() {
     let signer = Signer::new("one");
     let tokens = believing(&signer);
     for (claims, why) in [
@@ -258,14 +258,14 @@ fn a_token_has_its_time_its_issuer_and_its_audience() {
     ] {
         assert_eq!(refusal(&tokens, &signer.sign(&claims)), why, "{claims}");
     }
-    // Clocks differ a little.
+    // A small clock skew is tolerated.
     for claims in [with("exp", json!(now() - 10)), with("nbf", json!(now() + 10))] {
         assert!(tokens.verify(&signer.sign(&claims)).is_ok(), "{claims}");
     }
 }
 
 #[test]
-fn each_issuer_speaks_with_its_own_keys_alone() {
+fn each_issuer_is_verified_only_with_its_own_keys() {
     let (signer, other) = (Signer::new("one"), Signer::new("one"));
     let tokens =
         believing(&signer).issuer(issuer("https://other.example", tid()), &set(&[other.jwk()])).unwrap();
@@ -277,7 +277,7 @@ fn each_issuer_speaks_with_its_own_keys_alone() {
 }
 
 #[test]
-fn what_is_too_long_repeated_or_no_token_is_refused() {
+fn oversized_ambiguous_or_malformed_tokens_are_rejected() {
     let signer = Signer::new("one");
     let tokens = believing(&signer);
     let long = signer.sign(&with("note", json!("x".repeat(BYTES_MAX))));
@@ -323,7 +323,7 @@ fn what_is_too_long_repeated_or_no_token_is_refused() {
 }
 
 #[test]
-fn keys_can_be_replaced_while_it_runs_and_bad_ones_change_nothing() {
+fn keys_can_be_replaced_and_invalid_ones_change_nothing() {
     let (signer, next) = (Signer::new("one"), Signer::new("two"));
     let tokens = believing(&signer);
     let clone = tokens.clone();
@@ -338,7 +338,7 @@ fn keys_can_be_replaced_while_it_runs_and_bad_ones_change_nothing() {
 }
 
 #[test]
-fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
+fn key_set_accepts_only_public_keys_with_a_matching_algorithm() {
     let signer = Signer::new("one");
     let parse = |keys: &[Value]| KeySet::parse(&set(keys)).map(drop);
     let with_field = |mut jwk: Value, name: &str, value: &str| {
@@ -346,7 +346,7 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
         jwk
     };
     let secret = json!({ "kty": "oct", "k": "c2VjcmV0", "kid": "s" });
-    assert!(parse(&[signer.jwk(), secret]).is_err(), "a secret among them");
+    assert!(parse(&[signer.jwk(), secret]).is_err(), "a symmetric key must be rejected");
     assert!(parse(&[signer.jwk(), signer.jwk()]).is_err(), "the same id twice");
     for alg in ["HS256", "RS256", "ES384", "EdDSA", "RSA-OAEP", "none"] {
         let odd = with_field(signer.jwk(), "alg", alg);
@@ -362,9 +362,9 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
     for other in
         [with_field(signer.jwk(), "use", "enc"), exchanging, later, curve, unknown, encrypting, incomplete]
     {
-        assert!(parse(std::slice::from_ref(&other)).is_err(), "none is left of {other}");
+        assert!(parse(std::slice::from_ref(&other)).is_err(), "{other} is not a usable key");
         let usual = with_field(Signer::new("two").jwk(), "use", "sig");
-        assert!(parse(&[other.clone(), usual]).is_ok(), "it is not passed over: {other}");
+        assert!(parse(&[other.clone(), usual]).is_ok(), "an unusable key was not skipped: {other}");
     }
     let rsa = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r", "alg": "PS384" });
     let keys = KeySet::parse(&set(&[rsa])).unwrap();
@@ -372,7 +372,7 @@ fn a_set_of_keys_holds_public_ones_each_for_one_algorithm() {
 }
 
 #[test]
-fn an_issuer_is_known_once_and_by_a_name_that_names_nobody_else() {
+fn issuer_name_must_be_unique_and_valid() {
     let signer = Signer::new("k1");
     let tokens = believing(&signer);
     let jwks = set(&[signer.jwk()]);

@@ -1,11 +1,11 @@
 //! Log macros and spans, which compile to nothing without the feature `tracing`.
 //!
 //! ```text
-//! request{tenant operation}       a handler at work for its tenant, behind a `TenantLayer`
-//! resolve{tenant source}          debug: who was found, and who said so
+//! request{tenant operation}       a handler that runs behind a `TenantLayer`
+//! resolve{tenant source}          debug: the tenant, and where the result came from
 //! pool{tenant access}             debug
 //! ```
-//! Tenants are named by their ids. Slugs and domains, which patients know them by, are in nothing that is logged.
+//! Logs name tenants by id. Slugs and domains would identify a hospital, so they are never logged.
 
 #[cfg(not(feature = "tracing"))]
 mod off;

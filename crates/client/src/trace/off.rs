@@ -15,7 +15,7 @@ pub(crate) use silence as error;
 pub(crate) use silence as info;
 pub(crate) use silence as warn;
 
-/// One piece of work, of which nobody is told.
+/// A span that records nothing.
 pub(crate) struct Span;
 
 impl Span {

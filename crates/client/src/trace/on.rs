@@ -8,17 +8,16 @@ pub(crate) use tracing::{debug, error, info, warn};
 
 use crate::stats::counters::Source;
 
-/// Wherever a span is made, it is this crate's.
+/// The target of every span, whichever module creates it.
 const TARGET: &str = "reeve_client";
 
-/// One piece of work.
 pub(crate) struct Span(tracing::Span);
 
 impl Span {
-    /// A tenant is looked for; the rest is told when it is `found`.
+    /// The span of a resolve. `found` records its fields.
     #[inline]
     pub(crate) fn resolve() -> Span {
-        // One that is merely disabled still asks the `log` crate each time it is made, entered, left and dropped.
+        // A disabled span still calls into the `log` crate whenever it is created, entered, exited or dropped.
         if LevelFilter::current() < LevelFilter::DEBUG {
             return Span(tracing::Span::none());
         }
@@ -29,12 +28,12 @@ impl Span {
         Span(debug_span!(target: TARGET, "pool", %tenant, ?access))
     }
 
-    /// A request of a service's own, let in for this tenant.
+    /// The span of a request that was admitted for this tenant.
     pub(crate) fn request<'a>(tenant: &TenantId, operation: impl FnOnce() -> &'a str) -> Span {
         Span(info_span!(target: TARGET, "request", %tenant, operation = operation()))
     }
 
-    /// Nobody looks at it.
+    /// Whether the span is disabled.
     pub(crate) fn is_off(&self) -> bool {
         self.0.is_disabled()
     }

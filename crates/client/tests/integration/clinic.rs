@@ -1,4 +1,4 @@
-//! The example `clinic`, as the process that it is: two hospitals of a real fleet, each by its host.
+//! Runs the example `clinic` as a process, with two hospitals in a real fleet that are selected by host.
 //!
 //! ```text
 //! this test ─HTTP─► clinic ─gRPC, mTLS─► three registry nodes, one of which is killed
@@ -21,10 +21,10 @@ use serde_json::json;
 const HOSPITALS: [&str; 2] = ["cho-ray", "bach-mai"];
 const ISSUER: &str = "https://id.example";
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Requests on each side of the leader's death.
+/// The number of requests before and after the leader is killed.
 const REQUESTS_AROUND: usize = 20;
 
-/// Whoever signs tokens for all hospitals.
+/// Signs tokens for all hospitals.
 struct Signer(EncodingKey);
 
 impl Signer {
@@ -50,14 +50,14 @@ fn host(hospital: &str) -> String {
     format!("{hospital}.example")
 }
 
-/// The latest patients of a hospital, which must answer by its own name.
+/// A hospital's latest patient numbers. Fails if another hospital answers.
 async fn visits(clinic: &Clinic, hospital: &str) -> Result<Vec<String>> {
     let (answering, numbers) = clinic.visits(&host(hospital)).await?;
     ensure!(answering == hospital, "{answering} answers for {hospital}");
     Ok(numbers)
 }
 
-/// A hospital by its host, and by the name that the issuer has for it.
+/// Creates a tenant with a domain claim and a token subject claim.
 async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
     let mut order = tenants::order(hospital, &host(hospital), "vn", "ehr");
     order.claims.push(Claim { kind: claim::Kind::Subject.into(), key: format!("{ISSUER}|{hospital}") });
@@ -68,7 +68,7 @@ async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -> Result<()> {
+async fn hospitals_see_only_their_own_rows_also_during_a_leader_change() -> Result<()> {
     let fleet = Fleet::builder().schema("ehr", examples_dir()?.join("ehr")).start().await?;
     let signer = Signer::new()?;
     try_join_all(HOSPITALS.map(|hospital| onboard(&fleet, hospital))).await?;
@@ -107,15 +107,15 @@ async fn hospitals_meet_only_their_own_rows_whatever_becomes_of_the_registry() -
 
     ensure!(decoy.accept().is_err(), "PGHOSTADDR redirected a pool");
 
-    strangers_stay_outside(&clinic, &signer).await?;
+    unknown_hosts_and_wrong_tokens_are_rejected(&clinic, &signer).await?;
     a_token_of_several_hospitals_opens_only_those(&clinic, &signer).await?;
     crate::prometheus::scrapes_every_target(&fleet, &clinic).await?;
-    the_leader_dies_and_nobody_notices(&fleet, &clinic).await?;
+    no_request_fails_when_the_leader_is_killed(&fleet, &clinic).await?;
     drop(clinic);
     fleet.shutdown().await
 }
 
-async fn strangers_stay_outside(clinic: &Clinic, signer: &Signer) -> Result<()> {
+async fn unknown_hosts_and_wrong_tokens_are_rejected(clinic: &Clinic, signer: &Signer) -> Result<()> {
     let list = async |host: &str, token: Option<&str>| {
         let (status, answer) = clinic.ask("GET /visits", host, token, "").await?;
         anyhow::Ok((status, answer["reason"].as_str().unwrap_or_default().to_owned()))
@@ -166,7 +166,7 @@ async fn a_token_of_several_hospitals_opens_only_those(clinic: &Clinic, signer: 
     Ok(())
 }
 
-async fn the_leader_dies_and_nobody_notices(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
+async fn no_request_fails_when_the_leader_is_killed(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
     let serve = async |count: usize| {
         for n in 0..count {
             for hospital in HOSPITALS {
@@ -180,11 +180,11 @@ async fn the_leader_dies_and_nobody_notices(fleet: &Fleet, clinic: &Clinic) -> R
     let leader = fleet.leader().await?;
     leader.kill9()?;
     let (new_leader, served) = tokio::join!(fleet.leader(), serve(REQUESTS_AROUND));
-    served.context("while nobody led")?;
-    ensure!(new_leader?.id() != leader.id(), "the dead lead");
-    serve(1).await.context("after another one leads")?;
-    // Whom nobody asked for yet must be asked for: somebody answers still.
+    served.context("while there was no leader")?;
+    ensure!(new_leader?.id() != leader.id(), "the killed node is still the leader");
+    serve(1).await.context("after the new leader was elected")?;
+    // An uncached host needs a call to the registry, which shows that it still answers.
     let (status, _) = clinic.ask("GET /visits", "nobody-yet.example", None, "").await?;
-    ensure!(status == 404, "a stranger is answered with {status}");
+    ensure!(status == 404, "an unknown host got status {status}");
     Ok(())
 }

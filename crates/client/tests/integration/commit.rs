@@ -1,4 +1,4 @@
-//! `commit` tells a committed transaction from a failed one and from one whose outcome is unknown.
+//! `commit` distinguishes a committed transaction from a failed one and from one whose outcome is unknown.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
     server.populate(1, 1).await?;
     let allow_temporary_tables = "GRANT TEMP ON DATABASE d_0 TO PUBLIC";
     server.superuser().await?.execute(allow_temporary_tables).await?;
-    // It is the checkpointer that turns the waiting on.
+    // The checkpointer is the process that enables synchronous replication waits.
     server.superuser().await?.execute("CHECKPOINT").await?;
     let limits = Limits { patience: TIMEOUT, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
@@ -81,7 +81,7 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
         );
     }
 
-    // On a slow machine the time may be over before COMMIT is sent.
+    // On a slow machine, the timeout may expire before COMMIT is sent.
     until("a commit that times out", TIMEOUT, async || {
         let outcome = commit(begin(&pool, UNREPLICATED).await?, Duration::from_millis(300)).await;
         assert!(outcome.is_err(), "an unreplicated commit succeeded");

@@ -48,7 +48,7 @@ fn fleet(cluster: &Cluster, nodes: &[&Node], watch: bool) -> Fleet {
     Fleet::builder().nodes(nodes).credentials(cluster.client()).watch(watch).build().unwrap()
 }
 
-/// A node whose answers are of unknown age, and that does not answer while it is told so.
+/// A node whose responses have an unknown age, and that returns UNAVAILABLE while the returned flag is set.
 async fn sometimes_down(cluster: &Cluster) -> (Node, Arc<Mutex<bool>>) {
     let down = Arc::new(Mutex::new(false));
     let (is_down, old) = (down.clone(), answer(State::Active, None));
@@ -67,7 +67,7 @@ fn cho_ray() -> Selector {
 }
 
 #[tokio::test]
-async fn a_fresh_answer_is_asked_for_once_however_many_want_it() {
+async fn concurrent_resolves_make_one_call() {
     let cluster = Cluster::new();
     let node = cluster.node(1, table([("Resolve", answer(State::Active, Some(Duration::ZERO)))])).await;
     let fleet = fleet(&cluster, &[&node], false);
@@ -78,13 +78,13 @@ async fn a_fresh_answer_is_asked_for_once_however_many_want_it() {
 }
 
 #[tokio::test]
-async fn an_active_tenant_is_served_while_nobody_answers() {
+async fn active_tenant_is_served_while_the_registry_is_unreachable() {
     let cluster = Cluster::new();
     let (node, down) = sometimes_down(&cluster).await;
     let fleet = fleet(&cluster, &[&node], false);
     fleet.resolve(&cho_ray()).await.unwrap();
     fleet.resolve(&cho_ray()).await.unwrap();
-    assert_eq!(node.calls(), 2, "an answer of unknown age is asked for again");
+    assert_eq!(node.calls(), 2, "a response of unknown age must not be reused");
     *down.lock().unwrap() = true;
     fleet.resolve(&cho_ray()).await.unwrap();
     let never_seen = fleet.resolve(&Selector::slug("lab").unwrap()).await;
@@ -92,7 +92,7 @@ async fn an_active_tenant_is_served_while_nobody_answers() {
 }
 
 #[tokio::test]
-async fn while_nobody_answers_all_are_served_and_one_asks() {
+async fn all_callers_are_served_and_one_probes_while_the_registry_is_unreachable() {
     let cluster = Cluster::new();
     let (node, down) = sometimes_down(&cluster).await;
     let fleet = fleet(&cluster, &[&node], false);
@@ -104,7 +104,7 @@ async fn while_nobody_answers_all_are_served_and_one_asks() {
         let all = futures::future::join_all((0..50).map(|_| fleet.resolve(&selector))).await;
         assert!(all.iter().all(Result::is_ok));
     }
-    // Each of two questions goes round a few times before it is given up.
+    // At most two resolves call the node, and each retries a few times.
     let calls = node.calls() - before;
     assert!((1..30).contains(&calls), "{calls} calls for 100 requests");
     *down.lock().unwrap() = false;
@@ -114,11 +114,11 @@ async fn while_nobody_answers_all_are_served_and_one_asks() {
         }
     };
     let back = tokio::time::timeout(Duration::from_secs(30), answered).await;
-    back.expect("it is asked again when somebody answers");
+    back.expect("the node is called again after it recovers");
 }
 
 #[tokio::test]
-async fn an_answer_older_than_what_is_known_is_nobodys_answer() {
+async fn response_older_than_the_cache_is_ignored() {
     let cluster = Cluster::new();
     let of = |tenant: &str, revision: u64| {
         let mut answer = answer(State::Active, None);
@@ -127,7 +127,7 @@ async fn an_answer_older_than_what_is_known_is_nobodys_answer() {
         answer.freshness.as_mut().unwrap().revision = revision;
         answer
     };
-    // The name was the first hospital's once, and the second node has not heard that it is not any more.
+    // The second response is from a lagging node, on which the slug still belongs to its previous tenant.
     let answers = [of("t_00000000000b", 100), of("t_00000000000a", 90)];
     let calls = Mutex::new(answers.into_iter());
     let handler: Handler = Arc::new(move |_, _| {
@@ -140,15 +140,15 @@ async fn an_answer_older_than_what_is_known_is_nobodys_answer() {
         let found = fleet.resolve(&cho_ray()).await.unwrap();
         assert_eq!(found.tenant.as_str(), "t_00000000000b");
     }
-    assert_eq!(node.calls(), 2, "it was asked again");
+    assert_eq!(node.calls(), 2, "both resolves must call the node");
 }
 
 #[tokio::test]
-async fn a_refusal_older_than_what_is_known_drops_nothing() {
+async fn refusal_older_than_the_cache_is_ignored() {
     use reeve_proto::error;
     let cluster = Cluster::new();
     for reason in [v1::ErrorReason::TenantNotFound, v1::ErrorReason::TenantNotServing] {
-        // The tenant is newer than what the node that refuses has heard of; then that node has caught up.
+        // The first refusal (revision 8) is older than the cached tenant. The second (revision 9) is not.
         let refused = |revision: &str| Err(error::status(reason, "no", &[("revision", revision)]));
         let calls = [
             Ok(one(frame(&answer(State::Active, None)))),
@@ -167,7 +167,7 @@ async fn a_refusal_older_than_what_is_known_drops_nothing() {
         fleet.resolve(&cho_ray()).await.unwrap();
         let known = fleet.resolve(&cho_ray()).await;
         assert_eq!(known.unwrap().tenant.as_str(), "t_0123456789ab", "{reason:?}");
-        // The answer that is not there is asked for again, and the next one is of the same revision.
+        // The UNAVAILABLE response is retried, and the retry gets a refusal at the cached revision.
         let refused = fleet.resolve(&cho_ray()).await.unwrap_err();
         assert!(!refused.is_transient(), "{refused:?}");
         let gone = fleet.resolve(&cho_ray()).await;
@@ -177,7 +177,7 @@ async fn a_refusal_older_than_what_is_known_drops_nothing() {
 }
 
 #[tokio::test]
-async fn an_older_word_that_it_serves_does_not_undo_a_refusal() {
+async fn older_success_does_not_undo_a_refusal() {
     use reeve_proto::error;
     let cluster = Cluster::new();
     let reason = v1::ErrorReason::TenantNotServing;
@@ -199,11 +199,11 @@ async fn an_older_word_that_it_serves_does_not_undo_a_refusal() {
         assert!(refused.is_err(), "{expected}: {refused:?}");
         assert!(!matches!(refused, Err(Error::Unknown(_))), "{refused:?}");
     }
-    fleet.resolve(&cho_ray()).await.expect("it serves again since");
+    fleet.resolve(&cho_ray()).await.expect("the tenant is serving again at revision 101");
 }
 
 #[tokio::test]
-async fn a_node_that_hears_no_quorum_is_passed_over() {
+async fn node_without_a_quorum_is_avoided() {
     let cluster = Cluster::new();
     let cut_off = answer(State::Active, None);
     let well = answer(State::Active, Some(Duration::from_secs(60)));
@@ -212,18 +212,18 @@ async fn a_node_that_hears_no_quorum_is_passed_over() {
         cluster.node(2, table([("Resolve", well)])).await,
     ];
     for _ in 0..8 {
-        // Begins with either.
+        // Each fleet starts with a random node.
         let fleet = fleet(&cluster, &[&nodes[0], &nodes[1]], false);
         let before = nodes[0].calls();
         for _ in 0..4 {
             fleet.resolve(&cho_ray()).await.unwrap();
         }
-        assert!(nodes[0].calls() - before <= 1, "it is asked on and on");
+        assert!(nodes[0].calls() - before <= 1, "the stale node is still being called");
     }
 }
 
 #[tokio::test]
-async fn whose_password_is_refused_does_not_serve() {
+async fn refused_credential_gives_503_or_404() {
     use reeve_client::{Access, Refused};
     use reeve_proto::error;
     let cluster = Cluster::new();
@@ -256,7 +256,7 @@ async fn a_suspended_tenant_fails_closed() {
 }
 
 #[tokio::test]
-async fn nobody_is_remembered_for_a_moment() {
+async fn not_found_is_cached_briefly() {
     use reeve_proto::error;
     let cluster = Cluster::new();
     let reason = v1::ErrorReason::TenantNotFound;
@@ -269,7 +269,7 @@ async fn nobody_is_remembered_for_a_moment() {
     assert_eq!(node.calls(), 1);
 }
 
-/// Where a scripted watch hands each new stream to the test, with the revision it was asked to resume after.
+/// Each new watch stream of a scripted node: its `after_revision`, and a sender for its events.
 type Streams = mpsc::UnboundedReceiver<(u64, mpsc::UnboundedSender<Event>)>;
 
 async fn watched(cluster: &Cluster, number: u64) -> (Node, Streams) {
@@ -304,7 +304,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn the_watch_fills_the_cache_and_carries_changes_into_it() {
+async fn watch_fills_the_cache_and_applies_changes() {
     let cluster = Cluster::new();
     let (node, mut streams) = watched(&cluster, 1).await;
     let fleet = fleet(&cluster, &[&node], true);
@@ -314,20 +314,20 @@ async fn the_watch_fills_the_cache_and_carries_changes_into_it() {
     events.send(Event::InitialDone(event::InitialDone { revision: 9 })).unwrap();
     fleet.ready().await.unwrap();
     fleet.resolve(&cho_ray()).await.unwrap();
-    assert_eq!(node.calls(), 1, "only the watch itself");
+    assert_eq!(node.calls(), 1, "the watch must be the only call");
 
     events.send(delta(10, State::Suspended)).unwrap();
     until("suspended", async || matches!(fleet.resolve(&cho_ray()).await, Err(Error::NotServing { .. })))
         .await;
 
-    // A slow consumer is cut off, and resumes behind what it has seen.
+    // A slow consumer is disconnected, and resumes after the last revision that it received.
     events.send(Event::Lagged(event::Lagged { resume_after_revision: 10 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 10);
     events.send(delta(12, State::Active)).unwrap();
     until("active again", async || fleet.resolve(&cho_ray()).await.is_ok()).await;
 
-    // History that is gone means starting over; who is missing then is gone.
+    // After compaction the client lists again, and removes tenants that are missing from the listing.
     events.send(Event::Compacted(event::Compacted { oldest_revision: 100 })).unwrap();
     let (after, events) = streams.recv().await.unwrap();
     assert_eq!(after, 0);
@@ -346,7 +346,7 @@ fn resolves(source: &str, outcome: &str, count: u64) -> String {
 }
 
 #[tokio::test]
-async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
+async fn metrics_count_resolves_until_the_fleet_is_dropped() {
     let cluster = Cluster::new();
     let down = Arc::new(Mutex::new(false));
     let is_down = down.clone();
@@ -354,7 +354,7 @@ async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
         let answer = match (*is_down.lock().unwrap(), key.as_str()) {
             (true, _) => Err(Status::unavailable("down")),
-            // Of unknown age: asked for again each time, and a fallback when nobody answers.
+            // This response has an unknown age, so it is only used as a fallback while the node is down.
             (false, "cho-ray") => Ok(one(frame(&answer(State::Active, None)))),
             (false, "lab") => Ok(one(frame(&answer(State::Suspended, Some(Duration::ZERO))))),
             _ => {
@@ -387,7 +387,7 @@ async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
         resolves("registry", "failed", 1),
         resolves("registry", "not_serving", 1),
         resolves("memory", "served", 0),
-        // One for each that is counted as the registry's, and the one that came back empty-handed and fell back.
+        // Four for the resolves with source `registry`, and one for the failed call that used the fallback.
         "reeve_client_resolve_duration_seconds_count 5".to_owned(),
         "reeve_client_watch_connected 0".to_owned(),
         "reeve_client_pools 0".to_owned(),
@@ -395,13 +395,13 @@ async fn what_a_fleet_does_is_counted_for_as_long_as_it_lives() {
     ] {
         assert!(shown.contains(&line), "{line} is not in {shown:#?}");
     }
-    assert!(!shown.iter().any(|line| line.contains("staleness")), "nothing was heard");
+    assert!(!shown.iter().any(|line| line.contains("staleness")), "no watch has confirmed the cache");
     drop(fleet);
-    assert_eq!(page(&registry), ["# EOF"], "the scrape keeps it alive");
+    assert_eq!(page(&registry), ["# EOF"], "the metrics registry keeps the fleet alive");
 }
 
 #[tokio::test]
-async fn a_watch_shows_that_it_lives_and_how_old_its_word_is() {
+async fn metrics_show_the_watch_connection_and_cache_staleness() {
     let cluster = Cluster::new();
     let (node, mut streams) = watched(&cluster, 1).await;
     let fleet = fleet(&cluster, &[&node], true);
@@ -430,7 +430,8 @@ async fn a_watch_shows_that_it_lives_and_how_old_its_word_is() {
     .await;
 }
 
-/// Two nodes, of which the one that is asked first lists nobody, and then does this: the watch resumes at the other one.
+/// Sends an empty listing from the first of two nodes, runs `then`, and checks that the watch resumes on the other
+/// node.
 async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSender<Event>)) {
     let cluster = Cluster::new();
     let ((one, mut at_one), (two, mut at_two)) = (watched(&cluster, 1).await, watched(&cluster, 2).await);
@@ -442,7 +443,7 @@ async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSende
     events.send(Event::InitialDone(event::InitialDone { revision: 9 })).unwrap();
     let resumed = async { tokio::join!(other.recv(), then(&events)).0 };
     let resumed = tokio::time::timeout(Duration::from_secs(60), resumed).await;
-    assert_eq!(resumed.expect("it stays").unwrap().0, 9);
+    assert_eq!(resumed.expect("the watch did not move to the other node").unwrap().0, 9);
 }
 
 #[tokio::test]
@@ -451,7 +452,7 @@ async fn a_silent_watch_is_resumed_over_another_node() {
 }
 
 #[tokio::test]
-async fn a_watch_leaves_a_node_that_is_cut_off_from_the_others_and_says_so() {
+async fn watch_leaves_a_node_that_reports_growing_staleness() {
     is_resumed_elsewhere_after(async |events| {
         let cut = Instant::now();
         let bookmark = || event::Bookmark {

@@ -1,4 +1,4 @@
-//! A service outlives its certificate: it is renewed in use and on disk, once for all who share the files.
+//! A service's certificate is renewed in memory and on disk, once for all processes that share the files.
 
 use std::{
     fs,
@@ -17,11 +17,11 @@ use tonic::Status;
 
 use crate::support::*;
 
-/// The first certificate is one of moments: it is due for renewal at once.
+/// The lifetime of the first certificate, which is so short that it is due for renewal at once.
 const MOMENTS: Duration = Duration::from_secs(8);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A registry that renews certificates, knows its callers, and counts renewals.
+/// A fake registry that serves `RenewCertificate` and `WhoAmI`, and counts renewals.
 struct Registry {
     cluster: Arc<Cluster>,
     renewals: Arc<AtomicUsize>,
@@ -50,7 +50,7 @@ impl Registry {
         self.cluster.node(number, handler).await
     }
 
-    /// Chain and key that end in a moment.
+    /// A short-lived certificate chain and its key.
     fn first(&self) -> (String, String) {
         let own = KeyRequest::generate().unwrap();
         let chain = self.cluster.issue_for(MOMENTS, &own.csr_pem, "svc/ehr", &Usage::Client);
@@ -71,10 +71,10 @@ fn fleet(nodes: &[&Node], files: IdentityFiles) -> Fleet {
     Fleet::builder().nodes(nodes).identity(files).watch(false).build().unwrap()
 }
 
-/// Waits until a certificate has ended, and no longer.
+/// Waits until a certificate has expired.
 async fn end_of(certificate: &Credentials) {
     let left = certificate.not_after().duration_since(SystemTime::now());
-    // A second, because the other side counts whole ones.
+    // One more second, because certificate times are checked in seconds.
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
 }
 
@@ -97,12 +97,12 @@ async fn processes_that_share_an_identity_renew_it_once_and_outlive_it() {
     let fleets = [fleet(&[&one, &other], files.clone()), fleet(&[&one, &other], files.clone())];
     until("the next certificate", || files.credentials().unwrap().serial() != first.serial()).await;
     end_of(&first).await;
-    // What is open would go on; who dials anew shows what is in use now.
+    // Stop the first node: an open connection would keep working, but a new one needs the new certificate.
     drop(one);
     for fleet in &fleets {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
-    assert_eq!(registry.renewals.load(Ordering::SeqCst), 1, "one for both");
+    assert_eq!(registry.renewals.load(Ordering::SeqCst), 1, "the two fleets must share one renewal");
     let kept = files.credentials().unwrap();
     assert!(kept.not_after() > first.not_after() && kept.spiffe() == first.spiffe());
     let left: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
@@ -110,12 +110,12 @@ async fn processes_that_share_an_identity_renew_it_once_and_outlive_it() {
 }
 
 #[tokio::test]
-async fn where_nothing_can_be_written_it_is_renewed_in_memory() {
+async fn certificate_is_renewed_in_memory_if_the_files_are_not_writable() {
     let registry = Registry::new();
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
     let first = files.credentials().unwrap();
-    // A folder stands where the next key would be put, and one where the lock would.
+    // Directories block the paths of the staged key and of the lock file.
     fs::create_dir(folder.path().join("client.key.next")).unwrap();
     fs::create_dir(folder.path().join("client.crt.lock")).unwrap();
     let (one, other) = (registry.node(1).await, registry.node(2).await);
@@ -132,12 +132,12 @@ async fn where_nothing_can_be_written_it_is_renewed_in_memory() {
     for fleet in [&on_disk, &in_memory] {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
-    assert_eq!(files.credentials().unwrap().serial(), first.serial(), "it stays as it was");
+    assert_eq!(files.credentials().unwrap().serial(), first.serial(), "the files must be unchanged");
     assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "once each");
 }
 
 #[test]
-fn a_renewal_that_was_cut_off_is_completed_and_what_fits_nothing_is_refused() {
+fn interrupted_renewal_is_completed_and_a_mismatched_key_is_rejected() {
     let registry = Registry::new();
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
@@ -145,8 +145,8 @@ fn a_renewal_that_was_cut_off_is_completed_and_what_fits_nothing_is_refused() {
     // The chain was renamed, and the key was not.
     fs::write(folder.path().join("client.crt"), &chain).unwrap();
     fs::write(folder.path().join("client.key.next"), &foreign).unwrap();
-    assert!(files.credentials().is_err(), "a key of something else");
-    assert!(folder.path().join("client.key.next").exists(), "and it is left where it is");
+    assert!(files.credentials().is_err(), "the staged key belongs to another certificate");
+    assert!(folder.path().join("client.key.next").exists(), "the staged key must be left in place");
     fs::write(folder.path().join("client.key.next"), &key).unwrap();
     files.credentials().unwrap();
     assert_eq!(fs::read_to_string(folder.path().join("client.key")).unwrap(), key);
@@ -154,7 +154,7 @@ fn a_renewal_that_was_cut_off_is_completed_and_what_fits_nothing_is_refused() {
 }
 
 #[tokio::test]
-async fn a_persons_session_is_not_made_longer() {
+async fn persons_certificate_is_not_renewed() {
     let registry = Registry::new();
     let node = registry.node(1).await;
     let own = KeyRequest::generate().unwrap();

@@ -1,4 +1,4 @@
-//! The first certificate: from the pinned root, for the right key, or not at all.
+//! Joining accepts only a certificate that chains to the pinned root and matches the requesting key.
 
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::support::*;
 
-/// A node that signs whatever it is asked to, with the authority of `signer`.
+/// A node that signs every request with the CA of `signer`.
 async fn signing(cluster: &Cluster, signer: Arc<Cluster>, says_cluster: &'static str) -> Node {
     let handler: Handler = Arc::new(move |path, message| {
         let answer = match path.rsplit('/').next() {
@@ -88,7 +88,7 @@ async fn the_token_is_never_shown_to_a_cluster_with_another_root() {
 }
 
 #[tokio::test]
-async fn a_certificate_from_elsewhere_is_refused() {
+async fn certificate_from_another_cluster_is_rejected() {
     let cluster = Arc::new(Cluster::new());
     let token = JoinToken::mint(pin_of(&cluster.root.cert_pem).unwrap()).unwrap();
     let own = KeyRequest::generate().unwrap();
@@ -101,7 +101,7 @@ async fn a_certificate_from_elsewhere_is_refused() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_with_the_same_request() {
+async fn lost_response_is_retried_with_the_same_request() {
     let cluster = Arc::new(Cluster::new());
     let received: Arc<Mutex<Vec<Vec<u8>>>> = Arc::default();
     let (note, signer) = (received.clone(), cluster.clone());

@@ -1,6 +1,6 @@
 //! Integration tests of the client library.
 //!
-//! A test that needs its process to itself (allocator, log subscriber, connection budget) is a file beside this folder.
+//! A test that needs its own process (allocator, log subscriber, connection budget) is a separate file in `tests/`.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 

@@ -8,7 +8,7 @@ use reeve_local::docs;
 
 const SOURCE: &str = include_str!("../../src/metrics.rs");
 
-/// Everything that is shown once the watch was heard: a row of the page for each metric.
+/// One row of the reference page for each metric that a fleet with a confirmed watch exports.
 fn shown() -> BTreeSet<String> {
     let (fleet, feed) = stand::fleet();
     feed.list([stand::hospital(1, 5)], 9);
@@ -44,12 +44,12 @@ fn shown() -> BTreeSet<String> {
 }
 
 #[test]
-fn every_metric_is_listed_as_it_is() {
+fn reference_page_matches_the_exported_metrics() {
     docs::check("reference/metrics.md", |text| docs::with_rows(text, "A service", shown())).unwrap();
 }
 
 #[test]
-fn the_documentation_of_the_call_lists_the_same_metrics_with_the_same_labels() {
+fn register_metrics_documents_the_same_metrics_and_labels() {
     let head = |row: &str, labels_at: usize| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let labels: BTreeSet<&str> = cells[labels_at].split_whitespace().collect();

@@ -14,7 +14,7 @@ fn cho_ray() -> Selector {
     Selector::domain("cho-ray.example").unwrap()
 }
 
-/// A service as it is in production, but for the fleet that it is given.
+/// A service as in production, except that it uses the mock's fleet.
 fn app(mock: &FleetMock) -> Router {
     let read = async |db: TenantDb| -> Result<String, Refused> {
         db.read().await?;
@@ -29,7 +29,7 @@ async fn status(app: &Router, host: &str) -> StatusCode {
 }
 
 #[tokio::test]
-async fn a_service_is_tested_through_its_own_door() {
+async fn mock_works_behind_a_tenant_layer() {
     let mock = FleetMock::new();
     mock.tenant("cho-ray", [cho_ray()]);
     let app = app(&mock);
@@ -46,7 +46,7 @@ async fn a_service_is_tested_through_its_own_door() {
 }
 
 #[tokio::test]
-async fn names_can_be_given_anew_and_the_tenant_stays_the_same() {
+async fn replacing_selectors_keeps_the_tenant_id() {
     let mock = FleetMock::default();
     let slug = Selector::slug("cho-ray").unwrap();
     let tenant = mock.tenant("cho-ray", [cho_ray()]);
@@ -61,7 +61,7 @@ async fn names_can_be_given_anew_and_the_tenant_stays_the_same() {
 }
 
 #[tokio::test]
-async fn pools_lead_nowhere_or_where_the_test_says() {
+async fn pools_fail_quickly_until_a_database_is_set() {
     let mock = FleetMock::new();
     let tenant = mock.tenant("cho-ray", [cho_ray()]);
     let fleet = mock.fleet();
@@ -69,7 +69,7 @@ async fn pools_lead_nowhere_or_where_the_test_says() {
     let pool = fleet.pool(&found, Access::Read).await.unwrap();
     let begun = Instant::now();
     assert!(pool.acquire().await.is_err());
-    assert!(begun.elapsed() < Duration::from_secs(5), "it waits as if something could come");
+    assert!(begun.elapsed() < Duration::from_secs(5), "a pool without a database must fail quickly");
 
     let somewhere = PgConnectOptions::new_without_pgpass().host("db.example").database("visits");
     mock.database(&tenant, somewhere);
@@ -80,7 +80,7 @@ async fn pools_lead_nowhere_or_where_the_test_says() {
 }
 
 #[tokio::test]
-async fn a_mock_has_no_registry_behind_it() {
+async fn api_calls_on_a_mock_are_unavailable() {
     let fleet = FleetMock::new().fleet();
     let response = fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await;
     assert_eq!(response.unwrap_err().code(), tonic::Code::Unavailable);

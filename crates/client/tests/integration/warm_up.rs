@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::support::*;
 
-/// Claims that one call to a node may hold.
+/// The maximum number of claims that a node accepts in one call.
 const NODE_MAX: usize = 1_000;
 const REVISION: u64 = 9;
 
@@ -50,7 +50,7 @@ fn resolution(claim: &v1::Claim, state: State) -> v1::Resolution {
     }
 }
 
-/// What a node says of a claim: by the name that it has.
+/// The fake node's result for a claim, chosen by the claim's key.
 fn item(claim: v1::Claim) -> Item {
     let (resolution, reason) = match claim.key.as_str() {
         "nobody" => (None, ErrorReason::TenantNotFound),
@@ -79,7 +79,7 @@ fn claims(message: bytes::Bytes) -> Vec<v1::Claim> {
 
 type BatchHandler = fn(Vec<v1::Claim>) -> Result<v1::BatchResolveResponse, Status>;
 
-/// A node that knows batches only, and answers by their claims.
+/// A node that serves only `BatchResolve`, using `answers`.
 async fn node(
     cluster: &Cluster,
     answers: impl Fn(Vec<v1::Claim>) -> Result<v1::BatchResolveResponse, Status> + Send + Sync + 'static,
@@ -100,7 +100,7 @@ fn fleet(cluster: &Cluster, node: &Node) -> Fleet {
 }
 
 #[tokio::test]
-async fn each_tenant_is_kept_as_a_single_answer_would_be_and_found_without_a_node() {
+async fn each_result_is_cached_like_a_single_resolve() {
     let cluster = Cluster::new();
     let node = node(&cluster, |claims| Ok(answer(claims.into_iter().map(item).collect(), REVISION))).await;
     let fleet = fleet(&cluster, &node);
@@ -125,11 +125,11 @@ async fn each_tenant_is_kept_as_a_single_answer_would_be_and_found_without_a_nod
     assert!(matches!(asleep, Err(Error::NotServing { .. })), "{asleep:?}");
     let again = fleet.warm_up(["cho-ray", "nobody", "asleep"].map(slug)).await;
     assert_eq!((again.known, again.nobody.len(), again.refused.len()), (1, 1, 1));
-    assert_eq!(node.calls(), 1, "all of this is in memory");
+    assert_eq!(node.calls(), 1, "all of these results must be cached");
 }
 
 #[tokio::test]
-async fn any_number_goes_in_batches_that_a_node_takes_a_few_at_a_time() {
+async fn selectors_are_split_into_batches_with_bounded_concurrency() {
     let cluster = Cluster::new();
     let (inside, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let seen = Arc::new(Mutex::new(HashSet::new()));
@@ -143,7 +143,7 @@ async fn any_number_goes_in_batches_that_a_node_takes_a_few_at_a_time() {
         let (inside, most) = (at_work.clone(), at_most.clone());
         Box::pin(async move {
             most.fetch_max(inside.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            // So that those that may be here at once are.
+            // Give concurrent batches time to overlap.
             for _ in 0..1_000 {
                 tokio::task::yield_now().await;
             }
@@ -165,15 +165,15 @@ async fn any_number_goes_in_batches_that_a_node_takes_a_few_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_batch_that_fails_leaves_the_others_and_what_is_known() {
+async fn failed_batch_does_not_affect_the_others() {
     let cluster = Cluster::new();
     // The second batch is the one that begins here.
     let bad = |claims: &[v1::Claim]| claims.iter().any(|claim| claim.key == "hospital-500");
     let kinds: [BatchHandler; 4] = [
         |_| Err(Status::internal("broken")),
-        // One too few.
+        // One item is missing.
         |claims| Ok(answer(claims.into_iter().skip(1).map(item).collect(), REVISION)),
-        // One is of somebody else.
+        // One item is for a different claim.
         |mut claims| {
             claims[3].key = "charite".to_owned();
             Ok(answer(claims.into_iter().map(item).collect(), REVISION))
@@ -200,10 +200,10 @@ async fn a_batch_that_fails_leaves_the_others_and_what_is_known() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_behind_takes_nothing_back() {
+async fn lagging_node_does_not_remove_cached_tenants() {
     let cluster = Cluster::new();
     let calls = AtomicUsize::new(0);
-    // First of unknown age, so that it is asked for again; then from a node that has not heard of anybody.
+    // The first response has an unknown age, so it is not reused. The second is an older "not found".
     let node = node(&cluster, move |claims| match calls.fetch_add(1, Ordering::SeqCst) {
         0 => {
             let mut first = answer(claims.into_iter().map(item).collect(), REVISION);
@@ -230,7 +230,7 @@ async fn a_node_that_is_behind_takes_nothing_back() {
 }
 
 #[tokio::test]
-async fn a_node_that_asks_for_a_pause_is_asked_again_and_not_for_ever() {
+async fn rate_limited_batch_is_retried_a_limited_number_of_times() {
     let cluster = Cluster::new();
     let busy = || error::retry(ErrorReason::RateLimited, "later", Duration::from_millis(1));
     let calls = AtomicUsize::new(0);
@@ -248,7 +248,7 @@ async fn a_node_that_asks_for_a_pause_is_asked_again_and_not_for_ever() {
 }
 
 #[tokio::test]
-async fn a_mock_warms_up_by_what_the_test_wrote() {
+async fn warm_up_works_on_a_mock() {
     let mock = FleetMock::new();
     mock.tenant("cho-ray", [slug("cho-ray")]);
     mock.tenant("hue", [slug("hue")]);

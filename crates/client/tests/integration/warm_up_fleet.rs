@@ -10,7 +10,7 @@ use reeve_client::{
 use reeve_local::{fake_agent, tenants};
 
 const HOSPITALS: [&str; 4] = ["cho-ray", "bach-mai", "viet-duc", "hue"];
-/// All but Huế's belong to the service.
+/// The service may see every hospital except `hue`.
 const SCOPE: [&str; 3] = ["cho-ray", "bach-mai", "viet-duc"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -26,7 +26,7 @@ fn domains(names: &[&str]) -> Result<Vec<Selector>, Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
+async fn warmed_up_tenants_resolve_after_the_last_node_stops() -> Result<()> {
     let builder = reeve_local::Fleet::builder().nodes(1);
     let fleet = builder.regions([""; 0]).start().await?;
     let _hands = fake_agent::region(&fleet, "vn", 1).await?;
@@ -45,13 +45,13 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
 
     let service = service(&fleet, "ehr").await?;
     let mut selectors = domains(&HOSPITALS)?;
-    // More than one call holds; they are nobody.
+    // More unknown selectors than fit in one call.
     let strangers = (0..1_100).map(|n| Selector::domain(&format!("h{n}.example")));
     selectors.extend(strangers.collect::<Result<Vec<_>, _>>()?);
     selectors.push(Selector::slug("cho-ray")?);
     let warm = service.warm_up(selectors).await;
     ensure!(warm.known == 3, "{} known, {:?}", warm.known, warm.refused);
-    // Who is somebody else's is nobody here.
+    // A tenant outside the service's scope is reported as not found.
     ensure!(warm.nobody.len() == 1_101 && warm.nobody.contains(&domains(&["hue"])?[0]));
     ensure!(
         matches!(&warm.refused[..], [(who, Error::NotServing { .. })] if *who == domains(&["viet-duc"])?[0]),
@@ -60,7 +60,7 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
     );
 
     let single = service.resolve(&domains(&["bach-mai"])?[0]).await?;
-    // It is sent the CA until it has it, and has it in every resolution.
+    // The registry sends the CA only until the client has it, but every resolution must contain it.
     let (asking, root) = (self::service(&fleet, "lab").await?, single.server_ca_pem());
     ensure!(root.starts_with("-----BEGIN CERTIFICATE-----"));
     for domain in domains(&["cho-ray", "bach-mai"])? {
@@ -72,7 +72,7 @@ async fn what_was_warmed_up_is_found_when_no_node_is_left() -> Result<()> {
         ensure!(warming.resolve(&domain).await?.server_ca_pem() == root);
     }
     fleet.node(1)?.stop().await?;
-    // What nobody has asked for, and what somebody has, is found alike.
+    // Tenants resolve whether or not they were requested after the warm-up.
     for name in ["cho-ray", "bach-mai"] {
         let found = service.resolve(&domains(&[name])?[0]).await?;
         ensure!(found.slug() == name && found.write() == single.write());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 const HEADER: &str = "grpc-timeout";
-/// For callers that name no deadline.
+/// The timeout of a call that sets no deadline.
 const DEFAULT: Duration = Duration::from_secs(10);
 
 /// When the caller stops waiting; none for streams, which end when either side is done.
@@ -13,7 +13,7 @@ const DEFAULT: Duration = Duration::from_secs(10);
 pub(crate) struct Deadline(Option<Instant>);
 
 impl Deadline {
-    /// Reads the caller's own, or takes the default.
+    /// Reads the call's deadline, or uses the default.
     pub(crate) fn of(headers: &HeaderMap, now: Instant) -> Deadline {
         Deadline(Some(now + headers.get(HEADER).and_then(parse).unwrap_or(DEFAULT)))
     }
@@ -25,7 +25,7 @@ impl Deadline {
     }
 }
 
-/// Tells the node how long this one try may take.
+/// Sets the `grpc-timeout` header to the timeout of one attempt.
 pub(crate) fn announce(headers: &mut HeaderMap, time: Duration) {
     let millis = time.as_millis().clamp(1, 99_999_999);
     if let Ok(value) = HeaderValue::from_str(&format!("{millis}m")) {
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_announced_reads_back() {
+    fn timeout_header_round_trips() {
         let mut headers = HeaderMap::new();
         announce(&mut headers, Duration::from_millis(1500));
         let now = Instant::now();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 const REST_MIN: Duration = Duration::from_millis(200);
 const REST_MAX: Duration = Duration::from_secs(10);
 
-/// A node that failed rests, longer each time; success forgives everything.
+/// A node's backoff, which grows with each failure and is reset by a success.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Health {
     failures: u32,
@@ -17,23 +17,23 @@ impl Health {
         *self = Health::default();
     }
 
-    /// `chance` is between 0 and 1 and keeps many clients from returning at the same moment.
+    /// Records a failure. `chance`, between 0 and 1, adds jitter so that clients do not all retry at the same moment.
     pub(crate) fn failed(&mut self, now: Instant, chance: f64) {
         let doubled = REST_MIN * 2u32.saturating_pow(self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
         self.rests_until = Some(now + doubled.min(REST_MAX).mul_f64(0.5 + chance / 2.0));
     }
 
-    /// None when the node may be asked now.
+    /// The remaining backoff; `None` if the node may be called now.
     pub(crate) fn rest_left(&self, now: Instant) -> Option<Duration> {
         self.rests_until.and_then(|until| until.checked_duration_since(now)).filter(|left| !left.is_zero())
     }
 }
 
-/// The order in which to ask: from the preferred node on, those at rest last, soonest back first.
+/// The order in which to try the nodes: starting at the preferred one, with nodes in backoff last, by remaining time.
 pub(crate) fn order(nodes: &[Health], preferred: usize, now: Instant) -> Vec<usize> {
     let mut order: Vec<usize> = (0..nodes.len()).map(|i| (preferred + i) % nodes.len()).collect();
-    // Stable, so nodes that are ready keep their turn.
+    // The sort is stable, so healthy nodes keep their order.
     order.sort_by_key(|&node| nodes[node].rest_left(now).unwrap_or_default());
     order
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failing_node_rests_longer_each_time_up_to_a_bound() {
+    fn backoff_grows_with_each_failure_up_to_a_bound() {
         let now = Instant::now();
         let mut health = Health::default();
         let mut last = Duration::ZERO;
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn resting_nodes_are_asked_last_and_never_left_out() {
+    fn nodes_in_backoff_are_tried_last_but_never_skipped() {
         let now = Instant::now();
         let mut nodes = [Health::default(); 4];
         nodes[1].failed(now, 1.0);

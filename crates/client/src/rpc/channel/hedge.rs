@@ -1,24 +1,24 @@
 //! Decides when to send a slow call to a second node as well. The caller passes in the time.
 //!
-//! A node that hangs keeps whoever asks it for as long as it is waited for. Two answers to everything would double the
-//! load just when nodes are slow. So the second is asked only after what is slow by the standard of recent answers, only
-//! out of a small budget that the calls themselves earn, and not while a node asks for peace.
+//! A hung node delays each call until its timeout, but sending every call twice would double the load just when nodes
+//! are slow. So a call is hedged only if it is slower than 95% of recent calls, if the small hedge budget allows it,
+//! and if no node has asked clients to back off.
 
 use std::time::{Duration, Instant};
 
-/// As many answers are recent.
+/// The number of recent latencies that are kept.
 const RECENT: usize = 64;
-/// Before so many there is no standard.
+/// With fewer samples than this, the hedge delay is `TIMEOUT_MAX`.
 const RECENT_MIN: usize = 8;
 const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const TIMEOUT_MAX: Duration = Duration::from_millis(500);
-/// Each call earns this much of a second one: one in twenty.
+/// Each call adds this much to the hedge budget, so one call in twenty may be hedged.
 const EARNED: f64 = 0.05;
-/// Saved up at most, and to begin with.
+/// The maximum hedge budget. `SAVED_FIRST` is the initial one.
 const SAVED_MAX: f64 = 3.0;
 const SAVED_FIRST: f64 = 1.0;
 
-/// What is known of recent calls.
+/// Recent latencies and the hedge budget.
 pub(super) struct Hedge {
     recent: [Duration; RECENT],
     answers: usize,
@@ -33,7 +33,7 @@ impl Default for Hedge {
 }
 
 impl Hedge {
-    /// A call begins: how long its first node is waited for alone.
+    /// Records the start of a call, and returns how long to wait before hedging it.
     pub(super) fn begins(&mut self) -> Duration {
         self.saved = (self.saved + EARNED).min(SAVED_MAX);
         let mut recent = self.recent;
@@ -45,7 +45,7 @@ impl Hedge {
         recent[recent.len() * 95 / 100].clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
-    /// That time has passed: whether a second node may be asked.
+    /// Whether a slow call may be hedged now. If so, it is charged to the budget.
     pub(super) fn may_ask(&mut self, now: Instant) -> bool {
         if self.quiet_until.is_some_and(|until| now < until) || self.saved < 1.0 {
             return false;
@@ -54,13 +54,13 @@ impl Hedge {
         true
     }
 
-    /// A node has answered after so long.
+    /// Records the latency of a call.
     pub(super) fn answered(&mut self, after: Duration) {
         self.recent[self.answers % RECENT] = after;
         self.answers += 1;
     }
 
-    /// A node asks to be left alone for a while.
+    /// Suspends hedging for `pause`, because a node has asked clients to back off.
     pub(super) fn pushed_back(&mut self, now: Instant, pause: Duration) {
         let until = now + pause;
         self.quiet_until = Some(self.quiet_until.map_or(until, |before| before.max(until)));
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_than_one_call_in_twenty_is_asked_twice_however_slow_all_are() {
+    fn at_most_one_call_in_twenty_is_hedged() {
         let (mut hedge, now) = (Hedge::default(), Instant::now());
         for (calls, most) in [(1_000, 51), (10_000, 500)] {
             let hedged = (0..calls).filter(|_| {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_in_quiet_times_is_bounded() {
+    fn hedge_budget_is_bounded() {
         let (mut hedge, now) = (Hedge::default(), Instant::now());
         for _ in 0..100_000 {
             hedge.begins();
@@ -95,23 +95,23 @@ mod tests {
     }
 
     #[test]
-    fn slow_is_what_nineteen_in_twenty_recent_answers_are_not() {
+    fn hedge_delay_is_the_95th_percentile_of_recent_latencies() {
         let ms = Duration::from_millis;
         let mut hedge = Hedge::default();
         (1..RECENT_MIN).for_each(|_| hedge.answered(ms(1)));
-        assert_eq!(hedge.begins(), TIMEOUT_MAX, "there is no standard yet");
+        assert_eq!(hedge.begins(), TIMEOUT_MAX, "there are too few samples");
         hedge.answered(ms(1));
-        assert_eq!(hedge.begins(), TIMEOUT_MIN, "a hurry helps nobody");
+        assert_eq!(hedge.begins(), TIMEOUT_MIN, "the delay has a lower bound");
         (0..RECENT as u64).for_each(|n| hedge.answered(ms(n)));
         assert_eq!(hedge.begins(), ms(60));
         (0..RECENT).for_each(|_| hedge.answered(ms(100)));
-        assert_eq!(hedge.begins(), ms(100), "what is long past is forgotten");
+        assert_eq!(hedge.begins(), ms(100), "old samples are dropped");
         (0..RECENT).for_each(|_| hedge.answered(ms(9_000)));
         assert_eq!(hedge.begins(), TIMEOUT_MAX);
     }
 
     #[test]
-    fn a_node_that_asks_for_peace_has_it() {
+    fn hedging_stops_while_a_node_asks_to_back_off() {
         let (mut hedge, now) = (Hedge::default(), Instant::now());
         hedge.pushed_back(now, Duration::from_secs(2));
         hedge.pushed_back(now, Duration::from_secs(1));

@@ -8,14 +8,14 @@ use prost::{
 };
 use reeve_proto::Signature;
 
-/// One RPC's shape.
+/// How the channel treats one RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Method {
     pub(crate) shape: StreamKind,
     repeat: RetryPolicy,
     /// How long one node may take before the next is asked; none for calls that wait on purpose.
     pub(crate) timeout: Option<Duration>,
-    /// Whether a second node may be asked while the first one thinks.
+    /// Whether a slow call may also be sent to a second node.
     pub(crate) is_hedged: bool,
 }
 
@@ -23,17 +23,17 @@ pub(crate) struct Method {
 pub(crate) enum StreamKind {
     Unary,
     ServerStream,
-    /// The caller's messages pass by once and cannot be sent again.
+    /// The request messages are not buffered, so they cannot be sent again.
     ClientStream,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RetryPolicy {
-    /// A read, or a change that is idempotent by itself.
+    /// A read, or a write that is idempotent by itself.
     Always,
-    /// A change; the field with this number makes it safe, if it is filled.
+    /// A write that may be retried if its request id is set. The value is that field's number.
     WithRequestId(u32),
-    /// Only while it was certainly not sent.
+    /// Retried only if the request was certainly not sent.
     Never,
 }
 
@@ -47,7 +47,7 @@ static METHODS: LazyLock<HashMap<&str, Method>> =
     LazyLock::new(|| Signature::ALL.iter().map(|rpc| (rpc.path, describe(rpc))).collect());
 
 impl Method {
-    /// An unknown method is passed through once, as it comes.
+    /// An unknown method is sent once, unchanged.
     const UNKNOWN: Method = Method {
         shape: StreamKind::ClientStream,
         repeat: RetryPolicy::Never,
@@ -72,7 +72,8 @@ impl Method {
 fn describe(rpc: &Signature) -> Method {
     let name = rpc.name;
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    // Joining is idempotent on the CSR; renewing twice costs one more certificate; an acknowledgement only grows.
+    // Safe to repeat: a join is idempotent for its CSR, a second renewal only issues another certificate, and
+    // acknowledged versions only increase.
     let harmless = begins(&[
         "Acknowledge",
         "CheckCertificate",
@@ -115,7 +116,7 @@ fn describe(rpc: &Signature) -> Method {
         }
         // The registry searches among all tenants.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
-        // The registry reads it from the store.
+        // The registry reads the checkpoint from the store.
         false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),
         // It waits for an agent until the caller's deadline, and cannot be repeated.
         false if begins(&["CreateReadOnlyLogin", "CreateReadWriteLogin"]) => None,
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_repeat_and_changes_only_with_a_request_id() {
+    fn reads_are_retried_and_writes_only_with_a_request_id() {
         let resolve = Method::of("/reeve.v1.ResolverService/Resolve");
         assert!(resolve.may_repeat(&frame(&v1::ResolveRequest::default())));
 
@@ -170,11 +171,11 @@ mod tests {
         assert!(!create.may_repeat(&frame(&order)));
         order.request_id = "r-1".into();
         assert!(create.may_repeat(&frame(&order)));
-        assert!(!create.may_repeat(&frame(&order)[..7]), "a cut message is not trusted");
+        assert!(!create.may_repeat(&frame(&order)[..7]), "a truncated message must not be retried");
     }
 
     #[test]
-    fn shapes_follow_the_description() {
+    fn stream_kinds_match_the_proto_definitions() {
         assert_eq!(Method::of("/reeve.v1.ResolverService/Watch").shape, StreamKind::ServerStream);
         assert_eq!(Method::of("/reeve.v1.AgentService/Session").shape, StreamKind::ClientStream);
         assert_eq!(Method::of("/reeve.v1.OperationService/WaitOperation").timeout, None);
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_question_that_a_request_waits_for_is_the_one_that_may_be_asked_of_two() {
+    fn only_resolve_is_hedged() {
         let hedged: Vec<&str> =
             METHODS.iter().filter(|(_, method)| method.is_hedged).map(|(path, _)| *path).collect();
         assert_eq!(hedged, ["/reeve.v1.ResolverService/Resolve"]);

@@ -5,9 +5,9 @@
 //!                               ├─► node 2
 //!                               └─► node 3
 //! ```
-//! While a node takes longer over a resolve than is usual, a second one is asked, and the first good answer counts.
+//! A resolve that is slower than usual is also sent to a second node, and the first successful response is used.
 //! A request that may be repeated is buffered and sent again, byte for byte, until its deadline.
-//! tonic's balanced channel is deliberately absent: it counts dead endpoints as ready.
+//! tonic's balanced channel is not used, because it counts dead endpoints as ready.
 
 mod deadline;
 mod health;
@@ -45,10 +45,10 @@ use self::method::{Method, StreamKind};
 use crate::{Error, trace::debug};
 
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// Between two rounds over all nodes; doubled with each, up to the maximum.
+/// The delay between two rounds over all nodes. It doubles after each round, up to the maximum.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// For nodes that ask for a pause without saying how long.
+/// How long hedging is suspended after RESOURCE_EXHAUSTED without a retry delay.
 const PEACE: Duration = Duration::from_secs(1);
 
 /// A cloneable `tower::Service` that fails over between nodes, for use with any generated client.
@@ -59,10 +59,10 @@ pub struct Failover {
 
 struct Nodes {
     list: Vec<Node>,
-    /// The node that answered last; asked first.
+    /// The node that answered last, which is tried first.
     preferred: AtomicUsize,
     hedge: Mutex<Hedge>,
-    /// Calls for which a second node was asked, and those of them that it answered.
+    /// The number of hedged calls. `hedges_won` counts those that the second node answered.
     hedged: AtomicU64,
     hedges_won: AtomicU64,
 }
@@ -77,7 +77,7 @@ struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnsweredBy(usize);
 
-/// What one call asks of whichever node.
+/// A buffered request that can be sent to any node.
 struct BufferedRequest<'a> {
     head: &'a Parts,
     body: &'a Bytes,
@@ -85,11 +85,11 @@ struct BufferedRequest<'a> {
     deadline: Deadline,
 }
 
-/// What a node said that did not do what it was asked.
+/// The error status that a node returned, stored in the response's extensions.
 #[derive(Clone)]
 struct NodeError(Status);
 
-/// How one try ended when it did not succeed.
+/// A failed attempt to call one node.
 struct FailedAttempt {
     status: Status,
     /// The node cannot have seen the request.
@@ -121,7 +121,7 @@ impl Failover {
         })
     }
 
-    /// Over no node at all.
+    /// A channel without any node.
     #[cfg(feature = "mock")]
     pub(crate) fn nowhere() -> Failover {
         Failover {
@@ -140,13 +140,13 @@ impl Failover {
         self.nodes.failed(node.0);
     }
 
-    /// Asks another node first from now on, if there is one. This one is well, and only knows less than others may.
+    /// Prefers the next node from now on, without a backoff. This node works, but its data may be stale.
     pub(crate) fn pass_over(&self, node: AnsweredBy) {
         let next = (node.0 + 1) % self.nodes.list.len().max(1);
         self.nodes.preferred.store(next, Ordering::Relaxed);
     }
 
-    /// Calls for which a second node was asked, and those of them that it answered.
+    /// The number of hedged calls, and how many of them the second node answered.
     #[cfg(feature = "metrics")]
     pub(crate) fn hedges(&self) -> [u64; 2] {
         [&self.nodes.hedged, &self.nodes.hedges_won].map(|count| count.load(Ordering::Relaxed))
@@ -221,7 +221,7 @@ impl Nodes {
         }
     }
 
-    /// The answer of one node, or of another one when the first is slow. What both fail at is left to the usual rounds.
+    /// Calls node `one`, and also node `two` if the first is slow. After an error, the caller retries as usual.
     async fn first_of(
         &self,
         one: usize,
@@ -241,7 +241,7 @@ impl Nodes {
                     Either::Left((Err(_), second)) => second.await,
                     Either::Left((answer, _)) => answer,
                     Either::Right((Ok(answer), _)) if is_good(&answer) => Ok(answer),
-                    // Who was asked first may know better.
+                    // The second node returned an error, but the first may still succeed.
                     Either::Right((other, first)) => first.await.or(other),
                 };
                 let by = answer.as_ref().ok().and_then(|answer| answer.extensions().get());
@@ -257,7 +257,7 @@ impl Nodes {
         answer
     }
 
-    /// One try at one node; an answer of UNAVAILABLE counts as a failure like a dead connection.
+    /// Makes one attempt on one node. UNAVAILABLE counts as a failure, like a broken connection.
     async fn try_node(
         &self,
         node: usize,
@@ -284,7 +284,7 @@ impl Nodes {
         self.check_response(node, result)
     }
 
-    /// For streams of the caller's own messages: one healthy node, one try.
+    /// Sends a client-streaming call to the first healthy node, without retries.
     async fn carry_once(&self, request: Request<Body>, method: &Method) -> Result<Response<Body>, Status> {
         let deadline = match method.timeout {
             Some(_) => Deadline::NEVER,
@@ -325,7 +325,7 @@ impl Nodes {
         }
     }
 
-    /// Who asks for a pause is not asked for more than it must.
+    /// Suspends hedging if the node has asked clients to back off.
     fn listen(&self, status: &Status) {
         let retry_after = info(status).retry_after;
         let full = (status.code() == Code::ResourceExhausted).then_some(PEACE);
@@ -371,7 +371,7 @@ fn is_good(answer: &Response<Body>) -> bool {
     answer.extensions().get::<NodeError>().is_none()
 }
 
-/// The node's own word that another should be asked.
+/// Treats UNAVAILABLE as a failed attempt, so that another node is tried.
 fn turned_away(headers: &tonic::codegen::http::HeaderMap) -> Option<FailedAttempt> {
     let status = Status::from_header_map(headers)?;
     (status.code() == Code::Unavailable).then_some(FailedAttempt { status, unsent: false })
@@ -384,7 +384,7 @@ fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
     while let Some(cause) = source {
         unsent |= cause.is::<ConnectError>();
         let cause_text = cause.to_string();
-        // One error often says no more than the one that it hides.
+        // An error's message often already includes that of its source.
         if !story.ends_with(&cause_text) {
             story = format!("{story}: {cause_text}");
         }

@@ -28,7 +28,7 @@ use tonic::{
 
 use crate::support::two_tenants::{CHARITE, CHO_RAY, SlugVerifier, TwoTenants};
 
-/// Says whom it was called for, and by whom; counts who came so far.
+/// A service that returns the call's tenant and token subject, and counts its calls.
 #[derive(Clone, Default)]
 struct Clinic(Arc<AtomicUsize>);
 
@@ -83,7 +83,7 @@ impl TestServer {
         TestServer { address, clinic, task }
     }
 
-    /// Tenant and doctor, or code and reason.
+    /// Makes a call. Returns the tenant and the token's subject, or the status code and reason.
     async fn ask(&self, host: &str, token: Option<&str>) -> Result<(String, String), (Code, String)> {
         let node = Endpoint::from_shared(self.address.clone()).unwrap();
         let node = node.origin(format!("http://{host}").parse().unwrap());
@@ -116,7 +116,7 @@ fn mismatch() -> Result<(String, String), (Code, String)> {
 }
 
 #[tokio::test]
-async fn each_call_meets_its_own_tenant_asked_for_or_remembered() {
+async fn each_call_gets_its_own_tenant_whether_cached_or_not() {
     let house = TwoTenants::open().await;
     let clinic = TestServer::start(&house, by_host_and_token(), true).await;
     for _ in 0..2 {
@@ -130,14 +130,14 @@ async fn each_call_meets_its_own_tenant_asked_for_or_remembered() {
 }
 
 #[tokio::test]
-async fn a_token_of_another_tenant_than_the_domains_is_refused_and_counted() {
+async fn token_and_domain_of_different_tenants_are_rejected_and_counted() {
     let house = TwoTenants::open().await;
     let clinic = TestServer::start(&house, by_host_and_token(), true).await;
     let both = || clinic.ask("cho-ray.example", Some("charite"));
-    // Nobody is in memory yet: the method is called, and gets no tenant.
+    // Neither tenant is cached yet, so the method is called, but gets no tenant.
     assert_eq!(both().await, mismatch());
     assert_eq!((clinic.calls(), house.fleet.mismatches()), (1, 1));
-    // Both are by now: it is not even called.
+    // Both are cached now, so the method is not called.
     assert_eq!(both().await, mismatch());
     assert_eq!((clinic.calls(), house.fleet.mismatches()), (1, 2));
 }
@@ -151,12 +151,12 @@ fn named(by: &str, token: &str) -> Request<()> {
 }
 
 #[tokio::test]
-async fn what_an_outer_door_has_found_counts_only_once_the_inner_one_agrees() {
+async fn outer_interceptors_tenant_is_used_only_if_the_inner_one_agrees() {
     let house = TwoTenants::open().await;
     let by_header = Select::header(HeaderName::from_static("x-tenant"));
     let mut outer = TenantInterceptor::new(house.fleet.clone(), by_header);
     let mut inner = TenantInterceptor::new(house.fleet.clone(), Select::token(SlugVerifier));
-    // In the first round neither is in memory, in the second one the outer door's tenant alone, and in the last both are.
+    // In the first round neither tenant is cached, in the second only the outer one, and in the third both.
     for tokens in [["charite", "cho-ray"], ["nobody", "cho-ray"], ["charite", "cho-ray"]] {
         for token in tokens {
             let passed = outer.call(named("cho-ray", token)).and_then(|request| inner.call(request));
@@ -171,7 +171,7 @@ async fn what_an_outer_door_has_found_counts_only_once_the_inner_one_agrees() {
 }
 
 #[tokio::test]
-async fn whoever_never_sends_a_message_holds_up_nobody() {
+async fn call_without_a_message_does_not_block_other_lookups() {
     let house = TwoTenants::open().await;
     let by_header = Select::header(HeaderName::from_static("x-tenant"));
     let mut interceptor = TenantInterceptor::new(house.fleet.clone(), by_header);
@@ -182,7 +182,7 @@ async fn whoever_never_sends_a_message_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn who_is_refused_hears_why() {
+async fn rejected_call_gets_a_code_and_a_reason() {
     let house = TwoTenants::open().await;
     let clinic = TestServer::start(&house, by_host_and_token(), true).await;
     for (host, token, code, reason) in [
@@ -197,20 +197,20 @@ async fn who_is_refused_hears_why() {
 }
 
 #[tokio::test]
-async fn a_server_that_hides_the_host_lets_nobody_in_by_it() {
+async fn selecting_by_host_without_keep_host_rejects_every_call() {
     let house = TwoTenants::open().await;
     let hidden = TestServer::start(&house, by_host_and_token(), false).await;
     let refused = hidden.ask("charite.example", Some("cho-ray")).await;
     assert_eq!(refused, Err((Code::Internal, "INTERNAL".to_owned())));
     assert_eq!(hidden.calls(), 0);
-    // Who goes by tokens alone needs no host.
+    // Selecting only by token does not need the host.
     let by_token = TestServer::start(&house, Select::token(SlugVerifier), false).await;
     let met = by_token.ask("charite.example", Some("cho-ray")).await;
     assert_eq!(met, Ok((CHO_RAY.to_owned(), "dr-lan".to_owned())));
 }
 
 #[tokio::test]
-async fn a_method_with_nothing_in_front_of_it_gets_no_tenant() {
+async fn method_without_an_interceptor_gets_no_tenant() {
     let bare = grpc::tenant(Request::new(()).extensions()).await;
     assert_eq!(bare.map(drop).map_err(|refused| refused.reason()), Err("INTERNAL"));
     let refused = Status::from(Refused::Unnamed);

@@ -26,7 +26,7 @@ use crate::support::*;
 const TENANT: HeaderName = HeaderName::from_static("x-tenant");
 
 impl TwoTenants {
-    /// By host, header or token; its only route says who was let in, and by whom.
+    /// A router that selects by host, header or token. Its only route returns the tenant and the token's subject.
     fn web(&self) -> Router {
         let select = Select::domain().or(Select::header(TENANT)).or(Select::token(SlugVerifier));
         self.web_by(select)
@@ -55,7 +55,7 @@ async fn text(response: Response<Body>) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Status and reason, after a look whether the problem is told as one.
+/// Checks that the response is a problem details document, and returns its status and reason.
 async fn problem(response: Response<Body>) -> (u16, String) {
     let status = response.status().as_u16();
     let kind = response.headers()["content-type"].clone();
@@ -67,7 +67,7 @@ async fn problem(response: Response<Body>) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn each_request_meets_its_own_tenant() {
+async fn each_request_gets_its_own_tenant() {
     let house = TwoTenants::open().await;
     let web = house.web();
     let host = |name| ("host", name);
@@ -86,7 +86,7 @@ async fn each_request_meets_its_own_tenant() {
 }
 
 #[tokio::test]
-async fn a_request_of_two_tenants_is_refused_and_counted() {
+async fn request_naming_two_tenants_is_rejected_and_counted() {
     let house = TwoTenants::open().await;
     let web = house.web();
     let host = ("host", "cho-ray.example");
@@ -105,7 +105,7 @@ async fn a_request_of_two_tenants_is_refused_and_counted() {
     }
 }
 
-/// Takes a token for a list of slugs.
+/// Treats a token as a comma-separated list of slugs.
 struct SlugListVerifier;
 
 impl Verify for SlugListVerifier {
@@ -138,7 +138,7 @@ async fn a_token_of_several_tenants_needs_the_request_to_select_one_of_them() {
 }
 
 #[tokio::test]
-async fn doors_behind_one_another_find_the_same_tenant() {
+async fn nested_layers_must_select_the_same_tenant() {
     let house = TwoTenants::open().await;
     let outer = TenantLayer::new(house.fleet.clone(), Select::domain().or(Select::token(SlugVerifier)));
     let web = house.web_by(Select::header(TENANT)).layer(outer);
@@ -151,7 +151,7 @@ async fn doors_behind_one_another_find_the_same_tenant() {
 }
 
 #[tokio::test]
-async fn only_who_speaks_grpc_is_answered_in_it() {
+async fn only_grpc_requests_get_a_grpc_status() {
     let house = TwoTenants::open().await;
     let web = house.web();
     for (method, kind) in [
@@ -178,7 +178,7 @@ async fn only_who_speaks_grpc_is_answered_in_it() {
 }
 
 #[tokio::test]
-async fn what_is_refused_says_why_and_when_to_come_back() {
+async fn rejection_has_a_reason_and_the_matching_headers() {
     let house = TwoTenants::open().await;
     let web = house.web();
     let host = |name| vec![("host", name)];
@@ -207,7 +207,7 @@ async fn what_is_refused_says_why_and_when_to_come_back() {
 }
 
 #[tokio::test]
-async fn who_sent_it_is_found_where_the_server_said_it() {
+async fn peer_address_is_read_from_the_request_extensions() {
     let house = TwoTenants::open().await;
     let hosts = Hosts::default().behind("10.0.0.0/8").unwrap();
     let web = house.web_by(Select::domain_of(hosts));
@@ -229,12 +229,12 @@ async fn who_sent_it_is_found_where_the_server_said_it() {
     assert_eq!(
         problem(unknown).await,
         (400, "TENANT_UNREADABLE".to_owned()),
-        "nobody knows who forwarded it"
+        "the proxy's address is unknown"
     );
 }
 
 #[tokio::test]
-async fn a_handler_without_a_door_and_one_whose_database_fails_answer_for_themselves() {
+async fn missing_layer_and_failing_pool_both_return_500() {
     let house = TwoTenants::open().await;
     let bare = Router::new().route("/", get(async |_: TenantDb| "in"));
     assert_eq!(ask(&bare, &[]).await.status(), 500);
@@ -251,7 +251,7 @@ async fn a_handler_without_a_door_and_one_whose_database_fails_answer_for_themse
     assert_eq!(refused, (500, "INTERNAL".to_owned()));
 }
 
-/// Answers every gRPC call with the tenant that it was let in for.
+/// Responds to every gRPC call with the call's tenant.
 #[derive(Clone)]
 struct TenantEcho;
 
@@ -277,9 +277,9 @@ impl Service<Request<tonic::body::Body>> for TenantEcho {
 }
 
 #[tokio::test]
-async fn a_tonic_server_behind_the_door_serves_its_tenants_and_refuses_in_grpc() {
+async fn layer_on_a_tonic_server_selects_tenants_and_rejects_with_grpc_statuses() {
     let house = TwoTenants::open().await;
-    // tonic says who is connected; its word is taken for a proxy's address.
+    // The peer address that tonic reports is checked against the trusted proxies.
     let hosts = Hosts::default().behind("127.0.0.1").unwrap();
     let select = Select::domain_of(hosts).or(Select::header(TENANT));
     let service: TenantService<TenantEcho> = TenantLayer::new(house.fleet.clone(), select).layer(TenantEcho);
@@ -321,7 +321,7 @@ async fn a_tonic_server_behind_the_door_serves_its_tenants_and_refuses_in_grpc()
 }
 
 #[test]
-fn what_a_handler_fails_with_is_a_grpc_status_too() {
+fn handler_error_converts_to_a_grpc_status() {
     let code = |refused: Refused| Status::from(refused).code();
     assert_eq!(code(Refused::TokenMissing), Code::Unauthenticated);
     let answer = reeve_client::Error::Answer("x".into());

@@ -1,10 +1,10 @@
 //! Cancelling a caller at any await leaks no session state to the next caller and loses no connection.
 //!
 //! ```text
-//! k = 0, 1, 2, …: begin something, poll it k times, drop it ─► every tenant's next session is its own, and as new
+//! for k = 0, 1, 2, …: start a scenario, poll it k times, drop it ─► check that each tenant's next session is clean
 //! ```
-//! A future can be dropped only where it waits, and it waits where a poll comes back without an end. So k goes up by one
-//! until nothing is left to be cancelled, and every await was. `standby.rs` does so on the way to a standby.
+//! A future can be cancelled only after a poll that returned `Pending`. Increasing k until the scenario completes
+//! therefore covers every await point. `standby.rs` does the same for connections to a standby.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::support::polls::{awaits, cancelled_after, verifier};
 
 const HOSPITALS: [&str; 3] = ["cho-ray", "bach-mai", "viet-duc"];
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Nothing has so many awaits; what never ends would never be done.
+/// Stops the test if a scenario never completes.
 const POLLS_MAX: usize = 10_000;
 const LOCK: i64 = 4711;
 
@@ -53,7 +53,7 @@ async fn pool(service: &Fleet, hospital: &str) -> Result<PgPool> {
     Ok(service.pool(&tenant, Access::Write).await?)
 }
 
-/// What a session says of itself; one that is as new says the same each time.
+/// Reads a session's state. Every clean session of a tenant returns the same values.
 const SESSION_STATE_SQL: &str = "SELECT current_database()::text || ' ' || current_user || ' ' || session_user, \
     (SELECT string_agg(name || '=' || setting, ',' ORDER BY name) FROM pg_settings WHERE source IN ('session', 'client')), \
     (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), \
@@ -71,7 +71,7 @@ struct SessionState {
     /// Locks, channels, prepared statements, cursors and temporary tables.
     left_behind: [i64; 5],
     patients: String,
-    /// Outside of a transaction a statement is its own.
+    /// True if no earlier transaction is still open.
     is_alone: bool,
 }
 
@@ -86,7 +86,7 @@ async fn session_state(session: &mut PgConnection) -> Result<SessionState> {
     })
 }
 
-/// The next session of each tenant; that there is one says that none was lost.
+/// The state of each tenant's next session. It fails if a connection was leaked.
 async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     let mut all = Vec::new();
     for hospital in HOSPITALS {
@@ -97,7 +97,7 @@ async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     Ok(all)
 }
 
-/// Something a caller does, and what it leaves behind when it is dropped on the way.
+/// A named sequence of calls that would leave session state behind if it were cancelled.
 type Scenario = (&'static str, fn(PgPool) -> BoxFuture<'static, Result<()>>);
 
 macro_rules! scenario {
@@ -164,7 +164,7 @@ const SCENARIOS: [Scenario; 8] = [
     }),
 ];
 
-/// A fleet with three hospitals, each of which has one patient, called as it is.
+/// A fleet with three hospitals. Each has one patient, named after the hospital.
 async fn hospitals() -> Result<reeve_local::Fleet> {
     let fleet = reeve_local::Fleet::builder()
         .nodes(1)
@@ -189,7 +189,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
         let agent = fleet.agents().first().context("no agent")?;
         let proof = short_proof(&service, hospital).await?;
         for sql in [
-            // A service may not, unless somebody lets it; where it may, nothing must stay.
+            // Services cannot create temporary tables by default. Allow it, to check that they are dropped.
             format!("GRANT TEMPORARY ON DATABASE {database} TO PUBLIC"),
             proof,
         ] {
@@ -200,7 +200,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     Ok(fleet)
 }
 
-/// The same login with the same password, and fewer rounds to prove it.
+/// SQL that keeps the tenant's password but lowers its SCRAM iteration count.
 async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
     let tenant = service.resolve(&Selector::domain(&domain(hospital))?).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
@@ -209,16 +209,16 @@ async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_cancelled_leaves_nothing_behind_and_takes_nothing_along() -> Result<()> {
+async fn cancelled_caller_leaks_no_session_state_or_connection() -> Result<()> {
     let fleet = hospitals().await?;
-    nothing_is_left_in_a_session(&fleet).await?;
-    nothing_of_the_budget_is_lost(&fleet).await?;
-    nobody_waits_for_a_question_that_was_given_up(&fleet).await?;
+    no_session_state_is_leaked(&fleet).await?;
+    no_connection_budget_is_leaked(&fleet).await?;
+    cancelled_resolve_blocks_no_later_one(&fleet).await?;
     fleet.shutdown().await
 }
 
-/// One connection for each tenant: the next caller gets the very one that was left.
-async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> {
+/// Each tenant has one connection, so the next caller reuses the cancelled caller's session.
+async fn no_session_state_is_leaked(fleet: &reeve_local::Fleet) -> Result<()> {
     let limits =
         Limits { connections_max: HOSPITALS.len() as u32, connections_per_pool_max: 1, ..Limits::default() };
     let service = service(fleet, limits, true).await?;
@@ -248,14 +248,14 @@ async fn nothing_is_left_in_a_session(fleet: &reeve_local::Fleet) -> Result<()> 
             ensure!(polls < POLLS_MAX, "{what} never ends");
         }
         eprintln!("{what}: cancelled after each of {polls} polls");
-        ensure!(polls > 2, "{what} was never cancelled on its way");
+        ensure!(polls > 2, "{what} completed before it could be cancelled");
     }
     service.close().await;
     Ok(())
 }
 
-/// Room for two pools, and three tenants that take turns: each finds the room that another has left.
-async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()> {
+/// Three tenants share a budget of two pools, so each call must evict another tenant's pool.
+async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()> {
     let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
     let service = service(fleet, limits, true).await?;
     service.ready().await?;
@@ -264,7 +264,7 @@ async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()>
         let mut session = pool.acquire().await?;
         session_state(&mut session).await
     };
-    // What is ready at once is no await that time: each way in has a few more of them, or fewer.
+    // The number of awaits varies, because a future that is ready at once does not count.
     let (mut least, mut most) = (usize::MAX, 0);
     for hospital in HOSPITALS.repeat(4) {
         let count = awaits(coming_in(hospital)).await?;
@@ -280,14 +280,14 @@ async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()>
                 }
             }
         }
-        // Two at once: all of the budget is there.
+        // Two concurrent connections show that none of the budget was leaked.
         let (one, two) = (HOSPITALS[polls % 3], HOSPITALS[(polls + 1) % 3]);
         let whole = async {
             let (one, two) = (pool(&service, one).await?, pool(&service, two).await?);
             let _both = (one.acquire().await?, two.acquire().await?);
             anyhow::Ok(())
         };
-        whole.await.with_context(|| format!("the budget is not whole after {polls} polls"))?;
+        whole.await.with_context(|| format!("the budget is not fully available after {polls} polls"))?;
     }
     eprintln!("coming in: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
     ensure!((0..least).all(|polls| left.contains(&polls)), "{least} awaits: {left:?}");
@@ -297,8 +297,8 @@ async fn nothing_of_the_budget_is_lost(fleet: &reeve_local::Fleet) -> Result<()>
     Ok(())
 }
 
-/// More are given up than may be under way at once.
-async fn nobody_waits_for_a_question_that_was_given_up(fleet: &reeve_local::Fleet) -> Result<()> {
+/// Cancels more resolves than may run concurrently, so that leaked permits would block later ones.
+async fn cancelled_resolve_blocks_no_later_one(fleet: &reeve_local::Fleet) -> Result<()> {
     let service = service(fleet, Limits::default(), false).await?;
     let mut given_up = 0;
     let mut polls = 0;
@@ -312,7 +312,7 @@ async fn nobody_waits_for_a_question_that_was_given_up(fleet: &reeve_local::Flee
                 polls = 0;
             }
         }
-        // The same name again: whoever went before has left its turn.
+        // The same name must resolve again, which shows that the cancelled call released its lock.
         let again = service.resolve(&Selector::domain(&name)?).await;
         ensure!(matches!(again, Err(Error::Unknown(_))), "{again:?}");
     }

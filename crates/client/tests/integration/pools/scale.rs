@@ -14,7 +14,7 @@ const CONNECTIONS: usize = 20;
 const CALLS: usize = 15;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own() -> Result<()> {
+async fn each_tenant_gets_its_own_session_with_ten_times_more_tenants_than_connections() -> Result<()> {
     let server = Server::start(&Cluster::new(), 2 * CONNECTIONS as u32 + 10).await?;
     server.populate(SIZE.tenants, SIZE.databases).await?;
     let limits =
@@ -27,7 +27,7 @@ async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own()
     ensure!(seen.sessions_max <= CONNECTIONS, "{} sessions", seen.sessions_max);
     ensure!(seen.served.len() + seen.exhausted == calls as u64);
     ensure!(seen.served.len() > 0);
-    // Far more tenants than pools that fit: the least lately used made room for them.
+    // There were far more tenants than the budget has pools for, so pools were evicted.
     let pools_max = CONNECTIONS / 2;
     ensure!(seen.tenants > 2 * pools_max, "{} tenants", seen.tenants);
     let shown = metrics(&registry)?;
@@ -48,7 +48,7 @@ async fn ten_times_as_many_tenants_as_connections_are_each_served_by_their_own()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_have_left() -> Result<()> {
+async fn long_held_session_does_not_block_the_eviction_of_another_pool() -> Result<()> {
     let server = Server::start(&Cluster::new(), 20).await?;
     server.populate(3, 1).await?;
     let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
@@ -61,7 +61,7 @@ async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_
     let oldest = pool(0).await?;
     let kept = oldest.acquire().await?;
     let brief = pool(1).await?.acquire().await?;
-    // The other one is idle only when the oldest has been told to go.
+    // The second pool becomes idle only after the oldest one has been evicted.
     let given_back = async {
         oldest.close_event().await;
         drop(brief);
@@ -73,7 +73,7 @@ async fn a_session_that_is_kept_for_long_keeps_nobody_from_the_room_that_others_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_at_work() -> Result<()> {
+async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Result<()> {
     let server = Server::start(&Cluster::new(), 20).await?;
     server.populate(3, 1).await?;
     let limits = Limits {
@@ -98,7 +98,7 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     let at_work = (first.begin().await?, second.begin().await?);
     used(&resting).await?;
 
-    // The one that rests makes room, not the one that is in somebody's hand.
+    // The idle pool is evicted, and not the one in use.
     rotate(0, 10);
     let successor = pool(0).await?;
     let on_successor = successor.begin().await?;
@@ -106,7 +106,7 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     at_work.0.commit().await?;
     used(&first).await?;
 
-    // Nobody rests: one of a former credential makes room, and none that is in use.
+    // No current pool is idle, so the idle pool with an old credential is evicted.
     rotate(1, 11);
     let on_next = pool(1).await?.begin().await?;
     ensure!(first.is_closed() && !second.is_closed() && !successor.is_closed());
@@ -117,7 +117,7 @@ async fn a_credential_changes_within_a_full_budget_and_turns_nobody_away_who_is_
     Ok(())
 }
 
-/// Has it answer, and waits until the session is as new again.
+/// Runs a query, and waits until the session has been reset.
 async fn used(pool: &sqlx::PgPool) -> Result<()> {
     sqlx::query("SELECT 1").execute(pool).await?;
     let is_idle = async || Ok((pool.num_idle() >= pool.size() as usize).then_some(()));

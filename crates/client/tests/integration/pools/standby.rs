@@ -22,7 +22,7 @@ async fn pool(fleet: &Fleet, access: Access) -> Result<PgPool> {
     Ok(fleet.pool(&tenant, access).await?)
 }
 
-/// The only tenant, as a node would describe it that names a standby.
+/// The only tenant's resolution, with a standby.
 fn with_standby(primary: &Server, standby: &Server) -> v1::Resolution {
     let primary_only = primary.tenant(0, 1);
     v1::Resolution {
@@ -31,14 +31,14 @@ fn with_standby(primary: &Server, standby: &Server) -> v1::Resolution {
     }
 }
 
-/// The port of the instance that a session of this kind leads to.
+/// The port of the server that a session with this access connects to.
 async fn port(fleet: &Fleet, access: Access) -> Result<u16> {
     let pool = pool(fleet, access).await?;
     let row = pool.fetch_one("SELECT inet_server_port()").await?;
     Ok(u16::try_from(row.try_get::<i32, _>(0)?)?)
 }
 
-/// Waits until reads lead there. Meanwhile one may fail, and no write does.
+/// Waits until reads go to the port `wanted`. Meanwhile reads may fail, but writes must not.
 async fn reads_lead_to(fleet: &Fleet, wanted: u16, primary: u16, what: &str) -> Result<()> {
     until(what, TIMEOUT, async || {
         assert_eq!(port(fleet, Access::Write).await.unwrap(), primary);
@@ -53,7 +53,7 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
     let cluster = Cluster::new();
     let primary = Server::start(&cluster, CONNECTIONS_MAX).await?;
     let mut standby = primary.standby().await?;
-    // It does not hear of the tenant, and lets nobody in.
+    // With replay paused, the standby does not have the tenant's role and refuses logins.
     standby.superuser().await?.execute("SELECT pg_wal_replay_pause()").await?;
     primary.populate(1, 1).await?;
 
@@ -61,21 +61,21 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([with_standby(&primary, &standby)], 9);
     let late = port(&fleet, Access::Read).await?;
-    ensure!(late == primary.port, "a standby that knows no such tenant was lent");
+    ensure!(late == primary.port, "a read used a standby that does not have the tenant");
 
     standby.superuser().await?.execute("SELECT pg_wal_replay_resume()").await?;
     reads_lead_to(&fleet, standby.port, primary.port, "reads at the standby").await?;
     let change = "SELECT pg_current_xact_id()";
     pool(&fleet, Access::Write).await?.execute(change).await?;
     let refused = pool(&fleet, Access::Read).await?.execute(change).await;
-    ensure!(refused.is_err(), "a standby took a change");
+    ensure!(refused.is_err(), "a standby accepted a write");
 
     standby.kill();
     reads_lead_to(&fleet, primary.port, primary.port, "reads without the standby").await?;
     standby.run_again().await?;
     reads_lead_to(&fleet, standby.port, primary.port, "reads at the standby again").await?;
 
-    // The registry names none any more.
+    // The registry no longer lists a standby.
     feed.change(primary.tenant(0, 1), 10);
     ensure!(port(&fleet, Access::Read).await? == primary.port);
     feed.change(with_standby(&primary, &standby), 11);
@@ -84,39 +84,39 @@ async fn reads_go_to_a_standby_that_serves_and_writes_to_the_primary() -> Result
     Ok(())
 }
 
-/// Gives a read up after so many polls, and looks whether the next ones are served. Whether it had ended by then.
+/// Cancels a read after `polls` polls, and checks that later calls work. Returns whether the read had completed.
 async fn has_ended(polls: usize, tenant: v1::Resolution, [standby, primary]: [u16; 2]) -> Result<bool> {
-    // Room for one session at each.
+    // The budget allows one connection to each server.
     let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
-    // A new one each time: it has to knock, and to log in.
+    // Use a new fleet each time, so that the read must probe the standby and log in.
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([tenant], 9);
     let outcome = cancelled_after(polls, port(&fleet, Access::Read)).await;
 
     let reads = pool(&fleet, Access::Read).await?;
     let writes = pool(&fleet, Access::Write).await?;
-    // At once: all of the budget is there.
+    // Two concurrent connections show that none of the budget was leaked.
     let both = (reads.acquire().await?, writes.acquire().await?);
     let led = [&reads, &writes].map(|pool| pool.connect_options().get_port());
-    ensure!(led == [standby, primary], "the next ones are led to {led:?}");
+    ensure!(led == [standby, primary], "later calls went to {led:?}");
     drop(both);
     let closed = timeout(TIMEOUT, fleet.close()).await;
-    closed.context("something is held still")?;
+    closed.context("a connection is still in use")?;
     let Some(led) = outcome else {
         return Ok(false);
     };
-    ensure!(led? == standby, "a read was led to the primary");
+    ensure!(led? == standby, "a read went to the primary");
     Ok(true)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_cancelled_on_the_way_to_a_standby_leaves_nothing_behind() -> Result<()> {
+async fn cancelled_read_on_a_standby_leaks_nothing() -> Result<()> {
     let primary = Server::start(&Cluster::new(), CONNECTIONS_MAX).await?;
     primary.populate(1, 1).await?;
     let proof = format!("ALTER ROLE {} PASSWORD '{}'", role(0), verifier(PASSWORD));
     let mut owner = primary.superuser().await?;
     owner.execute(sqlx::AssertSqlSafe(proof)).await?;
-    // It begins with all of that.
+    // The standby's base backup includes the changes above.
     let standby = primary.standby().await?;
 
     let (tenant, ports) = (with_standby(&primary, &standby), [standby.port, primary.port]);
@@ -129,7 +129,7 @@ async fn who_is_cancelled_on_the_way_to_a_standby_leaves_nothing_behind() -> Res
         polls += 1;
     }
     eprintln!("a read at a standby: cancelled after each of {polls} polls");
-    ensure!(polls > 5, "it was never cancelled on its way");
+    ensure!(polls > 5, "the read completed before it could be cancelled");
     until("every session to end", TIMEOUT, async || {
         let open = primary.open_sessions()? + standby.open_sessions()?;
         Ok((open == 0).then_some(()))

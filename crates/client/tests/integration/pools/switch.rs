@@ -31,7 +31,7 @@ async fn port(executor: impl Executor<'_, Database = Postgres>) -> Result<u16> {
     Ok(port.try_into()?)
 }
 
-/// As the source of a move is closed.
+/// Closes the server to the tenant, as a move does with its source.
 async fn close(server: &Server) -> Result<()> {
     let mut admin = server.superuser().await?;
     admin.execute("REVOKE CONNECT ON DATABASE d_0 FROM tenant_0").await?;
@@ -46,7 +46,7 @@ async fn wait_idle(pool: &PgPool, count: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant() -> Result<()> {
-    // The servers have different CAs, as an own and an external one do.
+    // The servers have different CAs, like a managed server and an external one.
     let source = Server::start(&Cluster::new(), 20).await?;
     let target = Server::start(&Cluster::new(), 20).await?;
     tokio::try_join!(source.populate(1, 1), target.populate(1, 1))?;
@@ -75,7 +75,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
         Box::pin(try_join_all(calls))
     };
 
-    // An attempt that is called off, because a request keeps a transaction open while it waits for a second one.
+    // The switch is abandoned, because a request keeps a transaction open while it waits for a second one.
     let mut open = pool.begin().await?;
     port(&pool).await?;
     wait_idle(&pool, 1).await?;

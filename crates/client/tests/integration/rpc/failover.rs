@@ -25,7 +25,7 @@ fn api(cluster: &Cluster, nodes: &[String]) -> Api {
 }
 
 #[tokio::test]
-async fn a_dead_node_is_passed_over() {
+async fn dead_node_is_skipped() {
     let cluster = Cluster::new();
     let alive = cluster.node(1, whoami()).await;
     // Several clients, because each prefers another node at first.
@@ -43,7 +43,7 @@ async fn a_dead_node_is_passed_over() {
 async fn a_frozen_node_is_asked_once_and_not_for_the_next_read() {
     let cluster = Cluster::new();
     let (alive, frozen) = (cluster.node(1, whoami()).await, cluster.node(2, frozen()).await);
-    // Each client draws the node it begins with; sooner or later one draws the frozen node.
+    // Each client starts with a random node, so one eventually starts with the frozen node.
     while frozen.calls() == 0 {
         let api = api(&cluster, &[alive.addr(), frozen.addr()]);
         for _ in 0..6 {
@@ -90,7 +90,7 @@ async fn a_node_that_is_slower_than_the_connect_timeout_is_reached() {
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_fetched_elsewhere() {
+async fn truncated_response_is_retried_on_another_node() {
     let cluster = Cluster::new();
     let (alive, dying) = (cluster.node(1, whoami()).await, cluster.node(2, dies_half_way()).await);
     while dying.calls() == 0 {
@@ -99,7 +99,7 @@ async fn an_answer_that_breaks_off_is_fetched_elsewhere() {
     }
 }
 
-/// A node that notes every message it gets and then pleads to be not available.
+/// A node that records every request and returns UNAVAILABLE.
 async fn unwilling(cluster: &Cluster, number: u64, received: &Arc<Mutex<Vec<Vec<u8>>>>) -> Node {
     let received = received.clone();
     let handler: Handler = Arc::new(move |_, message| {
@@ -110,7 +110,7 @@ async fn unwilling(cluster: &Cluster, number: u64, received: &Arc<Mutex<Vec<Vec<
 }
 
 #[tokio::test]
-async fn a_change_is_sent_again_only_under_its_request_id() {
+async fn write_is_retried_only_with_a_request_id() {
     let cluster = Cluster::new();
     let received = Arc::default();
     let one = unwilling(&cluster, 1, &received).await;
@@ -120,7 +120,7 @@ async fn a_change_is_sent_again_only_under_its_request_id() {
     let anonymous = v1::CreateTenantRequest { slug: "cho-ray".into(), ..Default::default() };
     let error = api.tenants().create_tenant(anonymous.clone()).await.unwrap_err();
     assert_eq!(error.code(), tonic::Code::Unavailable);
-    assert_eq!(received.lock().unwrap().len(), 1, "it may have been done");
+    assert_eq!(received.lock().unwrap().len(), 1, "the write may have been applied");
 
     received.lock().unwrap().clear();
     let named = v1::CreateTenantRequest { request_id: "r-1".into(), ..anonymous };
@@ -133,7 +133,7 @@ async fn a_change_is_sent_again_only_under_its_request_id() {
 }
 
 #[tokio::test]
-async fn a_change_that_reached_nobody_is_sent_to_the_next() {
+async fn unsent_write_is_sent_to_the_next_node() {
     let cluster = Cluster::new();
     let answer = v1::TransferLeaderResponse::default();
     let alive = cluster.node(1, table([("TransferLeader", answer)])).await;

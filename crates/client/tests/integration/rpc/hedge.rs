@@ -25,7 +25,7 @@ fn answer(tenant: &str, revision: u64) -> v1::ResolveResponse {
             mod_revision: revision,
             ..Default::default()
         }),
-        // Of unknown age: asked for again each time.
+        // A response of unknown age is not reused, so each resolve makes a call.
         freshness: Some(v1::Freshness { revision, ..Default::default() }),
         ..Default::default()
     }
@@ -44,18 +44,18 @@ fn cho_ray() -> Selector {
     Selector::slug("cho-ray").unwrap()
 }
 
-/// Nothing is remembered of it, so that there is nothing to fall back on.
+/// A selector that is not cached, so that there is no fallback.
 fn uncached_selector() -> Selector {
     Selector::slug("never-asked").unwrap()
 }
 
-/// A node that answers at once, or, while it hangs, says that it was asked and answers when it is let.
+/// A node that responds at once. While `hangs` is set, it reports each request and waits for `go_on` instead.
 struct HangingNode {
     node: Node,
     hangs: Arc<AtomicBool>,
     go_on: Arc<Notify>,
     requests: mpsc::UnboundedReceiver<()>,
-    /// Calls that were given up.
+    /// The number of hanging calls that have ended.
     ended: Arc<AtomicUsize>,
 }
 
@@ -94,7 +94,7 @@ impl HangingNode {
     }
 }
 
-/// Two nodes that have answered, so that both are known to be well; whoever is asked first hangs from now on.
+/// Two healthy nodes and a fleet that has used one of them. That preferred node hangs from now on.
 async fn first_hangs(cluster: &Cluster, says: [v1::ResolveResponse; 2]) -> (Fleet, HangingNode, HangingNode) {
     let [one, two] = says;
     let one = HangingNode::new(cluster, 1, one).await;
@@ -109,7 +109,7 @@ async fn first_hangs(cluster: &Cluster, says: [v1::ResolveResponse; 2]) -> (Flee
     (fleet, first, second)
 }
 
-/// Calls for which a second node was asked, and those that it answered, as a scrape shows them.
+/// The number of hedged calls and of those that the second node answered, read from the metrics.
 fn hedges(fleet: &Fleet) -> [String; 2] {
     let mut registry = prometheus_client::registry::Registry::default();
     fleet.register_metrics(&mut registry);
@@ -123,11 +123,11 @@ fn hedges(fleet: &Fleet) -> [String; 2] {
 }
 
 #[tokio::test]
-async fn while_a_node_hangs_another_answers_and_the_first_is_let_go() {
+async fn second_node_answers_and_the_call_to_the_hung_node_is_cancelled() {
     let cluster = Cluster::new();
     let says = answer("t_00000000000a", 5);
     let (fleet, mut first, second) = first_hangs(&cluster, [says.clone(), says]).await;
-    assert_eq!(hedges(&fleet), ["0", "0"], "nobody was slow");
+    assert_eq!(hedges(&fleet), ["0", "0"], "no call was slow");
     let found = fleet.resolve(&uncached_selector()).await.unwrap();
     assert_eq!(found.slug(), "cho-ray");
     first.requests.recv().await.unwrap();
@@ -137,7 +137,7 @@ async fn while_a_node_hangs_another_answers_and_the_first_is_let_go() {
 }
 
 #[tokio::test]
-async fn while_both_are_asked_the_first_may_still_be_the_first_to_answer() {
+async fn first_node_may_still_win_a_hedged_call() {
     let cluster = Cluster::new();
     let says = answer("t_00000000000a", 5);
     let (fleet, mut first, mut second) = first_hangs(&cluster, [says.clone(), says]).await;
@@ -146,7 +146,7 @@ async fn while_both_are_asked_the_first_may_still_be_the_first_to_answer() {
     let (found, ()) = tokio::join!(fleet.resolve(&selector), async {
         first.requests.recv().await.unwrap();
         second.requests.recv().await.unwrap();
-        // It was not given up for being slow.
+        // Hedging has not cancelled the first call.
         first.go_on.notify_one();
     });
     assert_eq!(found.unwrap().slug(), "cho-ray");
@@ -154,7 +154,7 @@ async fn while_both_are_asked_the_first_may_still_be_the_first_to_answer() {
     ended(&second).await;
 }
 
-/// Waits until a call that was asked of a node has ended there.
+/// Waits until the hanging call has ended on the node.
 async fn ended(hanging: &HangingNode) {
     reeve_local::until("the call to end", Duration::from_secs(10), async || {
         Ok((hanging.ended.load(Ordering::SeqCst) == 1).then_some(()))
@@ -164,12 +164,12 @@ async fn ended(hanging: &HangingNode) {
 }
 
 #[tokio::test]
-async fn an_older_answer_of_the_second_is_nobodys_answer() {
+async fn older_response_from_the_second_node_is_ignored() {
     let cluster = Cluster::new();
-    // The name was another hospital's once, and one of the nodes has not heard that it is not any more.
+    // One node is lagging, and still resolves the slug to its previous tenant.
     let (new, old) = (answer("t_00000000000b", 100), answer("t_00000000000a", 90));
     let (one, two) = (HangingNode::new(&cluster, 1, new).await, HangingNode::new(&cluster, 2, old).await);
-    // Each fleet draws the node it begins with; sooner or later one draws the newer.
+    // Each fleet starts with a random node; repeat until it is the up-to-date one.
     loop {
         let fleet = fleet(&cluster, &[&one.node, &two.node]);
         let before = one.node.calls();
@@ -181,14 +181,14 @@ async fn an_older_answer_of_the_second_is_nobodys_answer() {
         one.hang(true);
         let before = two.node.calls();
         let found = fleet.resolve(&cho_ray()).await.unwrap();
-        assert_eq!(two.node.calls(), before + 1, "the second was not asked");
-        assert_eq!(found.tenant.as_str(), "t_00000000000b", "it went back in time");
+        assert_eq!(two.node.calls(), before + 1, "the call was not hedged");
+        assert_eq!(found.tenant.as_str(), "t_00000000000b", "the older response was used");
         return;
     }
 }
 
 #[tokio::test]
-async fn a_change_is_never_asked_of_two() {
+async fn writes_are_never_hedged() {
     let cluster = Cluster::new();
     let says = answer("t_00000000000a", 5);
     let (one, two) =
@@ -198,20 +198,20 @@ async fn a_change_is_never_asked_of_two() {
     let api = Api::connect(&[one.node.addr(), two.node.addr()], &cluster.client()).unwrap();
     let order = v1::CreateTenantRequest { request_id: "r-1".into(), ..Default::default() };
     let mut request = tonic::Request::new(order);
-    // Longer than any hedge waits, and shorter than a node is waited for.
+    // Longer than the maximum hedge delay, and shorter than the timeout of one attempt.
     request.set_timeout(Duration::from_secs(2));
     api.tenants().create_tenant(request).await.unwrap_err();
     assert_eq!(one.node.calls() + two.node.calls(), 1);
 }
 
 #[tokio::test]
-async fn a_second_that_asks_for_peace_is_no_answer() {
+async fn rate_limit_from_the_second_node_does_not_end_a_hedged_call() {
     let cluster = Cluster::new();
     let mut first = HangingNode::new(&cluster, 1, answer("t_00000000000a", 5)).await;
     let (ask, mut requests) = mpsc::unbounded_channel();
     let handler: Handler = Arc::new(move |_, message| {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
-        // While one is drawn, it only says that it was.
+        // "Not found" tells the loop below that a fleet started with this node.
         let status = match key.as_str() {
             "cho-ray" => reeve_proto::error::status(v1::ErrorReason::TenantNotFound, "nobody", &[]),
             _ => {

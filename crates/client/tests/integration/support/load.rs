@@ -16,22 +16,22 @@ use tokio::task::JoinSet;
 
 use super::postgres::{PASSWORD, Server, database, role, slug};
 
-/// How many, of what.
+/// The size of a load run.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadSize {
     pub tenants: usize,
-    /// Real ones, that the tenants share.
+    /// The number of databases, which the tenants share.
     pub databases: usize,
     pub callers: usize,
 }
 
-/// What the callers met.
+/// The results of a load run.
 pub struct LoadReport {
-    /// Served, from asking for the pool to the answer of one statement; microseconds.
+    /// The latency of successful calls in microseconds, from resolving the tenant to the result of one statement.
     pub served: Histogram<u64>,
-    /// Told that the budget is in use.
+    /// Calls that failed because no connection was available.
     pub exhausted: u64,
-    /// Whose pool was closed to make room, between getting it and using it; each asked again.
+    /// Calls whose pool was evicted before they could use it. Each was retried.
     pub overtaken: u64,
     pub tenants: usize,
     /// The most sessions that this process had open at once.
@@ -53,7 +53,7 @@ impl LoadGenerator {
         LoadGenerator { fleet, _feed: feed, size }
     }
 
-    /// Lets every caller work `calls` times; the n-th busiest tenant is called 1/n as often as the busiest.
+    /// Runs `calls` calls per caller. The n-th busiest tenant is called 1/n as often as the busiest.
     pub async fn work(&self, server: &Server, calls: usize) -> Result<LoadReport> {
         let overtaken = Arc::new(AtomicU64::new(0));
         let began = Instant::now();
@@ -108,7 +108,7 @@ struct CallerStats {
 impl Default for CallerStats {
     fn default() -> CallerStats {
         CallerStats {
-            served: Histogram::new(3).expect("three digits are few"),
+            served: Histogram::new(3).expect("three significant digits are supported"),
             exhausted: 0,
             tenants: Default::default(),
         }
@@ -166,7 +166,7 @@ impl CallerStats {
     }
 }
 
-/// Zipf, 1.0: those who are busy lie anywhere.
+/// Draws a tenant from a Zipf distribution with exponent 1, with the busy tenants scattered over the range.
 fn draw(tenants: usize, chance: &mut u64) -> usize {
     *chance ^= *chance << 13;
     *chance ^= *chance >> 7;

@@ -39,7 +39,7 @@ use tonic::{
 
 pub type BoxStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<BoxStream, Status>> + Send>>;
-/// Path and message in, messages out.
+/// Maps a call's path and request message to its response messages.
 pub type Handler = Arc<dyn Fn(&str, Bytes) -> HandlerFuture + Send + Sync>;
 
 pub struct Cluster {
@@ -74,7 +74,7 @@ impl Cluster {
         self.credentials("svc/ehr", &Usage::Client)
     }
 
-    /// A node that answers by the handler until it is dropped.
+    /// Starts a node that responds with `handler` until it is dropped.
     pub async fn node(&self, number: u64, handler: Handler) -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -113,7 +113,7 @@ impl Drop for Node {
     }
 }
 
-/// An address at which nobody listens.
+/// An address with no listener.
 pub async fn dead() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
@@ -137,12 +137,12 @@ pub fn fails(status: impl Fn() -> Status + Send + Sync + 'static) -> Handler {
     })
 }
 
-/// Takes calls and says nothing, like a stopped process.
+/// Accepts calls and never responds, like a stopped process.
 pub fn frozen() -> Handler {
     Arc::new(|_, _| Box::pin(std::future::pending()))
 }
 
-/// Sends half of its answer and breaks off.
+/// Sends half of a response and then aborts.
 pub fn dies_half_way() -> Handler {
     Arc::new(|_, _| {
         let half = Bytes::from_static(&[0, 0, 0, 0, 9, 1]);
@@ -192,7 +192,7 @@ impl tower::Service<Request<Body>> for ScriptedService {
     }
 }
 
-/// Messages, and `grpc-status: 0` at the end of them.
+/// A gRPC response with these messages and the trailer `grpc-status: 0`.
 pub fn grpc_answer(messages: BoxStream) -> Response<Body> {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", "0".parse().unwrap());

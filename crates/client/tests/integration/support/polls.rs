@@ -1,4 +1,4 @@
-//! Futures that are dropped where they wait, and a login that waits less often.
+//! Helpers for cancelling a future at each await, and a SCRAM verifier that makes a login need fewer awaits.
 
 use std::{
     future::{Future, poll_fn},
@@ -11,11 +11,11 @@ use anyhow::Result;
 use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-/// Of proving a password. sqlx steps aside after every five, in one await: with the 4 096 that are usual it would be
-/// cancelled there eight hundred times.
+/// The SCRAM iteration count. sqlx yields after every five iterations, so the usual 4,096 would add about 800
+/// cancellation points.
 const ROUNDS: NonZeroU32 = NonZeroU32::MIN.saturating_add(19);
 
-/// Polls a future `times` times at most, and drops it: None when it had not ended.
+/// Polls a future at most `times` times, and drops it. Returns `None` if it did not complete.
 pub async fn cancelled_after<T>(times: usize, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut left = times;
@@ -26,7 +26,7 @@ pub async fn cancelled_after<T>(times: usize, future: impl Future<Output = T>) -
         left -= 1;
         match future.as_mut().poll(context) {
             Poll::Ready(value) => Poll::Ready(Some(value)),
-            // The last poll was the last: it hears of nothing any more.
+            // Return now, instead of waiting for a wake-up after the last poll.
             Poll::Pending if left == 0 => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
@@ -47,7 +47,7 @@ pub async fn awaits<T>(future: impl Future<Output = Result<T>>) -> Result<usize>
     Ok(count)
 }
 
-/// What PostgreSQL keeps of a password, for a proof in few rounds.
+/// A SCRAM verifier for the password, with few iterations.
 pub fn verifier(password: &str) -> String {
     let (salt, mut salted) = (b"as good as any", [0; 32]);
     let password = password.as_bytes();

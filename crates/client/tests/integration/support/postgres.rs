@@ -1,4 +1,4 @@
-//! A real PostgreSQL over TLS, with many roles and databases, a standby if need be, and nothing else of a fleet.
+//! Runs a real PostgreSQL server over TLS, without a fleet, with many roles and databases and optionally a standby.
 
 use std::{
     collections::HashSet,
@@ -19,7 +19,7 @@ use sqlx::{
 
 use super::Cluster;
 
-/// Of every role; logging in costs the same with any other.
+/// The password of every role.
 pub const PASSWORD: &str = "a-password-as-long-as-the-registry-makes-it";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const OWNER: &str = "postgres";
@@ -32,7 +32,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// An instance that takes so many connections, without a thought for power cuts.
+    /// Starts a server with this `max_connections` and with fsync off.
     pub async fn start(cluster: &Cluster, connections_max: u32) -> Result<Server> {
         let (folder, data) = folder()?;
         let port = reeve_local::free_ports(1)?[0];
@@ -62,7 +62,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Another instance, which streams from this one.
+    /// Starts a streaming standby of this server.
     pub async fn standby(&self) -> Result<Server> {
         let (folder, data) = folder()?;
         let port = reeve_local::free_ports(1)?[0];
@@ -76,13 +76,13 @@ impl Server {
         Ok(standby)
     }
 
-    /// Ends it at once, with all of its children, whatever they do.
+    /// Shuts the server down in immediate mode.
     pub fn kill(&mut self) {
         let _ = Command::new("kill").args(["-QUIT", &self.child.id().to_string()]).status();
         let _ = self.child.wait();
     }
 
-    /// Runs it again, as it was left.
+    /// Restarts the server with its existing data.
     pub async fn run_again(&mut self) -> Result<()> {
         self.child = run(&self.folder.path().join("data"), self.port)?;
         self.answers().await
@@ -94,7 +94,7 @@ impl Server {
             .map(drop)
     }
 
-    /// A session of the owner's, over the socket: it counts as nobody's connection.
+    /// A superuser session over the Unix socket, which `open_sessions` does not count.
     pub async fn superuser(&self) -> Result<PgConnection> {
         let options = PgConnectOptions::new_without_pgpass()
             .socket(self.folder.path().join("data"))
@@ -105,7 +105,7 @@ impl Server {
         Ok(PgConnection::connect_with(&options).await?)
     }
 
-    /// Makes tenants with a role each, spread over as many databases. No role may enter another's.
+    /// Creates a role for each tenant, spread over `databases` databases. Each role may connect only to its own.
     pub async fn populate(&self, tenants: usize, databases: usize) -> Result<()> {
         let mut owner = self.superuser().await?;
         // The verifier is made once: thousands of them would take minutes.
@@ -135,7 +135,7 @@ impl Server {
         Ok(())
     }
 
-    /// A tenant as a node would describe it: a role of its own, in one of so many databases.
+    /// The resolution of tenant `number`, which has its own role in one of `databases` databases.
     pub fn tenant(&self, number: usize, databases: usize) -> v1::Resolution {
         v1::Resolution {
             tenant_id: format!("t_{number:012x}"),
@@ -158,14 +158,14 @@ impl Server {
         }
     }
 
-    /// Sessions over TCP that were open at one moment, as the kernel sees them. Its table is read piece by piece while
-    /// sessions come and go, so only those count that are in two readings: they were open between the two.
+    /// The number of TCP sessions that are open at the same time. The kernel's table is not read atomically, so only
+    /// sessions that appear in two consecutive readings are counted.
     pub fn open_sessions(&self) -> Result<usize> {
         let (before, after) = (self.sighted()?, self.sighted()?);
         Ok(before.intersection(&after).count())
     }
 
-    /// Our ends of established connections, by their inodes.
+    /// The inodes of the client sockets of established connections.
     fn sighted(&self) -> Result<HashSet<String>> {
         let remote = format!("{:04X}", self.port);
         let table = fs::read_to_string("/proc/self/net/tcp")?;
@@ -178,7 +178,7 @@ impl Server {
         Ok(ours.collect())
     }
 
-    /// What it has logged, at PostgreSQL's default level.
+    /// The server's log, at PostgreSQL's default level.
     pub fn log(&self) -> Result<String> {
         Ok(fs::read_to_string(self.folder.path().join("log"))?)
     }
@@ -210,7 +210,7 @@ fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0)
 }
 
-/// A folder that everybody may enter, and in it one for an instance's data.
+/// Creates a world-readable temporary folder with a data directory in it.
 fn folder() -> Result<(tempfile::TempDir, PathBuf)> {
     let folder = tempfile::tempdir()?;
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
@@ -219,7 +219,7 @@ fn folder() -> Result<(tempfile::TempDir, PathBuf)> {
     Ok((folder, data))
 }
 
-/// Its socket is in its data, wherever that was copied from.
+/// Starts the server. The socket directory and port are overridden, because a standby's configuration is copied.
 fn run(data: &Path, port: u16) -> Result<Child> {
     let socket = format!("unix_socket_directories={}", data.display());
     let mut postgres = as_owner("postgres")?;
@@ -229,7 +229,7 @@ fn run(data: &Path, port: u16) -> Result<Child> {
     Ok(postgres.stderr(log).spawn()?)
 }
 
-/// A program of PostgreSQL's, as somebody that it accepts.
+/// A command for a PostgreSQL program. It runs as `postgres` if the test runs as root.
 fn as_owner(program: &str) -> Result<Command> {
     let versions = fs::read_dir("/usr/lib/postgresql")?.flatten();
     let mut found: Vec<PathBuf> = versions
@@ -252,7 +252,7 @@ fn as_owner(program: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Makes a folder, or copies a file, for the instance's owner.
+/// Creates a folder or copies a file, owned by the user that runs the server.
 fn give(how: &[&str], what: &[&Path]) -> Result<()> {
     let mut install = Command::new("install");
     if is_root() {

@@ -17,7 +17,7 @@ use super::{Cluster, Handler, Node, frame, one};
 pub const CHO_RAY: &str = "t_000000000001";
 pub const CHARITE: &str = "t_000000000002";
 
-/// A registry that knows two hospitals by several names, one that is suspended, and gives no answer about another.
+/// A registry with two active hospitals that have several claims each, a suspended one, and one whose lookup fails.
 fn registry() -> Handler {
     Arc::new(|path, message| {
         let path = path.to_owned();
@@ -51,7 +51,7 @@ fn answer(tenant: &str, state: State) -> v1::ResolveResponse {
     v1::ResolveResponse { resolution: Some(resolution), freshness: Some(freshness), explanation: Vec::new() }
 }
 
-/// Believes the slug that a token spells.
+/// Accepts any slug as a token for that tenant.
 pub struct SlugVerifier;
 
 impl Verify for SlugVerifier {
@@ -63,7 +63,7 @@ impl Verify for SlugVerifier {
     }
 }
 
-/// The fleet of a service that watches nothing: whom it has not met it asks for.
+/// A fleet without a watch, which asks the registry for each uncached tenant.
 pub struct TwoTenants {
     pub fleet: Fleet,
     _node: Node,

@@ -9,7 +9,7 @@ use prost_types::FileDescriptorSet;
 use walk::{PublicItem, named, shown, sources, spelled_out, words};
 
 const LISTED: &str = include_str!("../../surface/api.txt");
-/// Public data that callers make themselves, and therefore cannot be kept open: settings, and what a verifier says.
+/// Public types that callers construct themselves, and that therefore cannot be `#[non_exhaustive]`.
 const CLOSED: [&str; 6] = ["Access", "Head", "Issuer", "Limits", "Peer", "Verified"];
 /// Impls that connect types outside `grpc` to tonic. Only a caller that already uses tonic can depend on them.
 const TONIC_IMPLS: [&str; 3] = [
@@ -17,7 +17,7 @@ const TONIC_IMPLS: [&str; 3] = [
     "impl From<Refused> for Status",
     "impl<S: NamedService> NamedService for TenantService<S>",
 ];
-/// Crates whose types are let out here, and where those are written.
+/// The crates whose types this crate re-exports, and their source folders.
 const LENDERS: [(&str, &str); 2] = [("reeve_types", "../types/src"), ("reeve_pki", "../../crates/pki/src")];
 
 fn folder() -> &'static Path {
@@ -28,7 +28,7 @@ fn all() -> Vec<PublicItem> {
     shown(&sources(&folder().join("src")))
 }
 
-/// What those types can do, of all that is shown: who changes it changes this crate.
+/// The public items of the re-exported types. Changing them changes this crate's API.
 fn lent(all: &[PublicItem]) -> Vec<PublicItem> {
     let of = |(lender, path): (&str, &str)| {
         let from = format!("pub use {lender}::");
@@ -88,12 +88,12 @@ fn with_old_names(line: String, aliases: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn what_callers_stand_on_changes_only_on_purpose() {
+fn public_api_matches_the_listing() {
     let all = all();
     let aliases: Vec<_> = all.iter().filter_map(alias).collect();
     let now: BTreeSet<String> =
         all.iter().chain(&lent(&all)).flat_map(lines).map(|line| with_old_names(line, &aliases)).collect();
-    assert!(now.len() > 150, "only {} things were seen", now.len());
+    assert!(now.len() > 150, "only {} items were found", now.len());
     if env::var_os("UPDATE").is_some() {
         let lines: Vec<&str> = now.iter().map(String::as_str).collect();
         return fs::write(folder().join("tests/surface/api.txt"), lines.join("\n") + "\n").unwrap();
@@ -134,17 +134,17 @@ fn code_that_uses_the_old_type_names_still_works() {
     assert_eq!(*selector, Selector::domain("cho-ray.example").unwrap());
 }
 
-/// What is tonic's in a file, by its name there; and what was generated for it.
+/// Whether `word` is imported from tonic in this source, or names a generated client or server.
 fn is_tonics(source: &str, word: &str) -> bool {
     let imports = source.split("use tonic::").skip(1);
     let mut imported = imports.flat_map(|rest| words(rest.split(';').next().unwrap_or_default()));
     let is_generated = word.ends_with("ServiceClient") || word.ends_with("ServiceServer");
-    // `http` is named through tonic here and there, and is not tonic's.
+    // `http` is sometimes imported through tonic, but is a separate crate.
     word == "tonic" || is_generated || word != "http" && imported.any(|one| one == word)
 }
 
 #[test]
-fn tonic_is_seen_in_one_module() {
+fn tonic_types_appear_only_in_the_grpc_module() {
     let planted = "use tonic::{Status, body::Body};";
     assert!(is_tonics(planted, "Status") && is_tonics("", "tonic") && is_tonics("", "AuditServiceClient"));
     assert!(!is_tonics(planted, "StatusCode"));
@@ -159,13 +159,13 @@ fn tonic_is_seen_in_one_module() {
         .iter()
         .filter(odd)
         .partition(|one| in_grpc.contains(one.of.as_str()) || TONIC_IMPLS.contains(&one.text.as_str()));
-    assert!(outside.is_empty(), "tonic is seen outside of grpc: {outside:#?}");
-    assert!(inside.len() > 5, "it is not even seen inside: {inside:#?}");
+    assert!(outside.is_empty(), "tonic is exposed outside of grpc: {outside:#?}");
+    assert!(inside.len() > 5, "the scan found too few tonic items in grpc: {inside:#?}");
 }
 
-/// The messages are shown without what was generated beside them.
+/// `v1` exports the messages without the generated clients and servers.
 #[test]
-fn no_client_and_no_server_comes_with_the_messages() {
+fn v1_hides_every_generated_client_and_server() {
     let set = FileDescriptorSet::decode(reeve_proto::DESCRIPTORS).unwrap();
     let own = set.file.iter().filter(|file| file.package() == "reeve.v1");
     let services = own.flat_map(|file| &file.service).map(|service| {
@@ -183,7 +183,7 @@ fn no_client_and_no_server_comes_with_the_messages() {
 }
 
 #[test]
-fn public_data_can_grow() {
+fn public_data_types_are_non_exhaustive() {
     let all = all();
     let is_data =
         |one: &&PublicItem| ["pub enum ", "{ pub ", "(pub "].iter().any(|sign| one.text.contains(sign));
@@ -191,5 +191,5 @@ fn public_data_can_grow() {
         |one: &&PublicItem| one.text.contains("#[non_exhaustive]") || CLOSED.contains(&one.of.as_str());
     let (open, closed): (Vec<_>, Vec<_>) = all.iter().filter(is_data).partition(is_open);
     assert!(open.len() > 10, "{open:#?}");
-    assert!(closed.is_empty(), "not open, and not listed: {closed:#?}");
+    assert!(closed.is_empty(), "neither non_exhaustive nor listed in CLOSED: {closed:#?}");
 }

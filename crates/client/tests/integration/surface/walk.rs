@@ -8,18 +8,18 @@ use std::{
     path::Path,
 };
 
-/// One thing that a caller may stand on.
+/// One item of the public API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublicItem {
-    /// Whose it is: a type, a function, a module.
+    /// The type, function or module that it belongs to.
     pub of: String,
-    /// As it is written, in one line and without what is inside.
+    /// Its declaration on one line, without a function body.
     pub text: String,
-    /// Where it is written, below `src`.
+    /// Its file, relative to `src`.
     pub file: String,
 }
 
-/// Something with an end of its own, at whatever depth.
+/// A parsed item of a file, a trait or an `impl`.
 #[derive(Debug, PartialEq)]
 struct Item {
     attributes: String,
@@ -27,7 +27,7 @@ struct Item {
     body: String,
 }
 
-/// Sources by their paths below a folder, without comments and without tests.
+/// The source files in a folder by relative path, without comments and without test files.
 pub fn sources(folder: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -45,7 +45,7 @@ pub fn sources(folder: &Path) -> BTreeMap<String, String> {
     found
 }
 
-/// All that is public and can be reached from `lib.rs`.
+/// All public items that are reachable from `lib.rs`.
 pub fn shown(sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     let mut all = Vec::new();
     let mut names = BTreeSet::new();
@@ -56,7 +56,7 @@ pub fn shown(sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     all
 }
 
-/// What has these names, and what it can do, wherever that is written.
+/// The items with these names, and their methods and trait impls, from any file.
 pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     let everything = sources.values().flat_map(|text| items(text));
     let hidden = everything.filter_map(|item| name(&item.head));
@@ -71,7 +71,7 @@ pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Ve
     all
 }
 
-/// A source, and before it what its macros make of each `$name`: numbers and ids are made so.
+/// Prepends the expansion of each `$name` macro call to a source. Counter and id types are defined that way.
 pub fn spelled_out(text: &str) -> String {
     let mut made = String::new();
     for rest in text.split("macro_rules! ").skip(1) {
@@ -86,7 +86,7 @@ pub fn spelled_out(text: &str) -> String {
     made + text
 }
 
-/// Walks the public modules: what they declare, and every name that they let out.
+/// Walks the public modules, and collects their declarations and exported names.
 fn modules(
     file: &str,
     path: &str,
@@ -118,7 +118,7 @@ fn modules(
     }
 }
 
-/// What an item adds to what has these names.
+/// The listing entries that an item contributes to the types in `names`, as pairs of owner and text.
 fn of_item(item: &Item, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> Vec<(String, String)> {
     let whole = |text: &str| format!("{}{text}", item.attributes);
     if let Some(head) = item.head.strip_prefix("impl") {
@@ -153,7 +153,7 @@ fn of_item(item: &Item, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> 
     vec![(name, whole(&text))]
 }
 
-/// The type that an `impl` is for; of a stranger's, the first of ours that it speaks of.
+/// The type that an `impl` belongs to. For an impl on a foreign type, it is the first of our types that it mentions.
 fn owner(head: &str, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> Option<String> {
     let (of, what) = head.split_once(" for ").unwrap_or(("", head));
     let what = what.split(" where ").next().unwrap_or_default();
@@ -164,7 +164,7 @@ fn owner(head: &str, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> Opt
     ours.next().map(str::to_owned)
 }
 
-/// The public fields; and dots, when there are others.
+/// A struct's public fields, followed by `..` if it also has private ones.
 fn fields(body: &str) -> String {
     let body = without_attributes(body);
     let (mut open, mut is_whole, mut depth, mut from) = (Vec::new(), true, 0, 0);
@@ -190,14 +190,14 @@ fn fields(body: &str) -> String {
     format!(" {{ {} }}", open.join(", "))
 }
 
-/// `async fn ask(…` is `ask`.
+/// The name in a declaration, such as `ask` in `async fn ask(…`.
 fn name(head: &str) -> Option<String> {
     const KINDS: [&str; 7] = ["const", "enum", "fn", "static", "struct", "trait", "type"];
     let mut words = words(head).skip_while(|word| !KINDS.contains(word));
     words.nth(1).map(str::to_owned)
 }
 
-/// Names of all kinds, in their order.
+/// The identifiers and keywords of a text, in order.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty())
 }
@@ -208,7 +208,7 @@ fn items(text: &str) -> Vec<Item> {
     while !rest.is_empty() {
         if rest.starts_with('#') {
             let end = closed(rest, '[', ']');
-            // Inner attributes are the file's.
+            // Inner attributes belong to the file, not to the next item.
             if !rest.starts_with("#!") {
                 attributes += &format!("{} ", tidy(&rest[..end]));
             }
@@ -234,7 +234,7 @@ fn items(text: &str) -> Vec<Item> {
             None => (rest, "", ""),
         };
         let is_value = ["pub const ", "pub static "].iter().any(|kind| head.starts_with(kind));
-        // What a constant is belongs to the crate.
+        // A constant's value is not part of the API.
         let head = if is_value { head.split(" = ").next().unwrap_or_default() } else { head };
         let head = tidy(head);
         let attributes = std::mem::take(&mut attributes);
@@ -246,7 +246,7 @@ fn items(text: &str) -> Vec<Item> {
     found
 }
 
-/// Behind the bracket that closes the first one.
+/// The index just after the bracket that matches the first opening one.
 fn closed(text: &str, open: char, close: char) -> usize {
     let mut depth = 0;
     let end = text.char_indices().find(|(_, letter)| {
@@ -266,14 +266,14 @@ fn without_attributes(text: &str) -> String {
     left + rest
 }
 
-/// One line, however it was broken.
+/// Joins a declaration into one line, so that formatting does not matter.
 fn tidy(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let line = line.replace("( ", "(").replace(", )", ")").replace(" )", ")");
     line.trim_end_matches(',').to_owned()
 }
 
-/// Without comments; brackets in texts and letters are taken out, so that those that are left have their partners.
+/// Removes comments, and masks punctuation in string and character literals so that the remaining brackets match.
 fn bare(text: &str) -> String {
     let (mut out, mut letters) = (String::new(), text.chars().peekable());
     while let Some(letter) = letters.next() {
@@ -295,7 +295,7 @@ fn bare(text: &str) -> String {
             ('\'', Some(inner)) => {
                 let mut ahead = letters.clone();
                 ahead.next();
-                // A letter, and no lifetime.
+                // This is a character literal, not a lifetime.
                 if inner == '\\' || ahead.next() == Some('\'') {
                     letters.next();
                     letters.by_ref().find(|letter| *letter == '\'');
@@ -311,7 +311,7 @@ fn bare(text: &str) -> String {
 }
 
 #[test]
-fn what_is_written_over_many_lines_is_one_thing() {
+fn multi_line_declarations_are_listed_on_one_line() {
     let source = r#"
         /// Not { this.
         #[cfg(feature = "x-y")]

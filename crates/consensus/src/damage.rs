@@ -8,10 +8,10 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use tracing::error;
 
-/// Places that are remembered; the log has all of them.
+/// How many locations are kept in memory. The node's log output has all of them.
 const KEPT_MAX: usize = 100;
 
-/// Which part of the data folder.
+/// A part of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataDirPart {
     Log,
@@ -22,7 +22,7 @@ pub enum DataDirPart {
 impl DataDirPart {
     pub const ALL: [DataDirPart; 3] = [DataDirPart::Log, DataDirPart::Snapshots, DataDirPart::Archive];
 
-    /// As metrics name it.
+    /// The value of the metric label.
     pub fn as_str(self) -> &'static str {
         match self {
             DataDirPart::Log => "log",
@@ -32,7 +32,7 @@ impl DataDirPart {
     }
 }
 
-/// A cloneable list of damaged places.
+/// The locations at which damage was found. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct DamageList(Arc<Mutex<DamageListState>>);
 
@@ -43,7 +43,7 @@ struct DamageListState {
 }
 
 impl DamageList {
-    /// Notes a place: the file, and where in it.
+    /// Logs and records damage. `location` names the file and the position in it.
     pub fn found(&self, part: DataDirPart, location: impl Into<String>) {
         let location = location.into();
         error!(part = part.as_str(), location = location, "found damaged data on the disk");
@@ -55,7 +55,7 @@ impl DamageList {
         kept.locations.push_back(location);
     }
 
-    /// The newest of them.
+    /// The most recently recorded locations, oldest first.
     pub fn locations(&self) -> Vec<String> {
         self.0.lock().locations.iter().cloned().collect()
     }
@@ -66,7 +66,7 @@ impl DamageList {
     }
 }
 
-/// An error with everything that caused it, in one line.
+/// Formats an error and all its causes as one line.
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_places_are_kept_and_each_part_has_its_time() {
+    fn newest_locations_and_a_time_for_each_part_are_kept() {
         let damages = DamageList::default();
         for n in 0..=KEPT_MAX {
             damages.found(DataDirPart::Log, format!("wal at byte {n}"));

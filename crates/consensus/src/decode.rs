@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::release::{self, NEXT};
 
-/// Reads one entry, or says why this program cannot and what to do about it.
+/// Decodes one entry. The error explains why this program cannot, and what the operator should do.
 pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
     let read = reeve_codec::entry::decode(bytes);
     let why = match &read {
@@ -23,7 +23,7 @@ pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
 }
 
 fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
-    // What would be right instead is a list of all that this program knows.
+    // Drop the end of serde's message, which lists every variant or field that this program knows.
     let why = why.split(", expected").next().unwrap_or_default();
     let why = if why.is_empty() { String::new() } else { format!(": {why}") };
     let what = match rmp_serde::from_slice::<PartialEntry>(bytes) {
@@ -40,7 +40,7 @@ fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
     )
 }
 
-/// What can be seen of an entry whatever else is in it.
+/// The fields of an entry that can be decoded whichever release wrote it.
 #[derive(Deserialize)]
 struct PartialEntry {
     #[serde(default)]
@@ -48,7 +48,7 @@ struct PartialEntry {
     command: VariantName,
 }
 
-/// A variant's name, alone or in front of what it holds.
+/// The name of an enum variant, with or without data.
 struct VariantName(String);
 
 impl<'de> Deserialize<'de> for VariantName {
@@ -78,7 +78,7 @@ impl<'de> Visitor<'de> for VariantNameVisitor {
     }
 }
 
-/// What can be seen of a State whatever else is in it.
+/// The fields of a State that can be decoded whichever release wrote it.
 #[derive(Deserialize)]
 pub(crate) struct PartialState {
     pub(crate) cluster: PartialCluster,
@@ -89,7 +89,7 @@ pub(crate) struct PartialCluster {
     pub(crate) version: u32,
 }
 
-/// Why a State that is whole cannot be read: another release wrote it.
+/// The error message for an intact State that another release wrote and this one cannot decode.
 pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(

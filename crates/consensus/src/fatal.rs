@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use reeve_storage::files;
 
-/// Whether this node may start again as it is.
+/// Whether restarting the node can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExitKind {
-    /// It would say the same again.
+    /// A restart would fail with the same error.
     ForGood,
-    /// What it lacked may be there by then.
+    /// The missing resource may be available after a restart.
     ForNow,
 }
 
 impl ExitKind {
-    /// The exit code; docs/reference/hosts.md says after which the service manager restarts the node.
+    /// The exit code. docs/reference/hosts.md lists the codes after which the service manager restarts the node.
     fn status(self) -> i32 {
         match self {
             ExitKind::ForGood => 70,
@@ -24,20 +24,20 @@ impl ExitKind {
     }
 }
 
-/// Ends the process when going on would lie.
+/// Ends the process when it is unsafe to continue.
 #[derive(Clone)]
 pub struct Fatal(Arc<ExitHook>);
 
-/// Hears how it ends, and why.
+/// Receives the kind of exit and the reason.
 type ExitHook = dyn Fn(ExitKind, &str) + Send + Sync;
 
 impl Fatal {
-    /// What to do; the process must not go on afterwards.
+    /// Calls `end` with the reason. The process must not continue afterwards.
     pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Fatal {
         Fatal(Arc::new(move |_, why| end(why)))
     }
 
-    /// Logs why and exits: with status 70, or with 75 when it may start again.
+    /// Logs the reason and exits with status 70, or with 75 if a restart can help.
     #[allow(
         clippy::disallowed_methods,
         reason = "what would run on the way out could acknowledge what is not durable"
@@ -49,13 +49,13 @@ impl Fatal {
         }))
     }
 
-    /// Says why.
+    /// Reports an error that a restart cannot fix.
     pub fn raise(&self, why: &str) {
         (self.0)(ExitKind::ForGood, why);
     }
 
-    /// Says what the disk did not do. Where only room or a file handle was lacking the node may start again: it has a
-    /// ballast to give up, and none of its old handles.
+    /// Reports a failed disk operation. A restart can help if only space or file descriptors ran out, because the node
+    /// then deletes its ballast and starts with no open files.
     pub fn raise_for(&self, what: &str, error: &io::Error) {
         let end = match files::is_wanting(error) {
             true => ExitKind::ForNow,
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_may_start_again_when_it_only_lacked_room_or_a_file_handle() {
+    fn a_restart_is_allowed_after_running_out_of_space_or_file_descriptors() {
         let messages = Arc::new(Mutex::new(Vec::new()));
         let captured = messages.clone();
         let fatal = Fatal(Arc::new(move |end, _| captured.lock().push(end.status())));
-        fatal.raise("it strayed");
+        fatal.raise("the state diverged");
         fatal.raise_for("a flush", &io::Error::from_raw_os_error(5));
         fatal.raise_for("a flush", &io::Error::from(io::ErrorKind::StorageFull));
         let no_handle = io::Error::from(Errno::MFILE);

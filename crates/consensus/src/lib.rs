@@ -1,10 +1,10 @@
 //! Raft for one registry node: log, snapshots, membership and reads. No other crate names an openraft type.
 //!
 //! ```text
-//! propose ─► (leader) log ─► fdatasync on a majority ─► apply ─► State ─► published ─► sink, answers
-//! read ────► freshness, or one ReadIndex round for all who wait ─────────────► a view of State
+//! propose ─► (leader) log ─► fdatasync on a majority ─► apply ─► State ─► published ─► sink, responses
+//! read ────► freshness, or one ReadIndex round for all waiting readers ──────► a view of State
 //! ```
-//! The log is `raft-log`, the state is in memory, snapshots are files of our own.
+//! The log is stored by `raft-log`, the State is held in memory, and snapshots use Reeve's own file format.
 
 pub mod damage;
 mod data_dir;
@@ -86,10 +86,10 @@ use state_machine::divergence::DivergenceCheck;
 use state_machine::{SharedState, StateMachine};
 use types::Raft;
 
-/// Why there is no answer. Nothing is known to have changed.
+/// Why a request got no result. A write may or may not have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
-    /// Send it again with the same request id.
+    /// No leader responded in time. Retry with the same request id.
     #[error("no leader answered within the deadline; retry with the same request_id")]
     NoLeader,
     /// This node is behind.
@@ -98,12 +98,12 @@ pub enum Unavailable {
         /// The revision that was asked for.
         requested: Revision,
     },
-    /// This node cannot go on.
+    /// This node cannot continue.
     #[error("{0}")]
     Broken(String),
 }
 
-/// One node's place in the group. Cheap to clone.
+/// A handle to one node's Raft instance. Cheap to clone.
 ///
 /// The compiler proves that a future is `Send` by visiting every type that it holds, and a trait object ends that search.
 /// So the fields are behind one, and the most used methods return boxed futures, which are also compiled only once.
@@ -146,20 +146,20 @@ struct Inner {
     under_way: InFlightRequests,
     fatal: Fatal,
     tasks: TaskTracker,
-    /// This node is about to stop: it begins no change of the group.
+    /// Cancelled when shutdown begins. The node then starts no new membership change.
     shutdown: CancellationToken,
     stop: CancellationToken,
     _folder: data_dir::DataDirLock,
 }
 
-/// Writes down how far the log is known to be durable.
+/// Saves the durable watermark.
 type SaveWatermarkFn = Arc<dyn Fn() -> std::io::Result<()> + Send + Sync>;
-/// For how long a flush of the log has been under way.
+/// Returns how long the current log flush has been running.
 type FlushAgeFn = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
-/// The last entry that is known to be flushed.
+/// Returns the index of the last entry that is known to be flushed.
 type FlushedIndexFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// What a node has on its disk besides snapshots.
+/// A node's opened log, snapshots and directory lock.
 struct OpenedStorage<L> {
     folder: data_dir::DataDirLock,
     log: L,
@@ -168,45 +168,45 @@ struct OpenedStorage<L> {
     flushed: FlushedIndexFn,
     disk: DiskMonitor,
     snapshots: SnapshotStore,
-    /// The State to begin with.
+    /// The snapshot to start from.
     best: io::Result<LoadedSnapshot>,
 }
 
-/// A data folder that was taken and read, and that no node runs on yet.
+/// A data directory that has been locked and read, before a node runs on it.
 pub struct LoadedDataDir(OpenedStorage<log::LogStore>);
 
-/// A log that is older is worth a snapshot however short it is: the next start replays it.
+/// A snapshot is taken at least this often, however short the log is, because the next start replays the log.
 const SNAPSHOT_PERIOD: Duration = Duration::from_secs(6 * 3600);
-/// How often one is tried again that could not be written.
+/// How often a failed snapshot is retried.
 const SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 
 impl Consensus {
-    /// Gives a node its data folder, before its first start. A folder that is not there later was lost, and a node
-    /// that lost it must not vote: it may have voted before.
+    /// Creates a node's data directory before its first start. If the directory is missing later, it was lost, and the
+    /// node must not vote because it may have voted before.
     pub fn make_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         data_dir::make(data_dir, cluster, node_id)
     }
 
-    /// The file that says that a process uses the folder.
+    /// The name of the lock file in the data directory.
     pub const LOCK: &str = data_dir::LOCK;
 
-    /// Refuses a folder that is not this node's, or that another process uses, before anything in it is opened.
+    /// Fails if the directory is not this node's, is marked as unusable, or is locked by another process.
     pub fn check_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         state_machine::divergence::check(data_dir)?;
         DataDirLock::take(data_dir, cluster, node_id).map(drop)
     }
 
-    /// Takes a folder that no node runs on, whoever it is of, for as long as what comes back lives.
+    /// Locks a data directory without checking its owner, until the result is dropped.
     pub fn lock_folder(data_dir: &std::path::Path) -> std::io::Result<DataDirLock> {
         DataDirLock::lock(data_dir)
     }
 
-    /// Whose folder it is.
+    /// The id of the node that the directory belongs to.
     pub fn owner_of(data_dir: &std::path::Path) -> std::io::Result<u64> {
         data_dir::owner(data_dir).map(|(_, id)| id)
     }
 
-    /// Takes the data folder and reads what is in it, log and snapshot side by side. It waits for the disk.
+    /// Locks the data directory, and reads the log and the snapshot in parallel. Blocks on disk I/O.
     pub fn recall(settings: &Settings, sealer: &EnvelopeKey, fatal: &Fatal) -> io::Result<LoadedDataDir> {
         let dir = &settings.data_dir;
         state_machine::divergence::check(dir)?;
@@ -234,7 +234,7 @@ impl Consensus {
         }))
     }
 
-    /// Takes part with what was read. A new node waits until somebody makes it a member.
+    /// Starts Raft on a loaded data directory. A new node waits until the leader adds it as a member.
     pub fn open(
         settings: Settings,
         LoadedDataDir(opened): LoadedDataDir,
@@ -249,7 +249,7 @@ impl Consensus {
         })
     }
 
-    /// Takes part with what is on a disk.
+    /// Starts Raft on any log storage, real or simulated.
     async fn begin<L: RaftLogStorage<types::C>>(
         settings: Settings,
         opened: OpenedStorage<L>,
@@ -322,36 +322,36 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Waits for something no longer than this node takes part.
+    /// Awaits `work`, or returns `None` when this node stops.
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.0.stop.run_until_cancelled(work).await
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Tasks hold a handle themselves: without a word to stop they would keep the folder for ever.
+        // Each task holds a handle to the node, so without cancellation the directory would stay locked forever.
         let (stop, fatal) = (self.0.stop.clone(), self.0.fatal.clone());
         runtime::spawn(self.0.tasks.track_future(async move {
             let done = AssertUnwindSafe(stop.run_until_cancelled(task)).catch_unwind().await;
-            // Without it the node would lead on, and do less than a leader must.
+            // Without this task the node could stay leader but neglect some of a leader's duties.
             if done.is_err() && !stop.is_cancelled() {
                 fatal.raise("a Raft task panicked");
             }
         }));
     }
 
-    /// The door for other nodes.
+    /// The gRPC service for peers.
     pub fn peer_service(&self, check_identity: bool) -> PeerServiceServer<PeerServer> {
         PeerServiceServer::new(PeerServer { consensus: self.clone(), check_identity })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The state as it is published now.
+    /// The latest published state.
     pub fn published(&self) -> Arc<PublishedState> {
         self.0.board.published.load_full()
     }
 
-    /// Tells who leads. Whoever waits for a change hears of another leader, not of each entry.
+    /// Watches the current leader. Watchers are woken when leadership changes, not for each entry.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
@@ -366,7 +366,7 @@ impl Consensus {
         self.0.leadership.borrow().term
     }
 
-    /// This node.
+    /// This node's id.
     pub fn node_id(&self) -> u64 {
         self.0.settings.node_id
     }
@@ -383,7 +383,7 @@ impl Consensus {
         })
     }
 
-    /// Follows openraft's own metrics, and ends the process when it has stopped.
+    /// Publishes leadership from openraft's metrics, and ends the process if openraft stops unexpectedly.
     async fn follow(self, lead: watch::Sender<Leadership>) {
         let mut metrics = self.0.raft.metrics();
         loop {
@@ -401,7 +401,7 @@ impl Consensus {
             let current = Leadership::of(&now);
             lead.send_if_modified(|known| known.renew(current));
             if metrics.changed().await.is_err() {
-                // Whoever stops in order says so before.
+                // An orderly shutdown cancels `stop` first.
                 if !self.0.stop.is_cancelled() {
                     self.0.fatal.raise("Raft stopped unexpectedly: it panicked");
                 }
@@ -410,7 +410,7 @@ impl Consensus {
         }
     }
 
-    /// Makes snapshots by age, and those that could not be written before; by size openraft does.
+    /// Takes a snapshot periodically, and retries failed ones. openraft triggers snapshots by entry count.
     async fn keep_log_short(self) {
         let mut beat = time::interval(SNAPSHOT_AGAIN);
         let mut due = time::now() + SNAPSHOT_PERIOD;
@@ -505,13 +505,13 @@ impl Consensus {
         &self.0.log_time
     }
 
-    /// Whether this node leads, and no other votes.
+    /// Whether this node is the leader and the only voter.
     fn is_alone(&self) -> bool {
         self.0.leadership.borrow().is_sole_voter
     }
 }
 
-/// Tells the disk's keeper of each flush, and whoever else wants to know.
+/// An observer that reports log flushes to the disk monitor, and passes every event on to `then`.
 fn timer(disk: DiskMonitor, then: LatencyObserver) -> LatencyObserver {
     Arc::new(move |work, took| {
         if work == TimedEvent::LogFlush {

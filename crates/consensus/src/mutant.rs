@@ -1,73 +1,73 @@
 //! Injected bugs, which show that the tests can fail. A normal build contains none of them.
 //!
-//! With the feature `mutants`, `REEVE_MUTANT` names the one that a process carries.
+//! With the feature `mutants`, `REEVE_MUTANT` names the bug that a process injects.
 
-/// What can be wrong with a node.
+/// A bug that can be injected into a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// An append counts as durable before it was flushed.
     AnswerBeforeFlush,
-    /// A linearizable read asks nobody how far the group has come.
+    /// A linearizable read skips the ReadIndex round.
     ReadWithoutIndex,
-    /// A leader takes any node that asks for the read index for a quorum.
+    /// A leader treats itself and any node that requests a read index as a quorum.
     BelieveWitness,
-    /// A recovery takes only what its folder knew to be committed.
+    /// Recovery applies only the entries that the surviving node knew to be committed.
     RecoverCommittedOnly,
-    /// A restore goes on at the copy's own numbers.
+    /// A restore continues from the backup's revision instead of skipping ahead.
     RestoreWithoutLeap,
-    /// Applying changes something that it should not.
+    /// Applying an entry makes the State diverge.
     StrayState,
     /// A vote is given before it was flushed.
     ForgetVote,
-    /// A request that comes again is carried out again.
+    /// A retried request is executed again.
     ForgetRequest,
-    /// A linearizable read does not wait until what it must see is applied.
+    /// A linearizable read does not wait until its read index is applied.
     ReadBeforeApplied,
-    /// A snapshot lacks the end of what it says it holds.
+    /// A snapshot omits part of the State.
     ShortSnapshot,
-    /// A change of the group that a crash left half done stays so.
+    /// A joint configuration that a crash left behind is never finished.
     LeaveJoint,
-    /// A learner waits for an archive that nobody can make whole.
+    /// A learner is not promoted while its archive has a gap, even if no voter can fill it.
     WaitForWhole,
-    /// A snapshot gets its name before the archive that it rests on is on the disk.
+    /// A snapshot gets its final name before the archive is flushed.
     ArchiveBehind,
-    /// An archive counts as whole while what it fetched is in memory alone.
+    /// An archive counts as complete before the records that it fetched are flushed.
     WholeBeforeFlush,
-    /// An archive writes down that it has records before its index has them.
+    /// An archive saves its list of known records before it writes their index pages.
     KnownBeforePages,
-    /// A sync of the archive that failed for want of room is tried again.
+    /// An archive sync that failed on a full disk is retried.
     SyncAgain,
-    /// A command is written whatever the nodes know.
+    /// A command is written without checking the cluster version.
     SkipVersionGate,
-    /// The cluster version rises without asking the others.
+    /// The cluster version is raised without checking what the other nodes support.
     RaiseAlone,
     /// The first change under a new leader has the revision of the one before it.
     ReuseRevision,
-    /// A node says of its view that it is no older than this moment, whenever it last heard of the leader.
+    /// A node reports zero staleness, however old its last contact with the leader is.
     UnderstateAge,
-    /// Now and then watchers hear that there was a change, and not what it was.
+    /// Some revisions reach watchers without their events.
     WatchGap,
-    /// A bookmark says that more was delivered than was.
+    /// A bookmark names a revision beyond what was delivered.
     BookmarkAhead,
-    /// A restore believes records that nobody signed.
+    /// A restore accepts unsigned records.
     RestoreTakesUnsigned,
-    /// A backup counts before it was read back.
+    /// A backup is marked complete without being read back.
     MarkUnread,
-    /// A mark is set where another one is.
+    /// A backup's completion marker overwrites an existing one.
     OverwriteMark,
-    /// A leader writes what its own clock says, whatever the others' do.
+    /// A leader takes log time from its own clock instead of the median.
     OwnClock,
-    /// A request is refused though an earlier try of it is in the log.
+    /// A request is refused although an earlier attempt of it is in the log.
     RefuseBlindly,
-    /// A call keeps its thread to itself while it runs.
+    /// Each API call blocks its thread for a while.
     HeavyCalls,
-    /// Entries of a later leader than a snapshot's last stay in the log that it replaces.
+    /// Installing a snapshot keeps uncommitted entries from a later leader than the snapshot's last entry.
     KeepLaterTail,
-    /// A stream's silence counts from its last answer, however late the next request was sent.
+    /// A replication stream's timeout runs from the last response, even if no request was pending then.
     SilenceFromAnswer,
-    /// A node that was struck off the roll cannot be elected, although its vote is still needed.
+    /// A node that was removed from State cannot be elected, although its vote is still needed.
     DenyByRoll,
-    /// A node that the others remember to have been further believes its data folder all the same.
+    /// A node keeps running although its peers report that its data directory was rolled back.
     BelieveFolder,
 }
 
@@ -128,7 +128,7 @@ impl Mutant {
     }
 }
 
-/// Refuses to run when a fault was asked for that this build cannot carry: a check that finds nothing would look well.
+/// Fails if a mutant is requested from a build without mutants, where the test would pass without testing anything.
 pub fn check(requested: Option<&str>) -> Result<(), String> {
     match requested {
         Some(name) if cfg!(not(feature = "mutants")) => Err(format!(
@@ -138,7 +138,7 @@ pub fn check(requested: Option<&str>) -> Result<(), String> {
     }
 }
 
-/// What a simulation plants, task by task.
+/// The bug that a test injects on this thread. The simulation sets it for each task.
 #[cfg(any(test, feature = "test-support"))]
 pub mod simulated {
     use std::cell::Cell;

@@ -1,12 +1,11 @@
 //! The version of this binary, and the cluster versions that it supports.
 //!
-//! A build with the feature `mutants` may stand in for another release: `REEVE_PRETEND_VERSION=10` makes it one that
-//! knows the versions 8 to 10. What is different then is the set of versions, and with it the commands that it can read
-//! and propose; everything else is this program.
+//! A build with the feature `mutants` can imitate another release. With `REEVE_PRETEND_VERSION=10` it supports the
+//! cluster versions 8 to 10. Only that range changes, and with it the commands that the node can read and propose.
 
 use reeve_domain::Versions;
 
-/// This program's own version, as people know it.
+/// This program's release version.
 pub fn program() -> String {
     let version = env!("CARGO_PKG_VERSION");
     match known() == Versions::KNOWN {
@@ -32,7 +31,7 @@ pub fn known() -> Versions {
     })
 }
 
-/// Refuses to run when a release was asked for that this build cannot stand in for.
+/// Fails if `REEVE_PRETEND_VERSION` is invalid, or is set in a build that does not support it.
 pub fn check_pretence(requested: Option<&str>) -> Result<(), String> {
     match requested {
         Some(_) if cfg!(not(feature = "mutants")) => Err(
@@ -47,7 +46,7 @@ pub fn check_pretence(requested: Option<&str>) -> Result<(), String> {
     }
 }
 
-/// Why this program cannot take part in a cluster at a version. One that is not founded yet has none.
+/// Fails if this program does not support the cluster version. Version 0, before bootstrap, is always accepted.
 pub fn check(version: u32) -> Result<(), String> {
     match version == 0 || known().holds(version) {
         true => Ok(()),
@@ -63,11 +62,11 @@ fn unfit(version: u32) -> String {
     )
 }
 
-/// What a person does about it.
+/// The advice in errors about an unsupported version.
 pub const NEXT: &str =
     "install the program that the other nodes run and restart this node; it resumes where it stopped";
 
-/// What the next release would make of a command: under a name that begins with `next-` it says it in a new way.
+/// Imitates a future release, which encodes the creation of a region named `next-*` as a new command.
 #[cfg(feature = "mutants")]
 pub fn rehearsed(command: reeve_domain::Command) -> reeve_domain::Command {
     use reeve_domain::Command;
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_this_program_does_not_know_is_named_with_what_to_do() {
+    fn an_unsupported_cluster_version_is_refused_with_advice() {
         assert_eq!(check_pretence(None), Ok(()));
         assert!(check_pretence(Some("next")).is_err());
         assert_eq!(check(0), Ok(()));

@@ -13,7 +13,7 @@ mod real {
     pub use openraft_rt_tokio::TokioRuntime as Runtime;
     pub(crate) use tokio::spawn;
     pub(crate) use tokio::task::spawn_blocking;
-    /// What a client of another node sends its calls through.
+    /// The transport for calls to peers.
     pub(crate) type PeerTransport = tonic::transport::Channel;
 
     pub(crate) fn dial(dialer: &dyn Dialer, node: u64, address: &str) -> PeerTransport {
@@ -28,7 +28,7 @@ mod real {
         }
     }
 
-    /// The machine's own idea of the time of day.
+    /// This machine's wall clock, in milliseconds since the Unix epoch.
     pub(crate) fn wall_ms() -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         since.map_or(0, |since| since.as_millis() as u64)

@@ -7,16 +7,16 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::DiskSettings;
 
-/// How a node takes part.
+/// The consensus settings of one node.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub node_id: u64,
     pub cluster: String,
     pub data_dir: PathBuf,
     pub timing: Timing,
-    /// A snapshot is made after so many entries.
+    /// The number of entries between snapshots.
     pub snapshot_entries: u64,
-    /// Entries kept behind a snapshot, so that one who was away briefly catches up from the log.
+    /// The number of entries kept in the log after a snapshot covers them, so that a briefly absent node can catch up.
     pub trailing_entries: u64,
     /// How often the nodes compare their States.
     pub compare_every: Duration,
@@ -35,7 +35,7 @@ pub struct Timing {
 impl Timing {
     /// Nodes in one data centre.
     pub const LAN: Timing = Timing { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 400 };
-    /// Nodes in several.
+    /// Nodes in several data centres.
     pub const WAN: Timing = Timing { heartbeat_ms: 250, election_min_ms: 800, election_max_ms: 1_000 };
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, openraft::ConfigErro
         enable_pre_vote: Some(true),
         // Without it an old leader that reaches one node only keeps its lease for ever.
         quorum_loss_probe_interval: Some(2 * election_max_ms),
-        // Not all at once: nodes may share a disk.
+        // Stagger the snapshots by node id, because nodes may share a disk.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(
             settings.snapshot_entries + settings.node_id % 5 * settings.snapshot_entries / 20,
         ),

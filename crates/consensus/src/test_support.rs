@@ -15,7 +15,7 @@ use super::state_machine::{SharedState, StateMachine};
 use super::traits::AppliedSink;
 use super::types::{Entry, Payload, log_id};
 
-/// Applies entries and writes snapshots when a test says so.
+/// A state machine that applies entries and writes snapshots on demand.
 pub struct StandaloneStateMachine {
     machine: StateMachine,
     board: SharedState,

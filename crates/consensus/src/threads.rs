@@ -1,12 +1,12 @@
 //! A node's threads: one for consensus and the peer listener, the others for everything else.
 //!
 //! ```text
-//! consensus:  openraft ─ apply ─ peer door ─ lines to peers        votes, heartbeats, appends
-//! calls:      API door ─ watch streams ─ pilot ─ probes            as many as `runtime.worker_threads`
-//! background: snapshots ─ hashes of the whole State ─ scrubbing    one for each, behind all others
+//! consensus:  openraft ─ apply ─ peer listener ─ peer channels     votes, heartbeats, appends
+//! calls:      API ─ watch streams ─ controller ─ probes            as many as `runtime.worker_threads`
+//! background: snapshots ─ hashes of the whole State ─ scrubbing    one per job, at low priority
 //! ```
-//! A flood of calls keeps only the calls' threads busy. A read never crosses: State is published to all threads. A
-//! write, and a read that asks the leader, cross once each way.
+//! A flood of API calls keeps only the call threads busy. A local read stays on its thread, because State is published
+//! to all threads. A write or a linearizable read passes to the consensus thread and back once.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -15,13 +15,13 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// Of a busy processor a thread in the background has a tenth of what another one has.
+/// On a busy CPU, this gives a background thread about a tenth of a normal thread's time.
 const NICE: i32 = 10;
 /// How long an exiting node waits for blocking work. Dropping a runtime would wait without a limit, and a DNS lookup of
 /// a peer that is gone can block for 10 s or more. Every write to disk is safe to interrupt.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// All threads of a node that carry tasks.
+/// The threads that run a node's async tasks.
 pub struct Threads {
     calls: Runtime,
     consensus: Option<ConsensusThread>,
@@ -34,7 +34,7 @@ struct ConsensusThread {
 }
 
 impl Threads {
-    /// So many threads for calls, and one more for consensus unless it shares them.
+    /// Starts `calls` threads for API calls, and one more for consensus if `is_consensus_apart` is set.
     pub fn begin(calls: usize, is_consensus_apart: bool) -> io::Result<Threads> {
         Ok(Threads {
             calls: for_calls(calls)?,
@@ -42,13 +42,13 @@ impl Threads {
         })
     }
 
-    /// Where consensus and the door for peers belong.
+    /// The runtime for consensus and the peer listener.
     pub fn of_consensus(&self) -> Handle {
         let apart = self.consensus.as_ref().map(|consensus| &consensus.handle);
         apart.unwrap_or_else(|| self.calls.handle()).clone()
     }
 
-    /// Runs a future to its end on the calls' threads, then ends all threads.
+    /// Runs a future to completion on the call threads, then shuts down all threads.
     pub fn run<T>(self, future: impl Future<Output = T>) -> T {
         let ended = self.calls.block_on(future);
         if let Some(consensus) = self.consensus {
@@ -65,7 +65,7 @@ impl ConsensusThread {
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let run = move || {
-            // An error says that the other side is gone, which ends this one, too.
+            // An error means that the sender was dropped, which also stops this thread.
             drop(runtime.block_on(stopped));
             runtime.shutdown_timeout(BLOCKING_WORK_TIMEOUT);
         };
@@ -74,7 +74,7 @@ impl ConsensusThread {
     }
 
     fn end(self) {
-        // It may have ended by itself, and then there is nobody to tell and nothing to wait for.
+        // Sending fails if the thread has already exited.
         let _ = self.stop.send(());
         if self.thread.join().is_err() {
             tracing::warn!("the Raft thread did not stop cleanly");
@@ -82,32 +82,32 @@ impl ConsensusThread {
     }
 }
 
-/// Puts this thread behind all others, for good.
+/// Permanently lowers this thread's priority.
 pub fn step_back() {
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::debug!(%error, "cannot lower the priority of background work");
     }
 }
 
-/// Lets go of the processor, between two pieces of long work. A thread keeps it for milliseconds once it has it, however
-/// nice it is, and a write needs it some twenty times on its way.
+/// Yields the CPU between two pieces of long work. Even a low-priority thread keeps the CPU for milliseconds once it
+/// runs, and one write needs to be scheduled about twenty times.
 pub fn give_way() {
     std::thread::sleep(Duration::from_micros(1));
 }
 
-/// Work that may take long and that nobody waits for: a thread of its own, behind all others when the processor is busy.
+/// Runs long, non-urgent work on a new low-priority thread.
 pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (done, is_done) = oneshot::channel();
     let run = move || {
         step_back();
-        // Whoever asked may have left.
+        // The caller may have been cancelled.
         let _ = done.send(work());
     };
     std::thread::Builder::new().name("background".to_owned()).spawn(run)?;
     is_done.await.map_err(|_| io::Error::other("a background task panicked"))
 }
 
-/// One thread for all calls when one is all there is: then nothing is handed from one to another.
+/// Builds the runtime for API calls. With one thread it uses the current-thread runtime, which avoids handoffs.
 fn for_calls(threads: usize) -> io::Result<Runtime> {
     match threads {
         1 => Builder::new_current_thread().enable_all().build(),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn consensus_has_a_thread_of_its_own_unless_it_shares() {
+    fn consensus_has_its_own_thread_only_if_configured() {
         let (calls, consensus) = names(true);
         assert_eq!(consensus.as_deref(), Some("consensus"));
         assert_ne!(calls, consensus);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_background_stands_behind_and_nobody_else_does() {
+    fn only_background_threads_have_a_lower_priority() {
         let threads = Threads::begin(1, true).unwrap();
         let nice = || rustix::process::nice(0).unwrap();
         let before = nice();
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_the_background_is_told() {
+    fn a_background_panic_is_returned_as_an_error() {
         let threads = Threads::begin(1, false).unwrap();
         let panicked = threads.run(in_background(|| panic!("on purpose")));
         assert!(panicked.is_err());

@@ -11,70 +11,70 @@ use tonic::transport::Channel;
 
 use super::ForwardedProposal;
 
-/// Hears of everything that was applied, in order, before anyone is answered.
+/// Receives all applied changes in order, before the proposers get their responses.
 pub trait AppliedSink: Send + Sync {
-    /// These were applied; called on the applying task, and with it on the thread of consensus: it may wait for nothing
-    /// but room in the archive's queue (docs/contributing/internals.md).
+    /// Receives a batch of applied changes. It runs on the consensus thread, so it must not block, except for space in
+    /// the archive's queue (docs/contributing/internals.md).
     fn applied(&self, batch: &[Arc<Applied>]);
-    /// The state was replaced by a snapshot's; what lies between was not heard.
+    /// A snapshot replaced the State. The changes in between were not passed to `applied`.
     fn installed(&self, state: &State);
     /// Everything up to this revision must survive a power cut once this returns.
     fn make_durable(&self, upto: Revision) -> Result<(), NotDurable>;
-    /// Who hears how long the disk and the other nodes took. The log keeps it: it must not lead back to consensus.
+    /// The observer of disk and peer latencies. The log keeps it, so it must not hold a reference to consensus.
     fn timer(&self) -> LatencyObserver {
         Arc::new(|_, _| {})
     }
 }
 
-/// Why something does not survive a power cut.
+/// Why `make_durable` failed.
 #[derive(Debug)]
 pub enum NotDurable {
-    /// It may be tried again.
+    /// The call can be retried.
     Yet(io::Error),
-    /// Not while this process lives: what it wrote before may be lost, too.
+    /// This process must not retry, because its earlier writes may be lost too.
     Ever(io::Error),
 }
 
-/// Called where somebody was waited for, also on the log's own thread: it must not wait itself.
+/// Receives the duration of a disk operation or a peer call. It also runs on the log's thread, and must not block.
 pub type LatencyObserver = Arc<dyn Fn(TimedEvent, Duration) + Send + Sync>;
 
-/// What this node waits for: its disk, and as the leader the others.
+/// A disk operation or, on the leader, a call to a peer whose duration is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimedEvent {
     /// From handing a flush to the log's writer to its callback.
     LogFlush,
     SnapshotWrite,
-    /// Read whole, checked and taken in.
+    /// Loading, verifying and installing a received snapshot.
     SnapshotInstall,
-    /// A word to this node, and its answer.
+    /// A status message that this peer responded to.
     PeerAnswer(u64),
-    /// A word to this node that was not answered.
+    /// A status message to this peer that failed or timed out.
     PeerSilence(u64),
 }
 
-/// What other rooms answer when nodes ask each other.
+/// The registry's handlers for requests from peers.
 #[async_trait]
 pub trait PeerHandlers: Send + Sync {
-    /// Decides policy again, as the leader, for a proposal that came from another node.
+    /// Checks a proposal against the policy again, on the leader.
     fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal>;
     /// Answers a question to the leader.
     async fn ask(&self, question: Bytes) -> Result<Bytes, String>;
-    /// Answers for a range of the archive.
+    /// Returns a range of this node's archive.
     async fn fetch_archive(&self, range: Bytes) -> Result<Vec<Bytes>, String>;
-    /// Whether nothing is missing in this node's archive; it must not wait.
+    /// Whether this node's archive is complete. Must not block.
     fn archive_is_whole(&self) -> bool;
 
-    /// Whether that is known yet: a large one is opened while the node takes part.
+    /// Whether the archive has been opened, so that its completeness is known. A large one opens after Raft starts.
     fn archive_is_open(&self) -> bool {
         true
     }
 }
 
-/// Opens channels to peers; TLS and proxies are its business.
+/// Opens channels to peers, including any TLS and proxy setup.
 pub trait Dialer: Send + Sync {
-    /// A lazy channel to a node that is said to be at this address.
+    /// A lazily connected channel to a node at this address.
     fn channel(&self, node: u64, address: &str) -> Channel;
-    /// In memory instead, to a node of the same simulation.
+    /// An in-memory channel to a node of the same simulation, used instead of `channel`.
     #[cfg(test)]
     fn line(&self, _node: u64) -> Option<crate::tests::sim::environment::transport::MemoryChannel> {
         None

@@ -13,7 +13,7 @@ pub struct Payload(#[serde(with = "serde_bytes_of")] pub Bytes);
 
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Commands carry sealed secrets and names of hospitals; their size is all a log may say.
+        // Commands carry encrypted secrets and tenant names, so only their size may be logged.
         write!(f, "{} bytes", self.0.len())
     }
 }
@@ -38,7 +38,7 @@ mod serde_bytes_of {
 }
 
 openraft::declare_raft_types!(
-    /// Our choice of types.
+    /// The openraft type configuration.
     pub TypeConfig:
         D = Payload,
         R = Committed,

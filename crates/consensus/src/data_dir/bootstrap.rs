@@ -17,11 +17,11 @@ use crate::log::LogStore;
 use crate::snapshot::SnapshotStore;
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 
-/// The new group's first term, in which the node made itself its leader, and its only entry: the State.
+/// The term and index of the new group's only entry, which stands for the State. The node leads in that term.
 const TERM: u64 = 1;
 const INDEX: u64 = 1;
 
-/// Plants a State in a node's folder. The node starts from it as from any snapshot of its own.
+/// Writes a State into a node's data directory as a snapshot, from which the node then starts.
 pub async fn plant(
     data_dir: &Path,
     cluster: &str,
@@ -39,10 +39,10 @@ pub async fn plant(
         SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership) };
     let snapshots = SnapshotStore::open(data_dir.join("snapshots"), cluster, sealer.clone())?;
     snapshots.write(&meta, state, || Ok(()))?;
-    // Failing is told by the results: nobody is served from here.
+    // No fatal-error hook is needed: this log serves no requests, and each call returns its error.
     let mut log = LogStore::open(data_dir, sealer, Fatal::new(|_| {}))?;
     log.purge(at).await?;
-    // The vote's flush takes the purge along.
+    // Flushing the vote also flushes the purge.
     let vote =
         Vote { leader_id: openraft::impls::leader_id_adv::LeaderId { term: TERM, node_id }, committed: true };
     log.save_vote(&vote).await

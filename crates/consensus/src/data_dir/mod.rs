@@ -12,14 +12,14 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-/// How a node comes back whose own data cannot be believed.
+/// The advice in errors about a node whose data cannot be trusted.
 pub(crate) const REJOIN: &str = "add it back as a new node with `reeve-registry --config FILE rejoin` \
      (docs/guides/nodes.md, \"Rejoin a damaged node\")";
 
 const OWNER: &str = "owner.json";
 pub(crate) const LOCK: &str = "lock";
 
-/// A folder that this process alone uses, for as long as this lives.
+/// An exclusive lock on a data directory, released on drop.
 #[derive(Debug)]
 pub struct DataDirLock {
     _lock: File,
@@ -32,7 +32,7 @@ struct DataDirOwner {
     node_id: u64,
 }
 
-/// Makes the folder of a node that begins. Whole or not at all: half a file would lock the node out of it.
+/// Creates a new node's owner file. The write is atomic, because a partial file would keep the node from starting.
 pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
     let file = path.join(OWNER);
     if file.exists() {
@@ -42,7 +42,7 @@ pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
     reeve_storage::files::write(&file, &serde_json::to_vec(&owner)?)
 }
 
-/// Whose folder it is: the cluster's name and the node's id.
+/// The cluster name and the node id that the directory belongs to.
 pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
     let file = path.join(OWNER);
     let with_context = |kind, why: &dyn std::fmt::Display| {
@@ -56,7 +56,7 @@ pub(crate) fn owner(path: &Path) -> io::Result<(String, u64)> {
 }
 
 impl DataDirLock {
-    /// Takes the folder, or says whose it is.
+    /// Locks the directory. Fails if it belongs to another cluster or node.
     pub(crate) fn take(path: &Path, cluster: &str, node_id: u64) -> io::Result<DataDirLock> {
         let owner = DataDirOwner { cluster: cluster.to_owned(), node_id };
         let file = path.join(OWNER);
@@ -90,7 +90,7 @@ impl DataDirLock {
         DataDirLock::lock(path)
     }
 
-    /// Takes the folder, whoever it is of.
+    /// Locks the directory without checking its owner.
     pub(crate) fn lock(path: &Path) -> io::Result<DataDirLock> {
         let lock = File::create(path.join(LOCK))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| {

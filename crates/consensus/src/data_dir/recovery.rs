@@ -1,7 +1,8 @@
 //! Reads a stopped node's data directory for recovery: the newest snapshot and every entry after it.
 //!
-//! Nobody is left who could say what was committed. What this log holds may have been acknowledged, so all of it
-//! counts; what is not in it was acknowledged only if a majority was lost that this node was not in.
+//! Without a quorum, it is unknown which entries were committed. Any entry in this log may have been acknowledged, so
+//! recovery applies all of them. An acknowledged entry is missing only if it reached a majority that did not include
+//! this node.
 
 use std::io;
 use std::path::Path;
@@ -20,25 +21,25 @@ use crate::release;
 use crate::snapshot::SnapshotStore;
 use crate::state_machine::divergence;
 
-/// The way back when the others are too few to let a folder's node in again.
+/// The advice for when too few nodes are left for this one to rejoin.
 pub(crate) const RECOVER: &str = "if no quorum is left, `reeve cluster recover` starts a new cluster from \
      the folder (docs/guides/disaster-recovery.md)";
 
 /// Entries read at once.
 const CHUNK: u64 = 1_000;
 
-/// A folder that no process uses, for as long as this lives.
+/// A stopped node's data directory, which stays locked until this value is dropped.
 pub struct SurvivingNode {
     pub cluster: String,
     pub node_id: u64,
-    /// How far its node once held the log, when the folder was rolled back since.
+    /// If the directory was rolled back, the log index that its node had reached before.
     pub rolled_back_from: Option<u64>,
     _folder: DataDirLock,
 }
 
 impl SurvivingNode {
-    /// Takes the folder of a node that was stopped, whoever it is of. One that was rolled back may be the best that is
-    /// left; one whose State strayed from the others' never is.
+    /// Locks any stopped node's directory. A rolled-back directory is accepted, since it may be the best copy left. A
+    /// directory whose State diverged from the other nodes' is refused.
     pub fn take(data_dir: &Path) -> io::Result<SurvivingNode> {
         let rolled_back_from = divergence::rolled_back_from(data_dir)?;
         let (cluster, node_id) = data_dir::owner(data_dir)?;
@@ -47,16 +48,16 @@ impl SurvivingNode {
     }
 }
 
-/// Log entries that a folder lacks although its node once had them on its disk for good: from this one to that one.
+/// An inclusive range of log entries that were once durable on this node and are now missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MissingEntries {
     pub from: u64,
-    /// None when the durable mark is damaged: nobody can say how many are missing, or whether any are.
+    /// `None` if the durable watermark is damaged, so that it is unknown whether any entries are missing.
     pub to: Option<u64>,
 }
 
-/// The State of a folder after everything in its log, and what that log has lost at its end. `heard` is told of each
-/// change behind the snapshot, in order.
+/// Returns the State after all entries in the log, and the entries that are missing from the log's end. Calls
+/// `on_applied` for each change after the snapshot, in order.
 pub fn read(
     data_dir: &Path,
     cluster: &str,
@@ -72,12 +73,12 @@ pub fn read(
     let last = log.last()?.max(covered);
     let lacking = log.lacking(last.as_ref());
     let mut from = covered.map_or(0, |id| id.index + 1);
-    // What a later leader overwrote may stand at the end again: of that only what is committed counts.
+    // A rolled-back log may end with entries that a later leader overwrote. Then only committed entries are applied.
     let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
-        // A log that was put back may hold more entries than its snapshot, of an earlier term: they were cut off since.
+        // The log may extend past the snapshot with entries of an earlier term. Those have been truncated since.
         false if last == covered => from,
         false => log.end()?,
     };

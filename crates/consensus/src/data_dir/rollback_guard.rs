@@ -4,12 +4,12 @@
 //! can detect it.
 //!
 //! ```text
-//! a node: so far I hold it for good ─(with its answer)─► leader ─(with its word)─► all, who remember it
-//! whoever speaks to a node, or answers its call for a vote, says how far it was ─► its log ended before that: it ends
+//! a node's durable index ─(status response)─► leader ─(status)─► all nodes, which save it
+//! each request to a node, and each vote response, carries that node's saved index ─► its log ends earlier: it stops
 //! ```
-//! What a node holds for good is flushed and applied, so nothing ever takes it back, and ids are never used again:
-//! nobody who kept what it acknowledged is turned away. One wrong number would end a node for good: of the others only
-//! the leader is heard, and nobody holds more than is committed.
+//! A reported index is both flushed and applied, so it is never truncated, and node ids are never reused. A node that
+//! kept its data is therefore never stopped by this check. One wrong index would stop a node permanently, so a follower
+//! accepts the other nodes' indexes only from the leader, and only up to the commit index.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,19 +35,19 @@ use crate::state_machine::divergence::DataDirFault;
 use crate::{Consensus, Fatal};
 
 const FILE: &str = "others.json";
-/// How often it is written down.
+/// How often the indexes are saved to disk.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Up to which entry each node holds the log.
+/// The highest durable log index of each node.
 type DurableIndexes = BTreeMap<u64, u64>;
 
-/// What this node remembers of the others, and how far it was itself. Clones share it.
+/// The durable log indexes of this node and its peers. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct RollbackGuard(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// Where the log ended when this node started, or what it said since.
+    /// The end of this node's log at startup, or the highest index that the node has reported since.
     own: AtomicU64,
     held: Mutex<DurableIndexes>,
     written: Mutex<DurableIndexes>,
@@ -67,7 +67,7 @@ struct OnDisk {
 }
 
 impl RollbackGuard {
-    /// Begins with what was written down, and with a log of this node's own that ends there.
+    /// Loads the saved indexes of the peers. `own` is the last index of this node's log.
     pub(crate) fn begin(&self, folder: &Path, fatal: Fatal, own: u64) {
         let held = read(folder).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the saved log positions of the other nodes; they will report them again");
@@ -77,31 +77,31 @@ impl RollbackGuard {
         *self.0.written.lock() = held.clone();
         *self.0.held.lock() = held;
         let folder = folder.to_owned();
-        // A node begins once.
+        // This is called only once for a node.
         let _ = self.0.home.set(GuardStorage { folder, fatal });
     }
 
-    /// How far a node was.
+    /// The highest durable index that a node is known to have reported.
     pub(crate) fn held_by(&self, node: u64) -> u64 {
         self.0.held.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// A node said how far it is, when so much was committed.
+    /// Records a node's reported index, capped at the commit index.
     pub(crate) fn record_held(&self, node: u64, upto: u64, committed: u64) {
         let mut held = self.0.held.lock();
         let known = held.entry(node).or_default();
         *known = upto.min(committed).max(*known);
     }
 
-    /// What the leader tells everybody.
+    /// All known indexes, for the leader's status message.
     fn all(&self) -> Vec<wire::Held> {
         let held = self.0.held.lock();
         let entries = held.iter().map(|(node, index)| wire::Held { node: *node, index: *index });
         entries.collect()
     }
 
-    /// Somebody remembers how far this node was. When its log ended before that, neither its vote nor its word counts any
-    /// more: it has forgotten what it acknowledged, and whom it voted for.
+    /// Checks the index that a peer remembers for this node, and stops the node if its log ends earlier. Such a node
+    /// has forgotten what it acknowledged and how it voted, so it must neither vote nor acknowledge again.
     pub(crate) fn remind(&self, upto: u64) -> Result<(), Status> {
         let own = self.0.own.load(Ordering::SeqCst);
         let Some(home) = self.0.home.get().filter(|_| upto > own) else {
@@ -119,12 +119,12 @@ impl RollbackGuard {
         Err(Status::failed_precondition("the data folder of this node was rolled back"))
     }
 
-    /// Writes it down when there is news: whoever was away and comes back remembers, too.
+    /// Saves the indexes if they have changed, so that they survive a restart.
     pub(crate) fn save(&self) -> io::Result<()> {
         let Some(home) = self.0.home.get() else {
             return Ok(());
         };
-        // In this order: of two who write at once, the last one writes the newest.
+        // Lock `written` before reading `held`, so that the last of two concurrent callers writes the newest indexes.
         let mut written = self.0.written.lock();
         let held = self.0.held.lock().clone();
         if *written == held {
@@ -142,7 +142,7 @@ fn sum(held: &DurableIndexes) -> u32 {
     crc32c::crc32c(format!("{held:?}").as_bytes())
 }
 
-/// What was written down; nothing at first.
+/// Reads the saved indexes. The result is empty if none were saved yet.
 pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
     let path = folder.join(FILE);
     let bytes = match fs::read(&path) {
@@ -162,24 +162,24 @@ pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
 }
 
 impl Consensus {
-    /// Up to which entry this node holds the log for good. Whoever hears it may remind this node of it.
+    /// The highest index that is both applied and flushed on this node. Peers remember it, to detect a rollback.
     pub(crate) fn held(&self) -> u64 {
-        // In this order: what is applied is never cut off, and what was flushed may be.
+        // Read the applied index first: applied entries are never truncated, but flushed ones may be.
         let applied = self.published().applied_index;
         let upto = applied.min((self.0.flushed)());
         self.others().0.own.fetch_max(upto, Ordering::SeqCst);
         upto
     }
 
-    /// How far all nodes are, this one included, as far as the leader knows that has committed so much.
+    /// The durable indexes of all nodes, including this leader, for its status message.
     pub(crate) fn held_to_tell(&self, committed: u64) -> Vec<wire::Held> {
         self.others().record_held(self.node_id(), self.held(), committed);
         self.others().all()
     }
 
-    /// The leader, which has committed so much, said how far the others are. Who is no member any more is forgotten.
+    /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
     pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
-        // More than that is no number to cut down: who is a little behind would end for it.
+        // Ignore an index above the commit index. Capping it instead would stop a node that merely lags.
         for one in reported.iter().filter(|one| one.index <= committed) {
             self.others().record_held(one.node, one.index, committed);
         }
@@ -187,7 +187,7 @@ impl Consensus {
         held.retain(|node, _| self.is_member(*node));
     }
 
-    /// Writes down how far the others are, now and then.
+    /// Periodically saves the peers' indexes.
     pub(crate) async fn keep_others(self) {
         let mut beat = time::interval(PERIOD);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -215,10 +215,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_ends_that_is_behind_what_others_remember_and_no_other() {
+    fn a_node_stops_only_if_peers_remember_a_higher_index() {
         let folder = tempfile::tempdir().unwrap();
         let (others, messages) = begun(folder.path(), 40);
-        assert!(others.remind(0).is_ok(), "an older node remembers nothing");
+        assert!(others.remind(0).is_ok(), "a peer of an older release sends 0");
         assert!(others.remind(40).is_ok());
         assert!(messages.lock().is_empty() && divergence::check(folder.path()).is_ok());
         assert!(others.remind(41).is_err());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_only_grows_and_is_there_after_a_restart() {
+    fn recorded_indexes_only_grow_and_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let (others, _) = begun(folder.path(), 0);
         for (node, upto) in [(2, 50), (3, 7), (2, 30)] {
@@ -240,11 +240,11 @@ mod tests {
         assert_eq!([1, 2, 3].map(|node| again.held_by(node)), [0, 50, 7]);
         fs::write(folder.path().join(FILE), "{}").unwrap();
         assert!(read(folder.path()).unwrap_err().to_string().contains(FILE));
-        assert_eq!(begun(folder.path(), 0).0.held_by(2), 0, "it is told again");
+        assert_eq!(begun(folder.path(), 0).0.held_by(2), 0, "a damaged file is ignored");
     }
 
     #[test]
-    fn nobody_holds_more_than_is_committed() {
+    fn a_reported_index_is_capped_at_the_commit_index() {
         let folder = tempfile::tempdir().unwrap();
         let (others, _) = begun(folder.path(), 0);
         others.record_held(2, u64::MAX, 50);

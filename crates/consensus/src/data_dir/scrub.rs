@@ -13,17 +13,17 @@ use crate::log::tail_check;
 use crate::state_machine::StateMachine;
 use crate::threads::in_background;
 
-/// A rest is taken in pieces: whoever stops waits for no longer.
+/// The longest single sleep of a pause, and so the longest delay to a shutdown.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl Consensus {
-    /// What was found damaged in the log and the snapshots.
+    /// The damage found in the log and the snapshots.
     pub fn damages(&self) -> &DamageList {
         self.snapshots().damages()
     }
 
-    /// Reads the log, not faster than so many bytes a second. A damaged log ends nothing now: what it says is in
-    /// memory. After a restart the node would refuse it, and is told so today.
+    /// Rereads the log, at most `bytes_per_second`. Damage does not stop the node, whose State is in memory. It is
+    /// reported now because the node would refuse this log at its next start.
     pub async fn check_log(&self, bytes_per_second: u64) -> io::Result<()> {
         let (folder, damages) = (self.0.settings.data_dir.join("wal"), self.damages().clone());
         let (stop, sealer) = (self.0.stop.clone(), self.snapshots().sealer().clone());
@@ -38,7 +38,7 @@ impl Consensus {
         checked.await?
     }
 
-    /// Reads the snapshots. Another one is made when one is damaged, and takes its place.
+    /// Rereads the snapshots. If one is damaged, writes a new snapshot to replace it.
     pub async fn check_snapshots(&self, bytes_per_second: u64) -> io::Result<()> {
         let (store, stop) = (self.snapshots().clone(), self.0.stop.clone());
         let check_snapshots = move || store.check(|bytes| pause(&stop, bytes, bytes_per_second));
@@ -49,10 +49,10 @@ impl Consensus {
         }
     }
 
-    /// Makes a snapshot of the State in memory, and returns when it has its place.
+    /// Writes a snapshot of the State in memory, and returns once the file has its final name.
     async fn make_another_snapshot(&self) -> io::Result<()> {
         let builder = self.raft().with_state_machine(|machine: &mut StateMachine| {
-            // It only clones what is in memory.
+            // Creating the builder only clones data in memory, so the future is ready at once.
             let builder = machine.try_create_snapshot_builder(true).now_or_never().flatten();
             Box::pin(std::future::ready(builder))
         });
@@ -64,7 +64,7 @@ impl Consensus {
     }
 }
 
-/// Gives the disk a rest for what was read. An error: this node stops.
+/// Sleeps long enough for `bytes` to stay within the rate limit. Fails if the node is stopping.
 fn pause(stop: &CancellationToken, bytes: u64, bytes_per_second: u64) -> io::Result<()> {
     let long = Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64);
     let end = Instant::now() + long;

@@ -12,7 +12,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("ballast")
 }
 
-/// At the start: with less room than the ballast holds, it goes.
+/// Deletes the ballast at startup if the free space is less than the ballast's size.
 pub(super) fn give_up_when_needed(data_dir: &Path, settings: DiskSettings) -> io::Result<()> {
     let disk = statvfs(data_dir)?;
     let free = disk.f_bavail * disk.f_frsize;
@@ -26,7 +26,7 @@ pub(super) fn give_up_when_needed(data_dir: &Path, settings: DiskSettings) -> io
     fs::remove_file(path(data_dir))
 }
 
-/// With room enough for it and for as much again above the reserve, it is there.
+/// Creates the ballast if the free space is at least the reserve plus twice the ballast's size.
 pub(super) fn take_when_possible(data_dir: &Path, settings: DiskSettings, free: u64) -> io::Result<()> {
     let wanted = settings.ballast_bytes;
     let path = path(data_dir);
@@ -38,7 +38,7 @@ pub(super) fn take_when_possible(data_dir: &Path, settings: DiskSettings, free: 
         File::create(&draft).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, wanted)?));
     match held {
         Ok(()) => fs::rename(&draft, &path),
-        // Some file systems hold no room ahead; then there is no ballast.
+        // A file system that cannot preallocate gets no ballast.
         Err(error) => {
             fs::remove_file(&draft).ok();
             match error.kind() {
@@ -60,23 +60,23 @@ mod tests {
     }
 
     #[test]
-    fn it_is_taken_when_there_is_room_and_given_up_when_there_is_none() {
+    fn ballast_is_created_with_enough_space_and_deleted_without() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(1 << 20);
         take_when_possible(dir.path(), settings, 3 << 20).unwrap();
         assert_eq!(fs::metadata(path(dir.path())).unwrap().len(), 1 << 20);
         give_up_when_needed(dir.path(), settings).unwrap();
-        assert!(path(dir.path()).exists(), "there is room");
+        assert!(path(dir.path()).exists(), "there is enough free space");
         let huge = DiskSettings { ballast_bytes: u64::MAX / 4, ..settings };
         give_up_when_needed(dir.path(), huge).unwrap();
         assert!(!path(dir.path()).exists());
         take_when_possible(dir.path(), settings, (3 << 20) - 1).unwrap();
-        assert!(!path(dir.path()).exists(), "there is too little room");
+        assert!(!path(dir.path()).exists(), "there is too little free space");
     }
 
-    /// A bit of it that flips is harmless: it holds room, and nobody reads it.
+    /// A flipped bit is harmless, because the ballast only reserves space and is never read.
     #[test]
-    fn what_is_in_it_does_not_matter() {
+    fn ballast_content_does_not_matter() {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(1 << 10);
         take_when_possible(dir.path(), settings, 3 << 20).unwrap();
@@ -84,14 +84,14 @@ mod tests {
         bytes[500] ^= 1;
         fs::write(path(dir.path()), &bytes).unwrap();
         take_when_possible(dir.path(), settings, 3 << 20).unwrap();
-        assert_eq!(fs::read(path(dir.path())).unwrap(), bytes, "it is there already");
+        assert_eq!(fs::read(path(dir.path())).unwrap(), bytes, "an existing ballast is not rewritten");
         let huge = DiskSettings { ballast_bytes: u64::MAX / 4, ..settings };
         give_up_when_needed(dir.path(), huge).unwrap();
         assert!(!path(dir.path()).exists());
     }
 
     #[test]
-    fn without_a_size_there_is_none() {
+    fn size_zero_disables_the_ballast() {
         let dir = tempfile::tempdir().unwrap();
         take_when_possible(dir.path(), settings(0), u64::MAX).unwrap();
         assert!(!path(dir.path()).exists());

@@ -1,6 +1,6 @@
 //! Detects a full disk, with hysteresis.
 
-/// Of a small disk no more than this part is kept back.
+/// The reserve is at most the disk's size divided by this number.
 const RESERVE_PART: u64 = 8;
 
 #[derive(Debug)]
@@ -14,7 +14,8 @@ impl FullDiskDetector {
         FullDiskDetector { reserve, full: false }
     }
 
-    /// What was seen. It is full below the reserve, until a quarter more than that is free.
+    /// Records a measurement. The disk becomes full below the reserve, and stays full until 125% of the reserve is
+    /// free.
     pub(super) fn record(&mut self, free: u64, total: u64) {
         let reserve = self.reserve.min(total / RESERVE_PART);
         self.full = match self.full {
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_full_below_the_reserve_until_clearly_above_it() {
+    fn a_disk_is_full_below_the_reserve_until_clearly_above_it() {
         let mut space = FullDiskDetector::new(100);
         let mut seen = |free| {
             space.record(free, 10_000);
@@ -43,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_disk_keeps_an_eighth_back() {
+    fn a_small_disk_reserves_an_eighth() {
         let mut space = FullDiskDetector::new(1_000);
         space.record(30, 160);
         assert!(!space.is_full());

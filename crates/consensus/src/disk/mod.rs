@@ -1,11 +1,11 @@
 //! Monitors the nodes' disks: a full disk accepts no appends, and a full or slow one does not lead.
 //!
 //! ```text
-//! look (space, flushes) ─► Health of this node ─► told to the leader with each answer ─► decide ─► hand over
-//!                                   │                                                       └────► refuse writes
-//!                                   └─► full: appends of the leader are turned away, reads go on
+//! free space, flush times ─► this node's health ─► sent in each status response ─► leader ─► transfers leadership
+//!                                    │                                                └────► refuses writes
+//!                                    └─► full: the node refuses appends, and still serves reads
 //! ```
-//! It heals by itself when there is room again. Until then the log writes on in room that it holds.
+//! A node recovers by itself once space is freed. Until then, the log uses space that it has preallocated.
 
 mod ballast;
 mod free_space;
@@ -34,43 +34,43 @@ use old_segments::OldSegments;
 use policy::{Decision, decide};
 use slow_flush::SlowFlushDetector;
 
-/// How often space is looked at, and leadership thought about.
+/// How often free space is checked and a leadership transfer is considered.
 const EVERY: Duration = Duration::from_millis(250);
-/// Two disks that are slow in turns must not pass leadership to and fro.
+/// The minimum time between transfers, so that two intermittently slow disks do not pass leadership back and forth.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 /// When a disk counts as full or slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSettings {
-    /// Room that is kept for votes, snapshots and whoever repairs: with less, the disk counts as full.
+    /// Free space reserved for votes, snapshots and repairs. With less, the disk counts as full.
     pub reserve_bytes: u64,
-    /// A file that is given up when a node could not start otherwise. 0 for none.
+    /// The size of a file that is deleted when the node could not start otherwise. 0 disables it.
     pub ballast_bytes: u64,
-    /// A flush of the log that takes longer is slow; three in a row are too many for a leader.
+    /// A log flush that takes this long is slow. After three in a row, a leader tries to transfer leadership.
     pub slow_flush: Duration,
 }
 
-/// How a node's disk is.
+/// The health of a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskHealth {
     pub full: bool,
     pub slow: bool,
 }
 
-/// What this node knows of its own disk and of the others'.
+/// The disk health of this node and its peers.
 #[derive(Clone)]
 pub(crate) struct DiskMonitor {
     settings: DiskSettings,
     data_dir: Arc<PathBuf>,
     inner: Arc<Mutex<Inner>>,
-    /// Apart: whoever looks at it may wait for the disk.
+    /// Has its own lock, which may be held while waiting for the disk.
     old_log: Arc<Mutex<OldSegments>>,
 }
 
 struct Inner {
     space: FullDiskDetector,
     slowness: SlowFlushDetector,
-    /// As the others last told it.
+    /// The health that each peer last reported.
     others: BTreeMap<u64, DiskHealth>,
     handed_over: Option<Instant>,
     refuses: Option<Vec<u64>>,
@@ -94,35 +94,35 @@ impl DiskMonitor {
         Ok(disk)
     }
 
-    /// This node's own.
+    /// The health of this node's disk.
     pub(crate) fn health(&self) -> DiskHealth {
         let inner = self.inner.lock();
         DiskHealth { full: inner.space.is_full(), slow: inner.slowness.is_slow() }
     }
 
-    /// Another node told of its own.
+    /// Records the health that a peer reported.
     pub(crate) fn record_health(&self, node: u64, health: DiskHealth) {
         self.inner.lock().others.insert(node, health);
     }
 
-    /// Another node's, as it last told it.
+    /// The health that a peer last reported.
     pub(crate) fn health_of(&self, node: u64) -> DiskHealth {
         self.inner.lock().others.get(&node).copied().unwrap_or_default()
     }
 
-    /// A flush of the log has ended.
+    /// Records the duration of a finished log flush.
     pub(crate) fn flushed(&self, took: Duration) {
         self.inner.lock().slowness.flushed(took);
     }
 
-    /// Why the leader takes no change now.
+    /// The reason why the leader currently refuses writes, if it does.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         let inner = self.inner.lock();
         let nodes = inner.refuses.as_ref()?.iter().map(u64::to_string);
         Some(Refusal::DiskFull(nodes.collect::<Vec<_>>().join(", ")))
     }
 
-    /// Looks at the space, and holds some. What comes back is of files that the log threw away, and is to be freed.
+    /// Measures free space and preallocates. Returns the log's purged files, which the caller must free.
     fn check(&self) -> io::Result<Vec<File>> {
         let disk = rustix::fs::statvfs(self.data_dir.as_path())?;
         let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
@@ -141,7 +141,7 @@ impl DiskMonitor {
     }
 
     fn check_log(&self) -> Vec<File> {
-        // Before its first start a node has none.
+        // A node has no log before its first start.
         let files = tail_check::chunks(&self.data_dir.join("wal")).unwrap_or_default();
         let Some((newest, older)) = files.split_last() else {
             return Vec::new();
@@ -171,7 +171,7 @@ impl DiskMonitor {
         decision
     }
 
-    /// What a leader refused is no answer when it leads again.
+    /// Clears the refusal while this node follows, so that it does not apply when the node leads again.
     fn follows(&self) {
         self.inner.lock().refuses = None;
     }
@@ -186,35 +186,35 @@ impl DiskMonitor {
     }
 }
 
-/// Votes are written on a full disk, too, and so is what was under way when it got full: the file that the log grows in
-/// holds room for that.
+/// Preallocates space in the newest log file. Votes, and appends already in flight, must be written even after the disk
+/// has become full.
 fn hold_for_log(newest: &Path) -> io::Result<()> {
     files::hold_ahead(&OpenOptions::new().write(true).open(newest)?)
 }
 
 impl Consensus {
-    /// Before anything is written to the data folder: without room to start, the ballast goes.
+    /// Deletes the ballast if there is too little space to start. Call this before writing to the data directory.
     pub fn ensure_free_space(data_dir: &Path, settings: DiskSettings) -> io::Result<()> {
         ballast::give_up_when_needed(data_dir, settings)
     }
 
-    /// How this node's disk is.
+    /// The health of this node's disk.
     pub fn disk_health(&self) -> DiskHealth {
         self.0.disk.health()
     }
 
-    /// Whether a snapshot is due that could not be written yet.
+    /// Whether a snapshot is due but could not be written yet.
     pub fn owes_snapshot(&self) -> bool {
         self.snapshots().is_owed()
     }
 
-    /// Watches the disk, and leads only while it can be written to.
+    /// Monitors the disk, and transfers leadership when it is full or slow.
     pub(crate) async fn keep_disk(self) {
-        // Whoever looks at a disk that stands still waits for it. Leadership must not.
+        // Two loops, because the space check blocks on a stalled disk, and that must not delay a leadership transfer.
         join(self.monitor_free_space(), self.keep_fit()).await;
     }
 
-    /// Looks at the space, and holds room while there is some.
+    /// Checks free space, and preallocates while there is enough.
     async fn monitor_free_space(&self) {
         let mut beat = time::interval(EVERY);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -231,7 +231,7 @@ impl Consensus {
         }
     }
 
-    /// Hands leadership over when another disk is better.
+    /// Transfers leadership when this node's disk is unhealthy and another voter's is healthy.
     async fn keep_fit(&self) {
         let mut beat = time::interval(EVERY);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_the_log_throws_away_is_freed_from_here() {
+    fn the_monitor_returns_purged_log_files_to_be_freed() {
         let folder = tempfile::tempdir().unwrap();
         let wal = folder.path().join("wal");
         std::fs::create_dir(&wal).unwrap();
@@ -279,12 +279,12 @@ mod tests {
         std::fs::remove_file(wal.join("1.wal")).unwrap();
         let thrown_away = disk.check().unwrap();
         let read: Vec<u64> = thrown_away.iter().map(|file| file.metadata().unwrap().len()).collect();
-        assert_eq!(read, [5], "it was freed with its name, while others waited");
-        assert!(disk.check().unwrap().is_empty(), "it is freed once");
+        assert_eq!(read, [5], "the file keeps its content after it was unlinked");
+        assert!(disk.check().unwrap().is_empty(), "the file is returned only once");
     }
 
     #[test]
-    fn what_a_leader_refused_is_forgotten_when_it_follows() {
+    fn a_refusal_is_cleared_when_the_leader_steps_down() {
         let folder = tempfile::tempdir().unwrap();
         let disk = open(folder.path());
         for other in [2, 3] {
@@ -294,6 +294,6 @@ mod tests {
         assert_eq!(decision, Decision::Refuse(vec![2, 3]));
         assert!(disk.refusal().is_some());
         disk.follows();
-        assert!(disk.refusal().is_none(), "the first writes of its next time would hear it");
+        assert!(disk.refusal().is_none(), "the refusal would apply when this node leads again");
     }
 }

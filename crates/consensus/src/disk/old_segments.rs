@@ -1,7 +1,7 @@
 //! Frees purged log segments incrementally, like old snapshots.
 //!
-//! The log's writer takes an old file's name away. With its last name and handle all of a file is freed at once, and the
-//! next flush waits: 18 ms for one. So each is held open from here while it has its name, and freed by and by.
+//! The log's writer unlinks an old file. If no handle is open, the file system frees the whole file at once, which
+//! delays the next flush by about 18 ms. So this module keeps each file open, and shrinks it gradually afterwards.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -10,18 +10,18 @@ use std::path::PathBuf;
 
 use crate::snapshot::free_piece_by_piece;
 
-/// The files that the log has behind the newest one.
+/// Open handles to all log files except the newest.
 #[derive(Default)]
 pub(super) struct OldSegments(BTreeMap<PathBuf, File>);
 
 impl OldSegments {
-    /// Takes hold of these. What was held and is not among them any more comes back.
+    /// Opens the listed files, and returns the handles of files that are no longer listed.
     pub(super) fn check(&mut self, files: &[PathBuf]) -> Vec<File> {
         let is_there = |(path, _): &(PathBuf, File)| files.contains(path);
         let (mut held, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
             mem::take(&mut self.0).into_iter().partition(is_there);
         for path in files {
-            // One that cannot be held is freed at once when it goes.
+            // A file that cannot be opened is simply freed at once when it is unlinked.
             if !held.contains_key(path)
                 && let Ok(file) = OpenOptions::new().write(true).open(path)
             {
@@ -33,7 +33,7 @@ impl OldSegments {
     }
 }
 
-/// Frees files that the log threw away, one after the other. What somebody gave another name is kept whole.
+/// Frees purged log files one after another. A file that still has a hard link is left intact.
 pub(super) fn free(thrown_away: Vec<File>) {
     for file in thrown_away {
         if let Err(error) = free_piece_by_piece(&file) {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_name_is_freed_and_what_has_another_one_is_kept() {
+    fn an_unlinked_file_is_freed_and_a_hard_linked_one_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let files = ["1.wal", "2.wal"].map(|name| folder.path().join(name));
         for path in &files {
@@ -62,7 +62,7 @@ mod tests {
         let gone = log.check(&[]);
         let seen: Vec<File> = gone.iter().map(|file| file.try_clone().unwrap()).collect();
         let sizes = || seen.iter().map(|file| file.metadata().unwrap().len() >> 20);
-        assert!(sizes().eq([3, 3]), "nothing was freed with their names");
+        assert!(sizes().eq([3, 3]), "unlinking frees nothing");
         free(gone);
         assert!(sizes().eq([1, 3]), "{:?}", sizes().collect::<Vec<_>>());
     }

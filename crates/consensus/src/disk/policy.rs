@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use super::DiskHealth;
 
-/// What the leader does now.
+/// What the leader should do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Go,
-    /// Another disk is better.
+    /// Transfer leadership to this node, whose disk is healthy.
     HandOver(u64),
-    /// No majority has room: the nodes that have none.
+    /// Refuse writes. Lists the voters whose disks are full.
     Refuse(Vec<u64>),
 }
 
-/// Of the disks that can lead the one whose node has most of the log. A slow disk leads on while no other is better: so
-/// does a full one, which takes nothing more.
+/// A leader with a full or slow disk transfers to the healthy voter that has most of the log. If there is no such
+/// voter, a slow leader continues, and a full one stays leader but refuses writes.
 pub(super) fn decide(
     me: (u64, DiskHealth),
     others: &BTreeMap<u64, DiskHealth>,
@@ -23,7 +23,7 @@ pub(super) fn decide(
     matched: &BTreeMap<u64, u64>,
 ) -> Decision {
     let (me, own) = me;
-    // Whoever has not been heard is not accused.
+    // A node that has not reported yet does not count as full.
     let of = |id: u64| match id == me {
         true => own,
         false => others.get(&id).copied().unwrap_or_default(),
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_disk_is_full_or_slow_hands_over_to_the_fittest() {
+    fn a_full_or_slow_leader_transfers_to_the_best_healthy_voter() {
         for own in [FULL, SLOW] {
             assert_eq!(decision_for(own, &[(2, WELL), (3, WELL)]), Decision::HandOver(3));
             assert_eq!(decision_for(own, &[(2, WELL), (3, SLOW)]), Decision::HandOver(2));
@@ -69,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_handed_over_to_who_is_no_better() {
+    fn no_leader_transfer_to_an_equally_unhealthy_node() {
         assert_eq!(decision_for(SLOW, &[(2, SLOW), (3, SLOW)]), Decision::Go);
-        assert_eq!(decision_for(SLOW, &[]), Decision::Go, "nobody was heard");
+        assert_eq!(decision_for(SLOW, &[]), Decision::Go, "no peer has reported");
         assert_eq!(decision_for(FULL, &[(2, SLOW), (3, SLOW)]), Decision::Refuse(vec![1]));
     }
 
     #[test]
-    fn writes_end_when_no_majority_has_room_and_go_on_while_one_has() {
+    fn writes_are_refused_unless_a_majority_has_free_space() {
         assert_eq!(decision_for(WELL, &[(2, WELL), (3, FULL)]), Decision::Go);
         assert_eq!(decision_for(WELL, &[(2, FULL), (3, FULL)]), Decision::Refuse(vec![2, 3]));
         assert_eq!(decision_for(FULL, &[(2, FULL), (3, WELL)]), Decision::Refuse(vec![1, 2]));

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-/// So many slow flushes in a row are no accident; so many good ones end it.
+/// This many consecutive slow flushes mark the disk as slow, and this many fast ones clear the mark.
 const IN_A_ROW: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct SlowFlushDetector {
     slow_flush: Duration,
     slow: bool,
-    /// Flushes in a row that speak against what is said now.
+    /// The number of consecutive flushes that contradict `slow`.
     against: u32,
 }
 
@@ -18,7 +18,7 @@ impl SlowFlushDetector {
         SlowFlushDetector { slow_flush, slow: false, against: 0 }
     }
 
-    /// One took so long. Between half of the limit and the limit nothing is learned.
+    /// Records a flush's duration. A flush is slow from the limit on, and fast below half of the limit.
     pub(super) fn flushed(&mut self, took: Duration) {
         let speaks_against = match self.slow {
             true => took < self.slow_flush / 2,
@@ -33,7 +33,7 @@ impl SlowFlushDetector {
         }
     }
 
-    /// One has been under way for so long: it counts as many.
+    /// Records the age of an unfinished flush. One that lasts `IN_A_ROW` times the limit marks the disk as slow.
     pub(super) fn flushing(&mut self, since: Duration) {
         if !self.slow && since >= self.slow_flush * IN_A_ROW {
             self.toggle();
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn three_slow_flushes_in_a_row_make_a_slow_disk_and_three_good_ones_end_it() {
+    fn three_slow_flushes_mark_the_disk_slow_and_three_fast_ones_clear_it() {
         assert!(!after(&[1500, 1500, 3, 1500, 1500]));
         assert!(after(&[1500, 1500, 1500]));
         assert!(after(&[1500, 1500, 1500, 3, 3, 700, 3, 3]));
@@ -73,13 +73,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_end_is_enough() {
+    fn one_stalled_flush_marks_the_disk_slow() {
         let mut slowness = SlowFlushDetector::new(ms(1000));
         slowness.flushing(ms(2999));
         assert!(!slowness.is_slow());
         slowness.flushing(ms(3000));
         assert!(slowness.is_slow());
         slowness.flushing(ms(9000));
-        assert!(slowness.is_slow(), "it stays so while it lasts");
+        assert!(slowness.is_slow(), "the disk stays slow while the flush is stalled");
     }
 }

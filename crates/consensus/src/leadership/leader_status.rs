@@ -18,13 +18,13 @@ use crate::runtime::time;
 use crate::state_machine::divergence::StateHash;
 use crate::{Consensus, DiskHealth, TimedEvent};
 
-/// How often the leader tells the others how fresh it is, and the durable mark is written.
+/// How often the leader sends its status, and how often each node saves its durable watermark.
 const LEAD_PERIOD: Duration = Duration::from_millis(100);
 
 impl Consensus {
-    /// Tells the others how fresh the leader is, and writes the durable mark.
+    /// Periodically saves the durable watermark and, on the leader, sends the status to all peers.
     pub(crate) async fn tell(self) {
-        // Beside it: the leader's word must not wait for more than the mark.
+        // A separate task, so that only the watermark's write can delay the leader's status.
         self.spawn(self.clone().keep_others());
         let mut beat = time::interval(LEAD_PERIOD);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -40,7 +40,9 @@ impl Consensus {
         }
     }
 
-    /// A note that stands still is only less of a promise, and said once; a disk that failed may have lost more than it.
+    /// Handles the result of saving a bookkeeping file, and returns whether it succeeded. An outdated file only weakens
+    /// a check, so a failure is logged once. An I/O error stops the node, because the disk may have lost other data
+    /// too.
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {
@@ -53,7 +55,7 @@ impl Consensus {
     }
 
     pub(crate) fn tell_once(&self) {
-        // The clocks first: who is stopped for a while before it has said its word says an older one, not a younger.
+        // Read the clocks first. If this process is paused before it sends, the status then looks older, never newer.
         let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let Some(status) = Leadership::of(&metrics).commit_status() else {
@@ -99,7 +101,7 @@ impl Consensus {
                     _ => TimedEvent::PeerSilence(id),
                 };
                 timer(work, time::now() - question.at);
-                // Silence is what staleness is made of; nobody needs to be told twice.
+                // A missing response needs no handling here: it already shows as staleness.
                 if let Ok(Ok(response)) = answered {
                     let response = response.into_inner();
                     freshness.keep_clock(id, response.clock_ms);

@@ -1,9 +1,8 @@
 //! Log time: the timestamp that the leader writes into each entry, by which everything in State expires.
 //!
-//! A machine's own clock may be off by years, and log time never runs back: one entry from such a leader would let every
-//! token expire and every remembered request be forgotten, for good. So a leader goes by the clock in the middle of
-//! its group's. Each node tells its own with its answer to the leader's word. While a leader has not heard from a
-//! majority lately, log time stands still.
+//! A machine's clock may be off by years, and log time never goes back. One entry from such a leader would permanently
+//! expire every token and every remembered request. So the leader uses the median of the voters' clocks, which they
+//! send in their responses to its status. Without recent clocks from a majority, log time does not advance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,47 +14,47 @@ use tokio::time::Instant;
 
 use crate::mutant::Mutant;
 
-/// What is older says nothing of now.
+/// Older clock samples are ignored.
 const LATELY: Duration = Duration::from_secs(10);
 
-/// The clocks of a group, as one node heard them.
+/// Computes log time from the clocks that the voters reported.
 #[derive(Clone, Default)]
 pub(crate) struct LogTime(Arc<Mutex<ClockSamples>>);
 
 #[derive(Default)]
 struct ClockSamples {
-    /// The last stamp that this node gave.
+    /// The last timestamp that this node issued.
     last: u64,
     voters: BTreeSet<u64>,
-    /// What each said, and when. An older program says 0.
+    /// Each node's reported wall clock, and when it was received. An older release reports 0.
     clocks: BTreeMap<u64, (u64, Instant)>,
 }
 
-/// Who asks for a stamp, and what its own clocks say.
+/// The node that needs a timestamp, and the readings of its own clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StampRequest {
     pub(crate) node: u64,
-    /// It is the only voter.
+    /// Whether the node is the only voter.
     pub(crate) is_alone: bool,
     pub(crate) wall_ms: u64,
-    /// On the machine's own counter.
+    /// The reading of the monotonic clock.
     pub(crate) at: Instant,
 }
 
 impl LogTime {
-    /// A node told its clock.
+    /// Records the wall clock that a node reported.
     pub(crate) fn record_clock(&self, node: u64, wall_ms: u64, at: Instant) {
         self.0.lock().clocks.insert(node, (wall_ms, at));
     }
 
-    /// Who votes.
+    /// Sets the voters, and forgets the clocks of other nodes.
     pub(crate) fn group(&self, voters: BTreeSet<u64>) {
         let mut clocks = self.0.lock();
         clocks.clocks.retain(|node, _| voters.contains(node));
         clocks.voters = voters;
     }
 
-    /// Now, but never before what was applied or given already.
+    /// The current log time. It is never earlier than `applied` or than a timestamp already issued.
     pub(crate) fn stamp(&self, applied: Stamp, asking: StampRequest) -> Stamp {
         let mut clocks = self.0.lock();
         let now = match asking.is_alone || Mutant::OwnClock.is_planted() {
@@ -66,7 +65,7 @@ impl LogTime {
         Stamp(clocks.last)
     }
 
-    /// How far each voter's clock is from the one in the middle, in milliseconds; nothing while too few are heard.
+    /// Each voter's offset from the median clock, in milliseconds. Empty without recent clocks from a majority.
     pub(crate) fn offsets(&self, asking: StampRequest) -> BTreeMap<u64, i64> {
         let samples = self.0.lock();
         let Some(middle) = samples.middle(asking) else {
@@ -83,7 +82,7 @@ impl LogTime {
 }
 
 impl ClockSamples {
-    /// What the clocks of the other voters say now, of those that were heard lately.
+    /// The estimated current clocks of the other voters that have reported recently.
     fn others(&self, asking: StampRequest) -> impl Iterator<Item = (u64, u64)> {
         let others = self.voters.iter().filter(move |node| **node != asking.node);
         others.filter_map(move |node| {
@@ -97,7 +96,7 @@ impl ClockSamples {
         })
     }
 
-    /// The clock in the middle, and of two the earlier one: log time that waits can go on later.
+    /// The median clock. Of two middle values the earlier one is used, because log time can catch up but not go back.
     fn middle(&self, asking: StampRequest) -> Option<u64> {
         let others = self.others(asking).map(|(_, now)| now);
         let mut clocks: Vec<u64> = others.chain([asking.wall_ms]).collect();
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn each_clock_is_held_against_the_one_in_the_middle() {
+    fn clock_offset_is_measured_from_the_median() {
         let at = Instant::now();
         let time = group(&[(2, TRUE + 7_000), (3, TRUE)], at);
         let own = asking(TRUE - 3_000, at);
@@ -134,11 +133,11 @@ mod tests {
         let far = group(&[(2, u64::MAX), (3, TRUE)], at).offsets(own);
         assert_eq!((far[&1], far[&2]), (-3_000, i64::MAX));
         let late = at + LATELY + Duration::from_millis(1);
-        assert!(time.offsets(asking(TRUE, late)).is_empty(), "nobody was heard lately");
+        assert!(time.offsets(asking(TRUE, late)).is_empty(), "no peer has reported recently");
     }
 
     #[test]
-    fn one_clock_that_is_years_off_is_overruled_whosever_it_is() {
+    fn one_clock_that_is_years_off_is_outvoted_even_on_the_leader() {
         let at = Instant::now();
         let later = at + Duration::from_millis(500);
         let off = TRUE + 3_650 * DAY;
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_the_earlier_one_counts_and_one_alone_goes_by_its_own() {
+    fn the_earlier_of_two_clocks_is_used_and_a_sole_voter_uses_its_own() {
         let at = Instant::now();
         let two = group(&[(2, TRUE)], at);
         assert_eq!(two.stamp(Stamp(0), asking(TRUE + DAY, at)), Stamp(TRUE));
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_it_stands_still_and_it_never_runs_back() {
+    fn log_time_stops_without_a_majority_and_never_goes_back() {
         let at = Instant::now();
         let silent = group(&[(2, TRUE), (3, TRUE)], at);
         let later = at + LATELY + Duration::from_millis(1);
@@ -178,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn an_older_program_that_says_nothing_counts_as_the_leader_itself() {
+    fn a_peer_that_reports_no_clock_is_assumed_to_match_the_leader() {
         let at = Instant::now();
         let old = group(&[(2, 0), (3, 0)], at);
         assert_eq!(old.stamp(Stamp(0), asking(TRUE, at)), Stamp(TRUE));
     }
 
     #[test]
-    fn who_left_the_group_is_not_asked_any_more() {
+    fn a_removed_voters_clock_is_ignored() {
         let at = Instant::now();
         let left = group(&[(2, TRUE), (3, TRUE)], at);
         left.group([1, 2, 4].into());

@@ -13,21 +13,21 @@ use tokio::time::Instant;
 use super::runtime::time;
 use super::types::Metrics;
 
-/// Who leads, as this node knows it.
+/// The current leader, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub leader: Option<u64>,
     pub term: u64,
     /// Leader only: when a quorum last answered.
     pub quorum_acked: Option<Instant>,
-    /// Leader only: the last entry of its own term that it knows to be committed. Until there is one it may lack
-    /// what the leader before it acknowledged.
+    /// Leader only: the last entry of its own term that it knows to be committed. Until there is one, its commit index
+    /// may not cover what the previous leader acknowledged.
     settled: Option<u64>,
-    /// Leader only: it needs nobody else.
+    /// Leader only: whether it is the only voter.
     pub(crate) is_sole_voter: bool,
 }
 
-/// What a leader can say of its own state: all that was acknowledged so long ago is in so many entries.
+/// A leader's guarantee: every write acknowledged more than `quorum_age` ago is at or before `committed_index`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommitStatus {
     pub(crate) committed_index: u64,
@@ -51,8 +51,8 @@ impl Leadership {
         }
     }
 
-    /// Takes what is true now, and says whether it is news to whoever waits. How far a leader is changes several times with
-    /// each entry: to wake other threads for that costs more than the entry does, and who wants to know looks.
+    /// Stores the current values, and returns whether watchers should be woken. Commit progress alone wakes no watcher:
+    /// it changes several times per entry, and waking other threads would cost more than the entry itself.
     pub(crate) fn renew(&mut self, now: Leadership) -> bool {
         let news =
             |lead: &Leadership| (lead.leader, lead.term, lead.is_sole_voter, lead.commit_status().is_some());
@@ -70,8 +70,8 @@ impl Leadership {
     }
 }
 
-/// Who leads. A node that led, was let go by the group and starts again still has the vote that it led with: openraft
-/// takes that for a leader, and nobody leads there.
+/// The current leader. A former leader that was removed and then restarts still has its old vote, so openraft reports
+/// it as the leader although it does not lead. This function returns `None` for it.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     let leads = metrics.state == openraft::ServerState::Leader;
     metrics.current_leader.filter(|leader| *leader != metrics.id || leads)
@@ -83,7 +83,7 @@ mod tests {
     use crate::types;
 
     #[test]
-    fn a_node_that_led_once_and_was_let_go_does_not_lead() {
+    fn a_removed_former_leader_is_not_reported_as_leader() {
         let mut metrics = Metrics::new_initial(1);
         (metrics.current_leader, metrics.current_term) = (Some(1), 3);
         metrics.state = openraft::ServerState::Learner;
@@ -96,14 +96,17 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_does_not_speak_before_an_entry_of_its_own_term_is_committed() {
+    fn a_new_leader_has_no_commit_status_until_an_entry_of_its_term_commits() {
         let mut metrics = Metrics::new_initial(1);
         metrics.state = openraft::ServerState::Leader;
         (metrics.current_leader, metrics.current_term) = (Some(1), 3);
         let now = openraft::alias::InstantOf::<types::C>::now();
         metrics.last_quorum_acked = Some(now.into());
         metrics.cluster_committed = Some(types::log_id(2, 2, 10));
-        assert!(Leadership::of(&metrics).commit_status().is_none(), "what came after 10 may be acknowledged");
+        assert!(
+            Leadership::of(&metrics).commit_status().is_none(),
+            "entries after 10 may have been acknowledged"
+        );
         metrics.cluster_committed = Some(types::log_id(3, 1, 11));
         assert_eq!(Leadership::of(&metrics).commit_status().map(|status| status.committed_index), Some(11));
         metrics.state = openraft::ServerState::Follower;
@@ -111,18 +114,18 @@ mod tests {
     }
 
     #[test]
-    fn another_leader_is_news_and_another_entry_is_not() {
+    fn a_leader_change_wakes_watchers_and_a_new_entry_does_not() {
         let mut metrics = Metrics::new_initial(1);
         metrics.state = openraft::ServerState::Leader;
         (metrics.current_leader, metrics.current_term) = (Some(1), 3);
         let mut known = Leadership::default();
-        assert!(known.renew(Leadership::of(&metrics)), "it leads");
+        assert!(known.renew(Leadership::of(&metrics)), "the node became leader");
         metrics.cluster_committed = Some(types::log_id(3, 1, 11));
-        assert!(known.renew(Leadership::of(&metrics)), "it may speak");
+        assert!(known.renew(Leadership::of(&metrics)), "the leader has a commit status now");
         metrics.cluster_committed = Some(types::log_id(3, 1, 12));
         assert!(!known.renew(Leadership::of(&metrics)));
         let far = known.commit_status().map(|status| status.committed_index);
-        assert_eq!(far, Some(12), "who looks sees it all the same");
+        assert_eq!(far, Some(12), "the stored value is updated anyway");
         metrics.state = openraft::ServerState::Follower;
         metrics.current_leader = Some(2);
         assert!(known.renew(Leadership::of(&metrics)));

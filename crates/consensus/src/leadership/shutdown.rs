@@ -12,7 +12,7 @@ use crate::runtime::time;
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 impl Consensus {
-    /// Ends what was begun, and hands leadership over when this node leads. It votes and follows on.
+    /// Finishes any membership change and transfers leadership. The node continues to vote and replicate.
     pub fn leave(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.shutdown.cancel();
@@ -21,7 +21,7 @@ impl Consensus {
         })
     }
 
-    /// Leaves, and stops: the streams of other nodes end.
+    /// Calls `leave`, then stops Raft and closes the peers' streams.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.leave().await;
@@ -53,7 +53,7 @@ impl Consensus {
         if !self.is_leader() {
             return;
         }
-        // Whoever was silent for a moment, or had no room, may be fit in the next.
+        // A voter that was briefly unresponsive or full may become eligible, so wait for up to one election timeout.
         let one_election = Duration::from_millis(self.0.settings.timing.election_max_ms);
         self.until(one_election, || self.is_alone() || self.transfer_target().is_some()).await;
         let Some(target) = self.transfer_target() else {
@@ -71,7 +71,7 @@ impl Consensus {
         }
     }
 
-    /// Whether this node begins no change of the group any more.
+    /// Whether shutdown has begun. The node then starts no new membership change.
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.0.shutdown.is_cancelled()
     }

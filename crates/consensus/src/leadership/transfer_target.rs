@@ -9,10 +9,10 @@ use reeve_domain::NodeId;
 
 use crate::{Consensus, DiskHealth};
 
-/// Whoever was silent for so many elections is not counted on.
+/// A voter that has not responded for this many election timeouts is not a candidate.
 const SILENT_ELECTIONS_MAX: u64 = 2;
 
-/// Of nodes that could lead, with how much of the log each has.
+/// Picks the best candidate whose disk is not full. The map holds each candidate's last matched index.
 fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> DiskHealth) -> Option<u64> {
     let able = transfer_candidates.iter().filter(|(id, _)| !health(**id).full);
     let best = able.max_by_key(|(id, at)| (!health(**id).slow, **at));
@@ -20,18 +20,18 @@ fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> Disk
 }
 
 impl Consensus {
-    /// The voter to hand over to: a quick disk first, then most of the log. None when nobody could lead.
+    /// The voter to transfer to: one with a fast disk if possible, then the one with most of the log.
     pub fn transfer_target(&self) -> Option<u64> {
         choose(&self.transfer_candidates(), |id| self.disk().health_of(id))
     }
 
-    /// Whether another node, as it last told this leader, could take the end of the log. One that cannot is not elected,
-    /// and the leader that waits for it answers no read meanwhile.
+    /// Whether a peer last reported enough free space to accept the end of the log. A peer without it cannot win the
+    /// election, and the leader serves no reads while it waits for the transfer.
     pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }
 
-    /// Voters besides this node that stay on the roll and answered a moment ago, and how much of the log each has.
+    /// The other voters that are not being removed and have responded recently, with their last matched indexes.
     pub(crate) fn transfer_candidates(&self) -> BTreeMap<u64, u64> {
         let timeout_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;
         let (voters, published) = (self.voters(), self.published());
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_heir_has_room_and_if_possible_a_quick_disk_and_most_of_the_log() {
+    fn the_target_has_free_space_then_a_fast_disk_then_most_of_the_log() {
         let transfer_candidates = BTreeMap::from([(2, 90), (3, 100), (4, 80)]);
         let chosen = |full: &[u64], slow: &[u64]| {
             choose(&transfer_candidates, |id| DiskHealth {
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(chosen(&[], &[]), Some(3));
         assert_eq!(chosen(&[3], &[]), Some(2));
         assert_eq!(chosen(&[3], &[2]), Some(4));
-        assert_eq!(chosen(&[], &[2, 3, 4]), Some(3), "a slow one leads, too");
+        assert_eq!(chosen(&[], &[2, 3, 4]), Some(3), "a slow node is chosen if all are slow");
         assert_eq!(chosen(&[2, 3, 4], &[]), None);
     }
 }

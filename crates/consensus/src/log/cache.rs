@@ -6,11 +6,11 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// Three times the trailing log of a short absence.
+/// About three times the size of the entries that a briefly absent follower has to catch up on.
 const BYTES_MAX: usize = 12 << 20;
 const ENTRIES_MAX: usize = 15_000;
 
-/// A run of entries without a hole, up to the last of the log.
+/// Consecutive entries, ending with the last entry of the log.
 #[derive(Default)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
@@ -18,7 +18,7 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Takes what was appended to the log; the oldest make room.
+    /// Adds appended entries, and evicts the oldest ones above the limits.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             let follows = self.entries.back().map(|last| last.log_id.index + 1);
@@ -34,7 +34,7 @@ impl EntryCache {
         }
     }
 
-    /// Forgets from an index on.
+    /// Removes the entries at and after `from`.
     pub(crate) fn truncate(&mut self, from: u64) {
         while self.entries.back().is_some_and(|last| last.log_id.index >= from) {
             let last = self.entries.pop_back();
@@ -42,7 +42,7 @@ impl EntryCache {
         }
     }
 
-    /// Forgets up to an index. What is forgotten comes back: whoever calls holds the log's lock, and frees it later.
+    /// Removes the entries up to and including `upto`. Returns them, so that the caller can free them outside its lock.
     pub(crate) fn purge(&mut self, upto: u64) -> VecDeque<Entry> {
         let purged = self.entries.partition_point(|entry| entry.log_id.index <= upto);
         let kept = self.entries.split_off(purged);
@@ -51,8 +51,7 @@ impl EntryCache {
         purged
     }
 
-    /// Entries from `from` up to and without `to`, when the first of them is here; fewer, but at least one, when they
-    /// are more than so many bytes.
+    /// The entries in `from..to`, or `None` if `from` is not cached. Stops at `bytes_max`, but returns at least one.
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
         let skipped = usize::try_from(from.checked_sub(first)?).ok()?;
@@ -77,7 +76,7 @@ impl EntryCache {
     }
 }
 
-/// About what it holds in memory.
+/// The approximate size of an entry in memory.
 pub(crate) fn size(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.0.len(),
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn it_answers_only_when_the_first_asked_for_is_here() {
+    fn a_read_hits_only_when_its_first_entry_is_cached() {
         let recent = run(5, 9);
         assert_eq!(read(&recent, 5, 100), Some(vec![5, 6, 7, 8]));
         assert_eq!(read(&recent, 6, 8), Some(vec![6, 7]));
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_or_purged_is_never_answered_again() {
+    fn truncated_and_purged_entries_are_never_returned() {
         let mut recent = run(5, 9);
         recent.truncate(7);
         recent.append([entry(2, 7, 10)]);
@@ -134,7 +133,7 @@ mod tests {
             .collect();
         assert_eq!(terms, [1, 1, 2]);
         let purged: Vec<u64> = recent.purge(6).iter().map(|entry| entry.log_id.index).collect();
-        assert_eq!(purged, [5, 6], "whoever asked frees them");
+        assert_eq!(purged, [5, 6], "the caller gets the purged entries");
         assert_eq!(read(&recent, 6, 8), None);
         assert_eq!(read(&recent, 7, 8), Some(vec![7]));
         recent.truncate(0);
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_ends_the_run_before_it() {
+    fn a_gap_clears_the_entries_before_it() {
         let mut recent = run(5, 9);
         recent.append([entry(1, 20, 10)]);
         assert_eq!(read(&recent, 8, 21), None);
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_make_room() {
+    fn the_oldest_entries_are_evicted() {
         let mut recent = EntryCache::default();
         recent.append((0..70).map(|index| entry(1, index, 1 << 20)));
         assert!(recent.bytes <= BYTES_MAX);

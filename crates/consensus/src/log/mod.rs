@@ -1,10 +1,10 @@
 //! Stores the Raft log and the vote with `raft-log`, which has its own writer thread.
 //!
 //! ```text
-//! append ─► encode, seal, buffer ─► idle? flush : wait ─► fdatasync ─► all who waited, in order ─► next flush
+//! append ─► encode, encrypt, buffer ─► idle? flush : wait ─► fdatasync ─► notify waiters in order ─► next flush
 //! ```
-//! One flush is in flight; what arrives meanwhile goes with the next. A failed flush fails everyone who waits
-//! and ends the process: a retried fsync may lie.
+//! One flush is in flight at a time, and entries that arrive meanwhile go into the next. A failed flush fails all
+//! waiters and ends the process, because a retried fsync can report success for data that was lost.
 
 pub(crate) mod cache;
 pub(crate) mod tail_check;
@@ -31,13 +31,13 @@ use super::types::{C, Entry, LogId, Vote};
 use super::{Fatal, LatencyObserver, runtime};
 use crate::mutant::Mutant;
 
-/// Of a log's file. Until the first flush the library holds the whole of the newest one in memory.
+/// The size limit of a log file. Until the first flush, `raft-log` keeps the whole newest file in memory.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 const READ_BUFFER_BYTES: usize = 4 << 20;
-/// What the library keeps in memory, still sealed. The newest entries are kept open beside it, and read first.
+/// The limits of `raft-log`'s cache of encrypted entries. Reads try the plaintext `EntryCache` first.
 const CACHE_BYTES_MAX: usize = 8 << 20;
 const CACHE_ITEMS_MAX: usize = 4_096;
-/// What goes to another node in one message, unless a single entry is larger.
+/// The size limit of the entries in one message to a peer, unless a single entry is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 const WRITER_ENDED: &str = "the log writer has stopped";
@@ -49,8 +49,8 @@ pub(crate) struct LogStore {
     _closing: Arc<CloseOnDrop>,
 }
 
-/// Closes the log with its last handle. The writer's callbacks hold the log as well, and the writer cannot wait for
-/// its own end.
+/// Closes the log when the last `LogStore` is dropped. The writer thread's callbacks also hold `Shared`, and must not
+/// be the ones to close the log: the writer cannot wait for itself to exit.
 struct CloseOnDrop(Arc<Shared>);
 
 impl Drop for CloseOnDrop {
@@ -60,13 +60,13 @@ impl Drop for CloseOnDrop {
     }
 }
 
-/// The log behind its lock.
+/// The state that `LogStore` shares with the flush callbacks.
 pub(crate) struct Shared {
     inner: Mutex<Inner>,
     sealer: EnvelopeKey,
     fatal: Fatal,
     mark: DurableWatermark,
-    /// Hears how long each flush took.
+    /// Receives the duration of each flush.
     timer: OnceLock<LatencyObserver>,
 }
 
@@ -75,19 +75,19 @@ struct Inner {
     log: Option<RaftLog<Wal>>,
     recent: EntryCache,
     pending: Vec<IOFlushed<C>>,
-    /// Since when a flush is under way.
+    /// When the current flush began.
     in_flight: Option<Instant>,
     /// A flush has failed: nothing may count as durable any more.
     failed: bool,
 }
 
 impl LogStore {
-    /// Opens the log of a folder, and refuses one that ends before what was known to be durable.
+    /// Opens the log in a directory. Fails if the log ends before its durable watermark.
     pub(crate) fn open(folder: &Path, sealer: EnvelopeKey, fatal: Fatal) -> io::Result<LogStore> {
         LogStore::open_in_chunks(folder, sealer, fatal, CHUNK_BYTES_MAX)
     }
 
-    /// The same, in files of another size.
+    /// Like `open`, with another size limit for each log file.
     pub(crate) fn open_in_chunks(
         folder: &Path,
         sealer: EnvelopeKey,
@@ -100,7 +100,7 @@ impl LogStore {
         Ok(log)
     }
 
-    /// Opens what is left of a log, to read it. No node may run on it: it may have forgotten what it promised.
+    /// Opens a log for recovery, without checking its watermark. No node may run on it: it may lack acknowledged data.
     pub(crate) fn open_remains(folder: &Path, sealer: EnvelopeKey) -> io::Result<LogStore> {
         let fatal = Fatal::new(|_| {});
         LogStore::open_as_it_is(folder, sealer, fatal, CHUNK_BYTES_MAX, DurableWatermark::open_remains)
@@ -118,7 +118,8 @@ impl LogStore {
         std::fs::create_dir_all(folder.join("wal"))?;
         config.wal.chunk_max_size = Some(chunk_bytes);
         config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
-        // Grouping is ours: the worker must not linger, and must never block on itself in a callback.
+        // This module batches flushes itself, so the writer must not wait for more. Its queue is effectively unbounded,
+        // so that a callback that queues the next flush never blocks the writer.
         config.wal.flush_batch_wait = Some(Duration::ZERO);
         config.wal.flush_queue_max_bytes = Some(1 << 40);
         config.log_cache_capacity = Some(CACHE_BYTES_MAX);
@@ -137,23 +138,23 @@ impl LogStore {
         Ok(LogStore { _closing: Arc::new(CloseOnDrop(shared.clone())), shared })
     }
 
-    /// From now on this hears how long each flush takes; the first one to be told stays.
+    /// Sets the observer of flush durations. Only the first call has an effect.
     pub(crate) fn tell(&self, timer: LatencyObserver) {
         let _ = self.shared.timer.set(timer);
     }
 
-    /// For how long the flush that is under way has been.
+    /// How long the current flush has been running.
     pub(crate) fn flushing_for(&self) -> Option<Duration> {
         let since = self.shared.inner.lock().in_flight;
         since.map(|since| since.elapsed())
     }
 
-    /// The last entry that is known to be flushed; 0 before the first flush that says so.
+    /// The index of the last entry that is known to be flushed, or 0 if none is.
     pub(crate) fn flushed(&self) -> u64 {
         self.shared.mark.flushed()
     }
 
-    /// Writes down how far the log is known to be durable.
+    /// Saves the durable watermark.
     pub(crate) fn save_mark(&self) -> io::Result<()> {
         self.shared.mark.save()
     }
@@ -181,42 +182,42 @@ impl LogStore {
 }
 
 impl LogStore {
-    /// The last entry that only a snapshot holds.
+    /// The index of the last purged entry.
     pub(crate) fn purged(&self) -> io::Result<Option<u64>> {
         let mut inner = self.shared.inner.lock();
         Ok(inner.log()?.log_state().purged().map(|id| id.1))
     }
 
-    /// The last entry. A log whose every entry is in a snapshot has a purged end only.
+    /// The id of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> io::Result<Option<LogId>> {
         let mut inner = self.shared.inner.lock();
         let state = inner.log()?.log_state();
         Ok(state.last().max(state.purged()).map(|id| from_wal(*id)))
     }
 
-    /// The last entry that was durable once, when what ends there lacks it.
+    /// The durable watermark's entry, if a log that ends at `last` lacks it.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         self.shared.mark.lacking(last)
     }
 
-    /// Whether nobody can say any more how far it was durable.
+    /// Whether the durable watermark's file is damaged.
     pub(crate) fn has_damaged_mark(&self) -> bool {
         self.shared.mark.is_damaged()
     }
 
-    /// The index behind the last entry.
+    /// The index after the last entry.
     pub(crate) fn end(&self) -> io::Result<u64> {
         let mut inner = self.shared.inner.lock();
         Ok(inner.log()?.log_state().last().map_or(0, |id| id.1 + 1))
     }
 
-    /// The index behind the last entry that this node knew to be committed.
+    /// The index after the last entry that this node knew to be committed.
     pub(crate) fn committed_end(&self) -> io::Result<u64> {
         let mut inner = self.shared.inner.lock();
         Ok(inner.log()?.log_state().committed().map_or(0, |id| id.1 + 1))
     }
 
-    /// Entries from `from` up to and without `to`.
+    /// The entries in `from..to`.
     pub(crate) fn read(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.shared.read(from, to, usize::MAX)
     }
@@ -243,7 +244,7 @@ impl Shared {
                 inner.failed = true;
                 std::mem::take(&mut inner.pending)
             };
-            // First of all: who is told of it ends the process, too, and knows less of why.
+            // Raise before notifying the waiters. They would also end the process, with a less precise reason.
             self.fatal.raise_for("the log cannot be flushed", &error);
             for waiter in waiters.into_iter().chain(behind) {
                 waiter.io_completed(Err(io::Error::new(error.kind(), error.to_string())));
@@ -266,7 +267,7 @@ impl Shared {
             return Err(io::Error::other("an earlier flush of the log has failed"));
         }
         let Some(log) = inner.log.as_mut() else {
-            // It was closed meanwhile, and whoever waits is gone with it.
+            // The log was closed meanwhile, and its waiters are gone.
             return Ok(());
         };
         if inner.in_flight.is_some() || inner.pending.is_empty() {
@@ -278,18 +279,18 @@ impl Shared {
         self.hand_over(log, FlushCallback::Group(FlushGuard::of(self.clone()), waiters, end))
     }
 
-    /// Gives a flush to the writer, which takes none once it has ended.
+    /// Queues a flush for the writer thread. Ends the process if the writer has exited.
     fn hand_over(&self, log: &mut RaftLog<Wal>, then: FlushCallback) -> io::Result<()> {
         let taken = log.flush(true, Some(self.timed(then)));
         taken.map_err(|_| end_of_writer(log)).inspect_err(|error| self.fatal.raise_for(WRITER_ENDED, error))
     }
 
-    /// The writer has ended, and a flush with it.
+    /// Ends the process because the writer thread exited and dropped a flush.
     pub(crate) fn lost_writer(self: Arc<Shared>) {
         let fatal = self.fatal.clone();
-        // On a thread of its own: who let go of the flush may hold the lock.
+        // Use a new thread, because the one that dropped the flush may hold the lock.
         let say_why = move || {
-            // A log that is closed owes nothing to anybody.
+            // If the log was closed, the writer's exit is expected.
             let why = self.inner.lock().log.as_ref().map(end_of_writer);
             if let Some(error) = why {
                 self.fatal.raise_for(WRITER_ENDED, &error);
@@ -300,8 +301,8 @@ impl Shared {
         }
     }
 
-    /// Any record may begin another file, for which there is no room or no file handle. openraft would end the node for
-    /// good.
+    /// Reports a failed write. Any record may start a new file, for which space or file descriptors can run out. A
+    /// restart can fix that, but openraft would report it as a permanent failure.
     fn grown<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| self.fatal.raise_for("the log cannot grow", error))
     }
@@ -313,7 +314,7 @@ impl Shared {
         }
     }
 
-    /// Entries from `from` up to and without `to`; fewer, but at least one, when they are more than so many bytes.
+    /// The entries in `from..to`. Stops at `bytes_max`, but returns at least one entry.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if from >= to {
             return Ok(Vec::new());
@@ -352,15 +353,15 @@ impl Shared {
     }
 }
 
-/// Why the writer takes nothing more. Of one that lives this would wait.
+/// The error with which the writer thread exited. If the writer is still running, this blocks until it is idle.
 fn end_of_writer(log: &RaftLog<Wal>) -> io::Error {
     let why = log.wait_worker_idle().err();
     why.unwrap_or_else(|| io::Error::other("no reason was given"))
 }
 
-/// What is sent to another node begins where it was asked to, or is nothing. A stream that failed is read a moment
-/// longer, while its log may be purged already: the entries behind the gap would be taken for those that follow. After
-/// nothing openraft asks again.
+/// Returns the entries only if they begin at `from`. A failed replication stream may still read after the log was
+/// purged, and openraft would mistake the entries after the gap for the requested ones. After an empty result, openraft
+/// asks again.
 pub(crate) fn without_gap(from: u64, entries: Vec<Entry>) -> Vec<Entry> {
     match entries.first() {
         Some(first) if first.log_id.index != from => Vec::new(),
@@ -368,7 +369,7 @@ pub(crate) fn without_gap(from: u64, entries: Vec<Entry>) -> Vec<Entry> {
     }
 }
 
-/// What an entry is sealed for.
+/// The additional authenticated data that binds an encrypted entry to its index.
 pub(crate) fn aad(index: u64) -> Vec<u8> {
     format!("log/{index}").into_bytes()
 }
@@ -423,7 +424,7 @@ impl RaftLogStorage<C> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Best effort: it rides with the next flush.
+        // Best effort: the record becomes durable with the next flush.
         if let Some(id) = committed {
             let mut inner = self.shared.inner.lock();
             self.shared.grown(inner.log()?.commit(to_wal(&id)))?;
@@ -463,7 +464,7 @@ impl RaftLogStorage<C> for LogStore {
             return Ok(());
         }
         let mark = &self.shared.mark;
-        // The mark goes back first: a log that ends before its mark counts as damaged.
+        // Lower the watermark first, because a log that ends before its watermark counts as damaged.
         self.shared.inner.lock().recent.truncate(from);
         let cut = |log: &mut RaftLog<Wal>| mark.lower(last).and_then(|()| log.truncate(from).map(drop));
         self.flush_and_wait(cut).await
@@ -475,7 +476,7 @@ impl RaftLogStorage<C> for LogStore {
             self.shared.grown(inner.log()?.purge(to_wal(&upto)))?;
             inner.recent.purge(upto.index)
         };
-        // To free thousands of entries takes a while, and votes and appends wait for this thread.
+        // Freeing thousands of entries takes a while, and would delay votes and appends on this thread.
         runtime::spawn_blocking(move || drop(purged));
         Ok(())
     }

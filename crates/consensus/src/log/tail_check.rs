@@ -1,9 +1,10 @@
 //! Checks the end of the log for corruption before `raft-log` opens it and truncates what is unreadable.
 //!
-//! A crash leaves three traces behind the last flush: a file that is too short, a record cut off, and sectors that
-//! never reached the disk and read as zeros, while later ones did. All of that was promised to nobody and is cut
-//! off. Whatever else cannot be read was changed after it was written: the disk has lost what was acknowledged,
-//! and this node must not go on with less. (That the cut takes nothing that was durable, the mark checks next.)
+//! After the last flush, a crash can leave a file that is too short, a partial record, or unwritten sectors that read
+//! as zeros between written ones. None of that data was acknowledged, so it is truncated. Any other unreadable data was
+//! corrupted after it was written. The disk has then lost acknowledged entries, and the node must not start.
+//!
+//! The durable watermark is checked afterwards, which confirms that the truncation removed nothing durable.
 
 use std::fs;
 use std::io::{self, Read};
@@ -20,18 +21,18 @@ use super::wal::Wal;
 use crate::data_dir::REJOIN;
 use crate::threads::give_way;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-/// Read and opened between two rests.
+/// The bytes that are read or decrypted between two pauses.
 const BYTES_AT_ONCE: usize = 128 << 10;
-/// So often, and so far apart, the end of a log in use is read again before it counts as damaged.
+/// The number of reads, and the delay between them, before the newest file of an open log counts as damaged.
 const WRITTEN_NOW_TRIES: usize = 5;
 const WRITTEN_NOW: Duration = Duration::from_millis(200);
 
-/// Cuts off what a crash left behind, and refuses a log that was damaged otherwise.
+/// Truncates the incomplete writes of a crash, and fails on any other damage.
 pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     let mut files = chunks(folder)?;
-    // A file without a whole first record is dropped when the log opens: then the one before it is the last.
+    // `raft-log` drops a file without a complete first record, so the file before it is then the last one.
     while let Some(path) = files.pop() {
         let bytes = read(&path)?;
         let end = readable(&bytes);
@@ -47,7 +48,7 @@ pub(crate) fn mend(folder: &Path) -> io::Result<()> {
             break;
         }
     }
-    // The earlier ones ended before this one began.
+    // Earlier files were complete before the last one was started, so they must be readable to the end.
     files.iter().try_for_each(|path| {
         let bytes = read(path)?;
         match odd(path, &bytes, readable(&bytes)) {
@@ -57,8 +58,8 @@ pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     })
 }
 
-/// Reads what is on the disk, and not what memory still holds of it: where a flush failed, or never came, the two differ,
-/// and what is read here counts as durable.
+/// Reads a file from the disk, bypassing the page cache. The two differ after a failed or missing flush, and what is
+/// read here counts as durable.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     file.sync_data()?;
@@ -68,8 +69,8 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads every file again while the log is in use, and opens every entry. `rest` is told how much was read, and may end
-/// it; what is damaged is told.
+/// Rereads every file of an open log and decrypts every entry. `rest` receives the number of bytes read, and can abort
+/// the check with an error. `damaged` receives a description of each damaged file.
 pub(crate) fn check(
     folder: &Path,
     sealer: &EnvelopeKey,
@@ -78,7 +79,7 @@ pub(crate) fn check(
 ) -> io::Result<()> {
     let files = chunks(folder)?;
     for (at, path) in files.iter().enumerate() {
-        // What is written just now is half there, and whole a moment later: damage stays where it is.
+        // A record that is being written looks incomplete for a moment. Real damage stays at the same offset.
         let is_written = at + 1 == files.len();
         let tries = if is_written { WRITTEN_NOW_TRIES } else { 1 };
         let (mut first, mut last) = (None, None);
@@ -98,14 +99,14 @@ pub(crate) fn check(
             }
             std::thread::sleep(WRITTEN_NOW);
         }
-        // One that was purged while it was read may have lost its end, too (`disk/old_segments.rs`).
+        // A file that was purged during the read may have been shrunk as well (`disk/old_segments.rs`).
         let odd = last.filter(|odd| first == Some(odd.at) && path.exists());
         odd.map(|odd| odd.why).into_iter().for_each(&mut damaged);
     }
     Ok(())
 }
 
-/// At once, a whole file would keep the processor for longer than a write takes.
+/// Reads a file and yields between pieces. Reading it all at once would hold the CPU for longer than a write takes.
 fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
     let file = fs::File::open(path)?;
     let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len()).unwrap_or_default());
@@ -115,7 +116,7 @@ fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Where a file of a log in use cannot be read, or an entry in it does not open.
+/// Finds the first record that cannot be decoded or decrypted in a file of an open log.
 fn unreadable(
     path: &Path,
     bytes: &[u8],
@@ -148,13 +149,13 @@ fn unreadable(
     Ok(odd(path, bytes, at))
 }
 
-/// Where a file cannot be read.
+/// The offset of an unreadable record, and a message about it.
 struct UnreadableRecord {
     at: usize,
     why: String,
 }
 
-/// Where its whole records end before the file does.
+/// Reports damage if the readable records end at `at`, before the end of the file.
 fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     let all = bytes.len();
     (at < all).then(|| UnreadableRecord {
@@ -163,7 +164,7 @@ fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     })
 }
 
-/// Why what stands behind the last whole record is not what a crash leaves.
+/// Explains why the bytes after the last complete record cannot come from a crash. `None` if they can.
 fn damage(bytes: &[u8], end: usize) -> Option<String> {
     let is_cut_short = is_cut_short(&bytes[end..]);
     let next = record_behind(bytes, end);
@@ -177,7 +178,7 @@ fn damage(bytes: &[u8], end: usize) -> Option<String> {
     }
 }
 
-/// Takes the rest away, so that what `raft-log` finds ends with a whole record.
+/// Truncates the file at `end`, so that `raft-log` finds only complete records.
 fn cut(path: &Path, bytes: &[u8], end: usize) -> io::Result<()> {
     let torn = bytes.len() - end;
     if torn == 0 {
@@ -198,12 +199,12 @@ pub(crate) fn chunks(folder: &Path) -> io::Result<Vec<PathBuf>> {
             files.push(path);
         }
     }
-    // Their names are padded, so this is their order.
+    // The names are zero-padded, so they sort in log order.
     files.sort();
     Ok(files)
 }
 
-/// Where the records that can be read from the beginning on end.
+/// The offset of the first unreadable record, or the length of `bytes` if all are readable.
 fn readable(bytes: &[u8]) -> usize {
     let mut rest = bytes;
     loop {
@@ -229,8 +230,8 @@ fn is_cut_short(mut rest: &[u8]) -> bool {
     read.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof)
 }
 
-/// Whether a sector between two places never reached the disk. What was flushed before `from` lies in the same
-/// sector as what came after it, so only the part behind it counts.
+/// Whether a sector between `from` and `to` reads as zeros, which means that it never reached the disk. In the first
+/// sector only the bytes from `from` on are checked, since the earlier ones were flushed before.
 fn has_lost_sector(bytes: &[u8], from: usize, to: usize) -> bool {
     let first = from / SECTOR_BYTES;
     let last = to.div_ceil(SECTOR_BYTES);

@@ -10,7 +10,7 @@ use super::watermark::LogEnd;
 use crate::types::{C, LogId, Vote, log_id};
 use crate::{LatencyObserver, TimedEvent};
 
-/// ((term, node), index): ordered as the ids themselves.
+/// ((term, node), index). It sorts in the same order as `LogId`.
 pub(crate) type WalLogId = ((u64, u64), u64);
 /// ((term, node), committed).
 pub(crate) type WalVote = ((u64, u64), u64);
@@ -37,11 +37,11 @@ impl Types for Wal {
 
 /// What happens when a flush has reached the disk, or failed to.
 pub(crate) enum FlushCallback {
-    /// Everything that waited for this flush; afterwards what gathered meanwhile is flushed.
+    /// Notifies the appends that waited for this flush, then flushes those that arrived meanwhile.
     Group(FlushGuard, Vec<openraft::storage::IOFlushed<C>>, LogEnd),
-    /// One waiter.
+    /// Notifies one waiter.
     One(tokio::sync::oneshot::Sender<std::io::Result<()>>),
-    /// Either of them, since when it is under way, and who hears how long it took.
+    /// Reports the time since the flush began to an observer, then runs the inner callback.
     Timed(Instant, LatencyObserver, Box<FlushCallback>),
 }
 
@@ -53,7 +53,7 @@ impl raft_log::Callback for FlushCallback {
                     log.flushed(result, waiters, end);
                 }
             }
-            // A waiter that gave up has nothing to be told.
+            // The waiter may have given up.
             FlushCallback::One(waiter) => drop(waiter.send(result)),
             FlushCallback::Timed(began, timer, then) => {
                 timer(TimedEvent::LogFlush, began.elapsed());
@@ -63,8 +63,8 @@ impl raft_log::Callback for FlushCallback {
     }
 }
 
-/// The log whose flush it is, until that is told how the flush ended. The writer drops one untold only when it has
-/// ended itself, as it does where it cannot remove an old file: nothing would be flushed any more.
+/// Ends the process if it is dropped before its flush has a result. That happens only when the writer thread has
+/// exited, for example because it could not remove an old file. No later flush would ever complete.
 pub(crate) struct FlushGuard(Option<Arc<Shared>>);
 
 impl FlushGuard {

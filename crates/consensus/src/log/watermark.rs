@@ -1,8 +1,8 @@
 //! The durable watermark: the highest flushed entry, kept in a separate file.
 //!
-//! A log that ends before it was rolled back.
+//! A log that ends before its watermark has been rolled back.
 //!
-//! The vote is in it, too: a node that forgets a vote may give it twice.
+//! The file also holds the vote, because a node that forgets its vote could vote twice in one term.
 
 use std::fs;
 use std::io;
@@ -19,13 +19,14 @@ use crate::types::{LogId, log_id};
 
 const FILE: &str = "durable.json";
 
-/// The durable mark.
+/// The highest flushed entry and vote, in memory and as saved.
 pub(crate) struct DurableWatermark {
     path: PathBuf,
     state: Mutex<WatermarkState>,
-    /// Held while the file is written, so that nobody waits for the disk who only says how far it got.
+    /// Held while the file is written. It is separate from `state`, so that recording progress never waits for the
+    /// disk.
     writing: Mutex<()>,
-    /// Its file is damaged. Only who reads the remains of a log puts up with that.
+    /// The file is damaged. Only recovery tolerates that.
     is_damaged: bool,
 }
 
@@ -33,7 +34,7 @@ pub(crate) struct DurableWatermark {
 struct WatermarkState {
     reached: DurablePosition,
     saved: DurablePosition,
-    /// Grows when entries are cut off: what was flushed before that may be gone.
+    /// Counts truncations. A flush that began before a truncation may cover entries that are gone.
     cuts: u64,
 }
 
@@ -43,7 +44,7 @@ struct DurablePosition {
     vote: Option<WalVote>,
 }
 
-/// The end of the log as a flush began.
+/// The end of the log at the time when a flush began.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogEnd {
     last: Option<LogId>,
@@ -88,7 +89,7 @@ impl DurableWatermark {
         Ok(DurableWatermark::at(path, saved))
     }
 
-    /// The same for a log that no node will run on: a damaged mark says nothing, and keeps nobody out.
+    /// Like `open`, but for recovery: a damaged file is treated as an empty watermark instead of an error.
     pub(crate) fn open_remains(folder: &Path) -> io::Result<DurableWatermark> {
         match DurableWatermark::open(folder) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(DurableWatermark {
@@ -121,7 +122,7 @@ impl DurableWatermark {
         Ok(DurablePosition { last: Some(log_id(read.term, read.node, read.index)), vote: read.vote })
     }
 
-    /// Refuses a log that ends, or a vote that stands, before the mark.
+    /// Fails if the log's last entry or its vote is older than the watermark.
     pub(crate) fn check(&self, last: Option<&LogId>, vote: Option<&WalVote>) -> io::Result<()> {
         let refused = |what: String| {
             let path = self.path.display();
@@ -141,15 +142,15 @@ impl DurableWatermark {
         Ok(())
     }
 
-    /// The last entry that was durable, when what ends there lacks it.
+    /// The watermark's entry, if a log that ends at `last` lacks it.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         let was = self.state.lock().saved.last?;
-        // Entries are cut off only after the mark was lowered, so fewer of them are too few in any term.
+        // The watermark is lowered before any truncation, so a lower index means lost entries even in a later term.
         let is_there = last.is_some_and(|last| was <= *last && was.index <= last.index);
         (!is_there).then_some(was)
     }
 
-    /// Whether nobody can say any more how far the log was durable.
+    /// Whether the watermark's file is damaged.
     pub(crate) fn is_damaged(&self) -> bool {
         self.is_damaged
     }
@@ -159,12 +160,12 @@ impl DurableWatermark {
         self.state.lock().reached.last.map_or(0, |id| id.index)
     }
 
-    /// The end that a flush which begins now will make durable.
+    /// Captures the end of the log for a flush that begins now.
     pub(crate) fn end(&self, last: Option<LogId>) -> LogEnd {
         LogEnd { last, cuts: self.state.lock().cuts }
     }
 
-    /// A flush is over. One that began before entries were cut off says nothing any more.
+    /// Records a finished flush, unless the log was truncated after the flush began.
     pub(crate) fn reached(&self, end: LogEnd) {
         let mut state = self.state.lock();
         if end.cuts == state.cuts {
@@ -172,20 +173,20 @@ impl DurableWatermark {
         }
     }
 
-    /// A vote is durable.
+    /// Records a flushed vote.
     pub(crate) fn voted(&self, vote: WalVote) {
         let mut state = self.state.lock();
         state.reached.vote = state.reached.vote.max(Some(vote));
     }
 
-    /// Writes the mark when it has moved.
+    /// Saves the watermark if it has changed.
     pub(crate) fn save(&self) -> io::Result<()> {
         let _lock = self.writing.lock();
         let (reached, saved) = {
             let state = self.state.lock();
             (state.reached, state.saved)
         };
-        // A vote without an entry is the vote of a node that has promised nothing yet.
+        // A node without any entry has acknowledged nothing yet, so its vote alone is not saved.
         let Some(last) = reached.last.filter(|_| reached != saved) else {
             return Ok(());
         };
@@ -194,7 +195,7 @@ impl DurableWatermark {
         Ok(())
     }
 
-    /// Takes the mark back before entries are cut off.
+    /// Lowers the watermark. Call this before truncating the log.
     pub(crate) fn lower(&self, to: Option<LogId>) -> io::Result<()> {
         let _lock = self.writing.lock();
         let vote = {
@@ -209,7 +210,7 @@ impl DurableWatermark {
         let written = to.map(|id| self.write(&OnDisk::of(&id, vote))).transpose();
         let saved = match written {
             Ok(Some(())) => DurablePosition { last: to, vote },
-            // Without room for a lower mark there is none for a while: it would promise what is cut off.
+            // If the disk is too full to write the lower watermark, delete the old one: it covers entries about to go.
             Err(error) if !files::is_full(&error) => return Err(error),
             Ok(None) | Err(_) => {
                 if self.path.exists() {
@@ -231,7 +232,7 @@ impl DurableWatermark {
             .write(&serde_json::to_vec(mark)?)
     }
 
-    /// A mark that rises may be forgotten in a power cut; one that was lowered may not.
+    /// Makes a lowered watermark durable. Losing a raised one in a power cut is harmless, so `save` skips this.
     fn sync_folder(&self) -> io::Result<()> {
         match self.path.parent() {
             Some(folder) => fs::File::open(folder)?.sync_all(),
@@ -245,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_that_began_before_a_cut_does_not_raise_the_mark() {
+    fn a_flush_that_began_before_a_truncation_does_not_raise_the_watermark() {
         let folder = tempfile::tempdir().unwrap();
         let mark = DurableWatermark::open(folder.path()).unwrap();
         let early = mark.end(Some(log_id(1, 1, 20)));
@@ -258,13 +259,19 @@ mod tests {
         mark.save().unwrap();
         let again = DurableWatermark::open(folder.path()).unwrap();
         assert!(again.check(Some(&log_id(2, 1, 12)), None).is_ok());
-        assert!(again.check(Some(&log_id(1, 1, 30)), None).is_err(), "an older term is not further");
-        assert!(again.check(Some(&log_id(3, 1, 11)), None).is_err(), "a newer term is not longer");
+        assert!(
+            again.check(Some(&log_id(1, 1, 30)), None).is_err(),
+            "a higher index in an older term is not enough"
+        );
+        assert!(
+            again.check(Some(&log_id(3, 1, 11)), None).is_err(),
+            "a lower index in a newer term is not enough"
+        );
         assert!(again.check(None, None).is_err());
     }
 
     #[test]
-    fn a_mark_that_was_changed_is_not_believed() {
+    fn a_modified_watermark_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let mark = DurableWatermark::open(folder.path()).unwrap();
         mark.reached(mark.end(Some(log_id(1, 1, 20))));
@@ -277,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_was_given_stands() {
+    fn a_vote_older_than_the_watermark_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let mark = DurableWatermark::open(folder.path()).unwrap();
         let last = log_id(1, 1, 20);
@@ -295,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_without_a_vote_is_read_as_before() {
+    fn a_watermark_without_a_vote_is_still_readable() {
         let folder = tempfile::tempdir().unwrap();
         let sum = crc32c::crc32c(b"1/2/30");
         let text = format!(r#"{{"term":1,"node":2,"index":30,"crc32c":{sum}}}"#);

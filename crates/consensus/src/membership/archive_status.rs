@@ -1,9 +1,9 @@
 //! Tracks on the leader which nodes have a complete archive, and up to which entry.
 //!
-//! A node that lacks part of the audit log is not relied on.
+//! The leader does not rely on a node that lacks part of the audit log.
 //!
-//! A node that is whole now may take a snapshot in at the next moment, and lack all that lies before it. So a word holds
-//! for a moment only, up to the entry that it names, and for the leader that asked.
+//! A node with a complete archive may install a snapshot at any time, and then lacks the records before it. So a report
+//! is valid only briefly, only up to the index that it names, and only for the leader that requested it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use tokio::time::Instant;
 
 use crate::Consensus;
 
-/// A word that is older counts for nothing.
+/// Older reports are ignored.
 const LATELY: Duration = Duration::from_secs(2);
-/// When none of the voters has been whole for so long, nobody can give the others what they lack.
+/// If no voter has had a complete archive for this long, the leader assumes that the gaps cannot be filled.
 const NOBODY_MAX: Duration = Duration::from_secs(10);
 
-/// What a node said when it was asked.
+/// A node's archive status, and the poll that it responded to.
 #[derive(Clone, Copy, Debug)]
 struct ArchiveReport {
     question: StatusPoll,
-    /// None: it has a hole.
+    /// `None` if the archive has a gap.
     whole: Option<CompleteArchive>,
 }
 
-/// When the leader asked, in which term, and how long its log was then.
+/// The leader's term, the time, and its last log index when it polled a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatusPoll {
     pub(crate) term: u64,
@@ -36,22 +36,22 @@ pub(crate) struct StatusPoll {
     pub(crate) last_index: u64,
 }
 
-/// Nothing is missing in an archive up to an entry.
+/// An archive that is complete up to a log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CompleteArchive {
     pub(crate) upto: u64,
-    /// Entries that the leader had behind it when it asked.
+    /// How many entries the leader had after `upto` when it polled.
     pub(crate) lag: u64,
 }
 
-/// What the nodes said last.
+/// Each node's latest report.
 #[derive(Clone, Default)]
 pub(crate) struct ArchiveStatuses(Arc<Mutex<BTreeMap<u64, ArchiveReport>>>);
 
 impl ArchiveStatuses {
-    /// A node answered. A word is as old as its question; one that was overtaken is not heard.
+    /// Records a response, dated by its poll. A response to an earlier poll than the stored one is ignored.
     pub(crate) fn record_response(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
-        // An older program does not say how far.
+        // An older release sends no index.
         let upto = answer.archive_whole.then(|| answer.archive_whole_index.unwrap_or(u64::MAX));
         let whole = upto.map(|upto| CompleteArchive { upto, lag: question.last_index.saturating_sub(upto) });
         let mut reports = self.0.lock();
@@ -62,12 +62,12 @@ impl ArchiveStatuses {
         }
     }
 
-    /// Another node leads.
+    /// Clears all reports. Called when this node is not the leader.
     pub(crate) fn forget(&self) {
         self.0.lock().clear();
     }
 
-    /// Who was whole a moment ago, as the leader of this term heard.
+    /// The nodes that recently reported a complete archive in this term.
     pub(crate) fn lately(&self, term: u64, now: Instant) -> BTreeMap<u64, CompleteArchive> {
         let reports = self.0.lock();
         let counts = |question: &StatusPoll| {
@@ -78,13 +78,13 @@ impl ArchiveStatuses {
     }
 }
 
-/// Since when none of the voters is known to be whole.
+/// The time since which no voter is known to have a complete archive.
 #[derive(Debug, Default)]
 pub(crate) struct IncompleteSince(Option<Instant>);
 
 impl IncompleteSince {
-    /// Whether that has been so for too long to wait for it. The time in which the leader's own archive is not open does
-    /// not count: after all have started at once, nobody knows yet.
+    /// Returns whether no voter has had a complete archive for `NOBODY_MAX`. Time counts only while the leader's own
+    /// archive is open, because after a restart of all nodes the status of the archives is not known yet.
     pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
@@ -95,9 +95,9 @@ impl IncompleteSince {
 }
 
 impl Consensus {
-    /// Up to where this node's own archive is whole. None: it has a hole.
+    /// The index up to which this node's archive is complete, or `None` if it has a gap.
     pub(crate) fn own_whole(&self) -> Option<u64> {
-        // In this order: what a snapshot leaves out is known to be missing before its State is published.
+        // Read the index first: the archive records a snapshot's gap before that snapshot's State is published.
         let applied_index = self.published().applied_index;
         self.handlers().archive_is_whole().then_some(applied_index)
     }
@@ -116,32 +116,32 @@ mod tests {
     }
 
     #[test]
-    fn a_word_counts_for_a_moment_for_the_leader_that_asked() {
+    fn a_report_is_valid_briefly_and_only_in_its_term() {
         let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         wholes.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));
         let whole = CompleteArchive { upto: 990, lag: 10 };
         assert_eq!(wholes.lately(3, at(1_900)), [(2, whole)].into());
-        assert_eq!(wholes.lately(3, at(2_100)), [].into(), "it is old");
-        assert_eq!(wholes.lately(4, at(100)), [].into(), "another leader heard it");
+        assert_eq!(wholes.lately(3, at(2_100)), [].into(), "the report has expired");
+        assert_eq!(wholes.lately(4, at(100)), [].into(), "the report is from another term");
         wholes.forget();
         assert_eq!(wholes.lately(3, at(100)), [].into());
     }
 
     #[test]
-    fn the_answer_to_the_latest_question_counts() {
+    fn the_response_to_the_latest_poll_wins() {
         let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
         let later = start + Duration::from_millis(100);
         wholes.record_response(2, status_poll(3, later), &lead_response(false, None));
         wholes.record_response(2, status_poll(3, start), &lead_response(true, Some(1000)));
-        assert_eq!(wholes.lately(3, later), [].into(), "it was whole before, and is not now");
+        assert_eq!(wholes.lately(3, later), [].into(), "the late response to an earlier poll is ignored");
         wholes.record_response(2, status_poll(3, later), &lead_response(true, None));
         let older = CompleteArchive { upto: u64::MAX, lag: 0 };
-        assert_eq!(wholes.lately(3, later), [(2, older)].into(), "an older program");
+        assert_eq!(wholes.lately(3, later), [(2, older)].into(), "an older release sends no index");
     }
 
     #[test]
-    fn that_nobody_is_whole_is_believed_after_a_while() {
+    fn the_wait_for_a_complete_archive_times_out() {
         let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!nobody.is_whole(true, false, at(0)));
@@ -153,12 +153,12 @@ mod tests {
     }
 
     #[test]
-    fn while_the_archive_opens_nobody_is_given_up() {
+    fn the_timeout_does_not_run_while_the_archive_opens() {
         let (mut nobody, start) = (IncompleteSince::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!nobody.is_whole(false, false, at(0)));
         assert!(!nobody.is_whole(false, false, at(60)));
-        assert!(!nobody.is_whole(true, false, at(61)), "it counts from now");
+        assert!(!nobody.is_whole(true, false, at(61)), "the timeout starts now");
         assert!(nobody.is_whole(true, false, at(71)));
     }
 }

@@ -1,7 +1,7 @@
 //! Raft membership: the leader adds, promotes and removes nodes to match the node list in State.
 //!
 //! ```text
-//! on the roll ─► learner ─► caught up, archive whole ─► voter            off the roll ─► no member
+//! added to State ─► learner ─► caught up, archive complete ─► voter        removed from State ─► not a member
 //! a joint configuration, which a leader of release 0.3 or earlier may leave behind, is finished
 //! ```
 
@@ -28,13 +28,13 @@ const PERIOD: Duration = Duration::from_millis(300);
 /// Entries that a learner may lack when it becomes a voter.
 const LAG_MAX: u64 = 100;
 
-/// What a node is in the group.
+/// A node's role in the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
     Leader,
     Follower,
     Learner,
-    /// On the roll, and not in the group yet.
+    /// Listed in State, but not yet a Raft member.
     Joining,
 }
 
@@ -45,9 +45,9 @@ pub struct NodeStatus {
     pub api: String,
     pub peer: String,
     pub role: NodeRole,
-    /// Last entry it holds; known to the leader alone.
+    /// The index of the last entry that it holds. Known only on the leader.
     pub matched_index: Option<u64>,
-    /// How long ago it answered the leader; known to the leader alone.
+    /// The time since its last response to the leader. Known only on the leader.
     pub last_seen: Option<Duration>,
 }
 
@@ -58,13 +58,13 @@ pub struct RaftStatus {
     pub term: u64,
     /// Last entry in this node's log.
     pub last_index: u64,
-    /// Last one that it knows to be committed.
+    /// The last entry that this node knows to be committed.
     pub commit_index: u64,
     pub applied_index: u64,
     pub nodes: Vec<NodeStatus>,
 }
 
-/// One thing to change about the group.
+/// One step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     FinishJoint(BTreeSet<u64>),
@@ -74,35 +74,35 @@ pub(crate) enum MembershipChange {
     RemoveLearner(u64),
 }
 
-/// The group as the decision sees it.
+/// The facts about the Raft group that `next_move` decides on.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     pub(crate) configs: Vec<BTreeSet<u64>>,
     pub(crate) learners: BTreeSet<u64>,
-    /// Members that can be counted on, this one among them.
+    /// The members that respond and have disk space. May include this node.
     pub(crate) well: BTreeSet<u64>,
     /// Last entry each other node holds.
     pub(crate) matched: BTreeMap<u64, u64>,
-    /// The nodes whose archive is whole, this one among them, and up to where.
+    /// The nodes whose archive is complete, and up to which index. May include this node.
     pub(crate) whole: BTreeMap<u64, CompleteArchive>,
-    /// None of the voters has been whole for long: nobody can give a learner what it lacks.
+    /// No voter has had a complete archive for some time, so a learner cannot fill its gaps.
     pub(crate) nobody_is_whole: bool,
     pub(crate) last_index: u64,
-    /// The last entry that is in a snapshot only: who lacks it gets the snapshot, and with it a hole.
+    /// The last purged index. A node that lacks this entry gets a snapshot, which leaves a gap in its archive.
     pub(crate) purged: u64,
     pub(crate) leader: u64,
 }
 
 impl MembershipView {
-    /// Whether a quorum of the others can be counted on. Otherwise the change would be begun and never end, and nothing
-    /// could be written meanwhile: nobody leaves before another one has its place.
+    /// Whether the remaining voters would have a healthy quorum without `node`. If not, its removal could never commit
+    /// and would block all writes, so the node stays until it has a replacement.
     fn can_decide_without(&self, voters: &BTreeSet<u64>, node: u64) -> bool {
         let left: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != node).collect();
         let well = left.intersection(&self.well).count();
         !left.is_empty() && well > left.len() / 2
     }
 
-    /// Voters that are off the roll, and without whom the others could not decide.
+    /// The voters that were removed from State but are still needed for a quorum.
     fn needed(&self, state: &State) -> Vec<u64> {
         // State lists no node before the cluster is bootstrapped.
         let is_settled = self.configs.len() == 1 && !state.nodes.is_empty();
@@ -113,15 +113,14 @@ impl MembershipView {
         gone.copied().filter(|id| !self.can_decide_without(voters, *id)).collect()
     }
 
-    /// Whether nothing was missing in a node's archive a moment ago, and nothing will be by a snapshot that is still to
-    /// come.
+    /// Whether a node's archive was recently complete, and the node can catch up without a snapshot.
     fn is_whole(&self, node: u64) -> bool {
         let reaches = |whole: &CompleteArchive| whole.lag <= LAG_MAX && whole.upto >= self.purged;
         self.whole.get(&node).is_some_and(reaches)
     }
 }
 
-/// Decides the next change, one at a time; none when the group is what the roll says.
+/// Decides the next single change. `None` if the membership matches State or no change is possible yet.
 pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<MembershipChange> {
     if state.nodes.is_empty() {
         return None;
@@ -131,15 +130,15 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     }
     let voters = group.configs.first().cloned().unwrap_or_default();
     if !voters.contains(&group.leader) {
-        // It was removed and leads a moment longer: what is left to do is the next leader's.
+        // This leader was removed and is about to step down. The next leader makes the remaining changes.
         return None;
     }
     let roll: BTreeSet<u64> = state.nodes.keys().map(|id| id.0).collect();
     if let Some(gone) = group.learners.difference(&roll).next() {
         return Some(MembershipChange::RemoveLearner(*gone));
     }
-    // Who is silent goes first: it is not missed. The leader removes itself last, so that somebody is there to remove the
-    // others.
+    // Remove unhealthy voters first, since no quorum depends on them. The leader removes itself last, so that it can
+    // remove the others.
     let mut gone: Vec<u64> = voters.difference(&roll).copied().collect();
     gone.sort_by_key(|id| (*id == group.leader, group.well.contains(id)));
     if let Some(gone) = gone.iter().find(|id| group.can_decide_without(&voters, **id)) {
@@ -185,7 +184,7 @@ impl Consensus {
         })
     }
 
-    /// How long ago another node answered this one, while this one leads.
+    /// The time since a peer last responded. Known only on the leader.
     pub(crate) fn last_seen(&self, node: u64) -> Option<Duration> {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let at = metrics.heartbeat?.get(&node).copied().flatten()?;
@@ -197,8 +196,7 @@ impl Consensus {
         metrics.membership_config.voter_ids().collect()
     }
 
-    /// Whether a node is in the group, as this node's log has it or what of it is committed: the last word about who is
-    /// in it may be taken back.
+    /// Whether a node is in the newest or in the committed membership. The newest one may still be truncated.
     pub(crate) fn is_member(&self, node: u64) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -217,10 +215,10 @@ impl Consensus {
         let leader = leader_of(&metrics);
         let role = |id: u64| match () {
             () if leader == Some(id) => NodeRole::Leader,
-            // Half-way through a change a voter of one half alone is none yet that the group can do with.
+            // During a change, a node that votes in only some of the configurations is shown as a learner.
             () if voters.contains(&id) && halves.iter().all(|half| half.contains(&id)) => NodeRole::Follower,
             () if voters.contains(&id) || group.learners.contains(&id) => NodeRole::Learner,
-            // Let go, and that is not committed yet.
+            // Its removal is in the log, but not committed yet.
             () if !roll.contains_key(&NodeId(id)) => NodeRole::Learner,
             () => NodeRole::Joining,
         };
@@ -233,8 +231,8 @@ impl Consensus {
             last_seen: self.last_seen(id),
         };
         let nodes = roll.values().map(|node| status(node.id.0, &node.api, &node.peer));
-        // Whoever was struck off the roll is shown until the group has let it go, and nothing can take that back: until
-        // then its vote may be needed.
+        // A node that was removed from State is shown until its removal from Raft is committed, because its vote may be
+        // needed until then.
         let of = [&metrics.membership_config, &metrics.committed_membership_config];
         let members = of.iter().flat_map(|config| config.nodes());
         let being_removed: BTreeMap<u64, &str> = members
@@ -277,7 +275,7 @@ impl Consensus {
         }
     }
 
-    /// The leader's loop: one change at a time, until the group is what the roll says.
+    /// The leader's loop: makes one change at a time until the membership matches the node list in State.
     pub(crate) async fn reconcile(self) {
         let mut beat = time::interval(PERIOD);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -399,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_archive_has_a_hole_does_not_vote() {
+    fn a_node_with_a_gap_in_its_archive_is_not_promoted() {
         let mut holed = group(&[1], &[2], &[(2, 1000)]);
         holed.whole.clear();
         assert_eq!(next_move(&roll(&[1, 2]), &holed), None);
@@ -408,29 +406,29 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_whole_before_its_snapshot_came_does_not_vote() {
+    fn an_archive_report_from_before_a_snapshot_does_not_allow_promotion() {
         let mut group = group(&[1], &[2], &[(2, 1000)]);
         group.whole.insert(2, whole(0));
-        assert_eq!(next_move(&roll(&[1, 2]), &group), None, "it had nothing yet");
+        assert_eq!(next_move(&roll(&[1, 2]), &group), None, "the report is from when the node was empty");
         group.whole.insert(2, whole(950));
         group.purged = 960;
-        assert_eq!(next_move(&roll(&[1, 2]), &group), None, "what comes next is a snapshot");
+        assert_eq!(next_move(&roll(&[1, 2]), &group), None, "the node will need a snapshot");
         group.purged = 950;
         assert_eq!(next_move(&roll(&[1, 2]), &group), Some(MembershipChange::Promote(2)));
     }
 
     #[test]
-    fn when_nobody_is_whole_nobody_waits_for_it() {
+    fn a_learner_is_promoted_when_no_voter_has_a_complete_archive() {
         let mut holed = group(&[1], &[2], &[(2, 1000)]);
         holed.whole.clear();
         holed.nobody_is_whole = true;
         assert_eq!(next_move(&roll(&[1, 2]), &holed), Some(MembershipChange::Promote(2)));
         holed.matched.insert(2, 10);
-        assert_eq!(next_move(&roll(&[1, 2]), &holed), None, "it lags all the same");
+        assert_eq!(next_move(&roll(&[1, 2]), &holed), None, "the learner must still catch up");
     }
 
     #[test]
-    fn what_left_the_roll_leaves_the_group_the_leader_last() {
+    fn removed_nodes_leave_the_membership_and_the_leader_goes_last() {
         assert_eq!(
             next_move(&roll(&[2]), &group(&[1, 2, 3], &[], &[])),
             Some(MembershipChange::RemoveVoter(3))
@@ -441,9 +439,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays_until_another_one_has_its_place() {
+    fn the_last_voter_stays_until_it_has_a_replacement() {
         let single = group(&[1], &[2], &[(2, 10)]);
-        assert_eq!(next_move(&roll(&[2]), &single), None, "node 2 is on its way");
+        assert_eq!(next_move(&roll(&[2]), &single), None, "node 2 is still catching up");
         let ready = group(&[1], &[2], &[(2, 1000)]);
         assert_eq!(next_move(&roll(&[2]), &ready), Some(MembershipChange::Promote(2)));
         assert_eq!(next_move(&roll(&[2]), &group(&[1, 2], &[], &[])), Some(MembershipChange::RemoveVoter(1)));
@@ -454,8 +452,8 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_leaves_first_and_nobody_whom_the_others_need() {
-        // Nodes 3, 4 and 5 are off the roll, and 4 and 5 are dead.
+    fn unhealthy_voters_are_removed_first_and_needed_voters_stay() {
+        // Nodes 3, 4 and 5 were removed from State, and 4 and 5 are dead.
         let mut dead = group(&[1, 2, 3, 4, 5], &[], &[]);
         dead.well = [1, 2, 3].into();
         assert_eq!(next_move(&roll(&[1, 2]), &dead), Some(MembershipChange::RemoveVoter(4)));
@@ -472,7 +470,7 @@ mod tests {
         assert!(needed.needed(&roll(&[])).is_empty());
         needed.well.insert(3);
         assert_eq!(next_move(&roll(&[1, 3]), &needed), Some(MembershipChange::RemoveVoter(2)));
-        // Another one takes its place meanwhile.
+        // A replacement can be promoted meanwhile.
         needed.well.remove(&3);
         needed.learners.insert(4);
         (needed.matched, needed.whole) = ([(4, 1000)].into(), [(4, whole(1000))].into());
@@ -480,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_removed_changes_nothing_any_more() {
+    fn a_removed_leader_only_finishes_a_joint_configuration() {
         assert_eq!(next_move(&roll(&[2, 3, 4]), &group(&[2, 3], &[], &[])), None);
         let mut joint = group(&[1, 2], &[], &[]);
         joint.configs.push([2].into());

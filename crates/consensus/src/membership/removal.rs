@@ -14,18 +14,18 @@ use crate::propose::LeaderDecision;
 use crate::runtime::time;
 use crate::{Committed, Consensus, ForwardedProposal, Unavailable};
 
-/// A voter that has been silent for longer is not counted on.
+/// A voter that has not responded for longer than this is unhealthy.
 const SILENT_MAX: Duration = Duration::from_secs(10);
-/// For so long a removal waits for the one before it to end in the group; it takes two commits.
+/// How long a removal waits for the previous one to finish in Raft, which takes two commits.
 const BEFORE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The voters, and who of them can be counted on.
+/// The voters, and which of them are healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
     pub all: BTreeSet<u64>,
     pub healthy: BTreeSet<u64>,
-    /// Struck off the roll, and its vote may be needed still.
+    /// Voters that were removed from State but not yet from Raft. Their votes may still be needed.
     pub being_removed: BTreeSet<u64>,
 }
 
@@ -46,7 +46,7 @@ pub enum RemovalBlocker {
     NoQuorum { node: u64, voters: usize, quorum: usize, healthy: usize },
 }
 
-/// Decides it. Force goes as far as the last voter, and no further.
+/// Checks whether a node may be removed. `force` skips every check except the one for the last voter.
 pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalBlocker> {
     if !voters.all.contains(&node) {
         return Ok(());
@@ -66,10 +66,10 @@ pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalB
     Ok(())
 }
 
-/// Nodes leave one after the other.
+/// Serializes node removals.
 pub(crate) type RemovalLock = Arc<Mutex<()>>;
 
-/// The turn to leave, until it is dropped: nobody else leaves meanwhile.
+/// The exclusive right to remove a node, held until dropped.
 #[derive(Debug)]
 pub struct RemovalPermit {
     term: u64,
@@ -77,15 +77,15 @@ pub struct RemovalPermit {
 }
 
 impl Consensus {
-    /// Waits for the turn to let a node leave. What this leader was asked before is in its State by then, so that two
-    /// nodes that are each dispensable do not leave together. Keep it until the answer is there.
+    /// Waits for the right to remove a node. All earlier proposals are applied by then, so that two removals that are
+    /// each safe alone cannot both pass the check. Hold the permit until the removal has a result.
     pub fn removal_permit(&self, deadline: Instant) -> BoxFuture<'_, Result<RemovalPermit, Unavailable>> {
         Box::pin(async move {
             let permit = async {
                 let _lock = self.exit().clone().lock_owned().await;
                 let term = self.term();
-                // It goes behind whatever was handed in before, which is in the log then, though perhaps nobody waits for it
-                // any more.
+                // The read index queues after all earlier proposals, so they are in the log when it returns. That
+                // includes proposals whose callers have given up.
                 let index = self.leader_read_index().await?;
                 let last = self.raft().metrics().borrow_watched().last_log_index;
                 self.wait_for_index(index.max(last.unwrap_or_default())).await;
@@ -98,13 +98,13 @@ impl Consensus {
                     time::sleep(POLL_INTERVAL).await;
                 }
             };
-            // Whether it has ended is looked at again.
+            // A timeout is no error here: `may_leave` checks again whether the previous removal has finished.
             let _ = time::timeout_at(deadline.min(time::now() + BEFORE_MAX), before).await;
             Ok(permit)
         })
     }
 
-    /// Proposes in the term of a turn, or not at all: another leader may have let somebody leave meanwhile.
+    /// Proposes only in the permit's term, because another leader may have removed a node since.
     pub async fn propose_with_permit(
         &self,
         permit: &RemovalPermit,
@@ -121,8 +121,8 @@ impl Consensus {
         }
     }
 
-    /// The voters that are to stay, as the leader sees them; elsewhere nobody but this node counts as healthy. Who
-    /// was struck off the roll votes until that is committed, and is not counted on.
+    /// The voters as the leader sees them. On a follower, only this node can count as healthy. A voter that was removed
+    /// from State is listed only in `being_removed`.
     pub fn voters_now(&self) -> Voters {
         let published = self.published();
         let on_roll = |id: &u64| published.state.nodes.contains_key(&NodeId(*id));
@@ -134,7 +134,7 @@ impl Consensus {
         Voters { all, healthy, being_removed }
     }
 
-    /// Whether a node can be counted on, as the leader sees it.
+    /// Whether a node has responded to this leader recently and has disk space.
     pub(crate) fn is_well(&self, id: u64) -> bool {
         match id == self.node_id() {
             true => !self.disk_health().full,
@@ -164,28 +164,28 @@ mod tests {
         assert_eq!(may_leave(&group, 3, false), Ok(()));
         let stays = RemovalBlocker::NoQuorum { node: 2, voters: 2, quorum: 2, healthy: 1 };
         assert_eq!(may_leave(&group, 2, false), Err(stays));
-        assert_eq!(may_leave(&group, 2, true), Ok(()), "it was asked for twice");
+        assert_eq!(may_leave(&group, 2, true), Ok(()), "the removal is forced");
         let whole = voters(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]);
         assert_eq!(may_leave(&whole, 1, false), Ok(()));
     }
 
-    /// Of four, two that are stopped at once leave two, and three of the old four must agree that one of them is gone.
+    /// If two of four voters stop at once, two remain, but committing the first removal needs three.
     #[test]
-    fn nobody_leaves_before_the_one_before_is_gone() {
+    fn a_removal_waits_for_the_previous_one() {
         let mut group = voters(&[1, 2, 3], &[1, 2, 3]);
         group.being_removed.insert(4);
         assert_eq!(
             may_leave(&group, 3, false),
             Err(RemovalBlocker::AnotherLeaves { node: 3, being_removed: 4 })
         );
-        assert_eq!(may_leave(&group, 4, false), Ok(()), "it was asked for twice");
+        assert_eq!(may_leave(&group, 4, false), Ok(()), "repeating a removal is allowed");
         assert_eq!(may_leave(&group, 3, true), Ok(()));
         group.being_removed.clear();
         assert_eq!(may_leave(&group, 3, false), Ok(()));
     }
 
     #[test]
-    fn the_last_voter_stays_whatever_is_said() {
+    fn the_last_voter_stays_even_with_force() {
         let single = voters(&[1], &[1]);
         assert_eq!(may_leave(&single, 1, true), Err(RemovalBlocker::LastVoter(1)));
         assert_eq!(may_leave(&single, 2, false), Ok(()), "a learner is no voter");

@@ -17,17 +17,17 @@ use crate::mutant::Mutant;
 use crate::release;
 use crate::runtime::time;
 
-/// What is older was not told lately: the node may run another program by now.
+/// An older report does not count as recent: the node may run another release by now.
 const LATELY: Duration = Duration::from_secs(2);
 
-/// What one node's program is.
+/// The release that a node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeVersion {
-    /// Its own version; empty when it did not say.
+    /// The program's version. Empty if the node did not report it.
     pub version: String,
-    /// The cluster versions that it knows.
+    /// The cluster versions that it supports.
     pub known: Versions,
-    /// Since when nothing was heard of it.
+    /// The age of its latest report.
     pub silence: Duration,
 }
 
@@ -38,19 +38,19 @@ struct VersionReport {
     at: Instant,
 }
 
-/// What this node heard of the others.
+/// The latest version report of each peer.
 #[derive(Clone, Default)]
 pub(crate) struct PeerVersions(Arc<Mutex<BTreeMap<u64, VersionReport>>>);
 
 impl PeerVersions {
-    /// A node told the leader, when it was asked at that time.
+    /// Records a peer's response to the leader. `at` is when the leader sent its request.
     pub(crate) fn record_response(&self, node: u64, answer: &wire::LeadResponse, at: Instant) {
         let known = Versions { min: answer.version_min, max: answer.version_max };
         let version = answer.program.clone();
         self.keep(node, VersionReport { version, known, at });
     }
 
-    /// The leader told at that time what it heard.
+    /// Merges the reports that the leader forwarded at `at`, and forgets nodes that State does not list.
     pub(crate) fn merge_known(&self, all: Vec<wire::Known>, state: &State, at: Instant) {
         let on_the_roll = |one: &wire::Known| state.nodes.contains_key(&NodeId(one.node));
         self.0.lock().retain(|id, _| state.nodes.contains_key(&NodeId(*id)));
@@ -65,7 +65,7 @@ impl PeerVersions {
         }
     }
 
-    /// Words may overtake each other: the newest stays.
+    /// Keeps the newest report, since reports can arrive out of order.
     fn keep(&self, node: u64, report: VersionReport) {
         let mut all = self.0.lock();
         if all.get(&node).is_none_or(|last| last.at <= report.at) {
@@ -75,7 +75,7 @@ impl PeerVersions {
 }
 
 impl Consensus {
-    /// The programs of the nodes on the roll, as far as this node knows.
+    /// The releases of the nodes listed in State, as far as this node knows.
     pub fn versions(&self) -> BTreeMap<u64, NodeVersion> {
         let reports = self.programs().0.lock().clone();
         let published = self.published();
@@ -92,7 +92,7 @@ impl Consensus {
         others.chain([(self.node_id(), own)]).collect()
     }
 
-    /// What was told within the last moments.
+    /// The supported cluster versions of the nodes that have reported recently.
     pub fn versions_lately(&self) -> BTreeMap<NodeId, Versions> {
         if Mutant::RaiseAlone.is_planted() {
             let roll = self.published().state.nodes.clone();
@@ -103,7 +103,7 @@ impl Consensus {
         all.map(|(id, program)| (NodeId(id), program.known)).collect()
     }
 
-    /// The same, for the others.
+    /// The recent reports, for the leader's status message.
     pub(crate) fn known_to_tell(&self) -> Vec<wire::Known> {
         let all = self.versions().into_iter().filter(|(_, program)| program.silence <= LATELY);
         all.map(|(node, program)| wire::Known {
@@ -116,7 +116,7 @@ impl Consensus {
         .collect()
     }
 
-    /// Refuses a command of a later version, and names who holds it back.
+    /// Refuses a command that needs a later cluster version, and names the nodes that prevent the upgrade.
     pub(crate) fn check_version(&self, state: &State, command: &Command) -> Result<(), Refusal> {
         if Mutant::SkipVersionGate.is_planted() || state.cluster.id.is_empty() {
             return Ok(());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_as_old_as_it_was_when_it_was_heard() {
+    fn a_forwarded_report_keeps_its_original_age() {
         let (programs, now) = (PeerVersions::default(), Instant::now());
         let later = now + Duration::from_secs(10);
         let ago = |ms| later - Duration::from_millis(ms);
@@ -176,10 +176,10 @@ mod tests {
         programs.merge_known(known("0.2", 300), &roll(), ago(100));
         assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))));
         programs.merge_known(known("0.1", 0), &roll(), ago(500));
-        assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))), "that was said before");
+        assert_eq!(recorded(&programs), Some(("0.2".to_owned(), ago(400))), "an older report is ignored");
         programs.merge_known(known("0.3", 0), &roll(), ago(300));
         assert_eq!(recorded(&programs), Some(("0.3".to_owned(), ago(300))));
         programs.merge_known(known("0.4", 0), &State::default(), ago(0));
-        assert_eq!(recorded(&programs), None, "it is off the roll");
+        assert_eq!(recorded(&programs), None, "the node was removed");
     }
 }

@@ -39,8 +39,8 @@ pub(crate) struct PeerChannels {
     pub(crate) others: RollbackGuard,
     dialer: Arc<dyn Dialer>,
     channels: Arc<Mutex<ChannelMap>>,
-    /// Where consensus runs: a channel lives where it was dialled, and a busy caller must not take it along. None in
-    /// a simulation.
+    /// The consensus runtime, on which channels are dialled. A channel's tasks stay on the runtime that dialled it, and
+    /// must not end up on a busy caller's. `None` in a simulation.
     home: Option<Handle>,
 }
 

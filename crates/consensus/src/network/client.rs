@@ -31,18 +31,17 @@ use crate::types::{C, Vote};
 pub(crate) type RpcResult<T> = Result<T, RPCError<C>>;
 type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<C>;
 
-/// A stream that has sent more than it was answered for, and hears nothing for so long, is cut.
+/// A stream with unanswered requests is closed after this long without a response.
 pub(crate) const IDLE_MAX: Duration = Duration::from_millis(500);
 /// The timeout of a vote request. It includes the time to connect.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_QUEUE: usize = 4;
-/// How long another node may take to say how much of a snapshot it has.
+/// How long a peer may take to report how much of a snapshot it has.
 const OFFSET_MAX: Duration = Duration::from_secs(5);
-/// A snapshot of which nothing was taken for so long, and that nobody answered, is given up and sent anew. Without a
-/// limit one lost answer would keep a follower behind for as long as its leader leads.
+/// A snapshot transfer without progress or a response for this long is abandoned and retried. Without a limit, one lost
+/// response would keep a follower behind until the leader changes.
 const SNAPSHOT_STILL_MAX: Duration = Duration::from_secs(60);
-/// A node that could not be sent a snapshot is left alone for so long at first, and for twice as long each time after
-/// that. One that is back does not wait for longer than the second of these.
+/// The backoff after a failed snapshot transfer starts at the minimum and doubles up to the maximum.
 const SNAPSHOT_AGAIN_MIN: Duration = Duration::from_millis(200);
 const SNAPSHOT_AGAIN_MAX: Duration = Duration::from_secs(2);
 
@@ -80,7 +79,7 @@ impl RaftNetworkFactory<C> for NetworkFactory {
     }
 }
 
-/// One other node, over one line.
+/// The client for one peer, over one kind of channel.
 pub(crate) struct PeerClient {
     links: PeerChannels,
     store: SnapshotStore,
@@ -94,7 +93,7 @@ impl PeerClient {
         self.links.client(self.target, &self.address, self.line)
     }
 
-    /// Calls with a limit, and tells openraft whether to back off.
+    /// Makes a call with a timeout. The kind of error determines whether openraft backs off.
     async fn call<T, F>(&self, action: RPCTypes, limit: Duration, future: F) -> RpcResult<T>
     where
         F: Future<Output = Result<T, tonic::Status>>,
@@ -187,7 +186,7 @@ impl RaftNetworkV2<C> for PeerClient {
         let file = snapshot.snapshot;
         let id = self.with_snapshot(&file, SnapshotStore::id_of).await;
         let id = id.map_err(|error| unreachable(error.to_string()))?;
-        // First of all, so that a snapshot is not read for a node that is away.
+        // Ask the peer first, so that the snapshot is not read for an unreachable node.
         let from = tokio::select! {
             biased;
             closed = &mut cancel => return Err(StreamingError::Closed(closed)),
@@ -237,8 +236,8 @@ impl RaftNetworkV2<C> for PeerClient {
 }
 
 impl PeerClient {
-    /// Uses the heartbeats' connection, so that no data delays it. The response also says how far this node's log has
-    /// been: a node that was rolled back must not be elected.
+    /// Uses the heartbeats' connection, so that no data delays it. The response also carries the index that the peer
+    /// remembers for this node, because a rolled-back node must not be elected.
     async fn request_vote<F>(
         &self,
         rpc: VoteRequest<C>,
@@ -257,7 +256,7 @@ impl PeerClient {
         .await
     }
 
-    /// Reads of a snapshot behind all other work: votes and appends are sent from here, too.
+    /// Accesses a snapshot on a low-priority thread, because this thread also sends votes and appends.
     async fn with_snapshot<T: Send + 'static>(
         &self,
         file: &SnapshotFile,
@@ -267,13 +266,13 @@ impl PeerClient {
         runtime::in_background(move || inspect(&store, &file)).await?
     }
 
-    /// How much of this file the other node has already.
+    /// How many bytes of this snapshot the peer already has.
     async fn offset_of(&self, id: &[u8], envelope: Option<wire::Envelope>) -> Result<u64, String> {
         let request = wire::SnapshotOffsetRequest { envelope, snapshot_id: id.to_vec().into() };
         let mut client = self.client();
         match time::timeout(OFFSET_MAX, client.snapshot_offset(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().offset),
-            // A node of an older version begins anew each time.
+            // An older release cannot resume, and always starts at 0.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(0),
             Ok(Err(status)) => Err(status.message().to_owned()),
             Err(_) => Err("the peer did not report how much of the snapshot it has".to_owned()),
@@ -281,7 +280,7 @@ impl PeerClient {
     }
 }
 
-/// Sends a snapshot block by block, from an offset on. The sum is over all of it, so all of it is read.
+/// Sends a snapshot block by block, starting at `from`. Earlier blocks are still read, for the checksum.
 async fn feed(
     mut reader: Reader,
     envelope: Option<wire::Envelope>,
@@ -321,7 +320,7 @@ async fn feed(
     sender.send(request).await.map_err(gone)
 }
 
-/// Waits until a count has not grown for a while.
+/// Returns once `count` has not changed for `SNAPSHOT_STILL_MAX`.
 async fn stands_still(count: &AtomicU64) {
     loop {
         let before = count.load(Ordering::Relaxed);

@@ -60,7 +60,8 @@ impl VoteMessage {
         }
     }
 
-    /// A transfer that names no leader counts as ordered by the one in `own_vote`, as it does on an older node.
+    /// An older node's transfer request names no leader. It is attributed to the leader in `own_vote`, as older nodes
+    /// do.
     pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
         let assumed = own_vote.filter(|_| self.leadership_transfer);
         VoteRequest {

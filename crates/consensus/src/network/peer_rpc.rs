@@ -10,10 +10,10 @@ use super::channels::ChannelKind;
 use crate::runtime::time;
 use crate::{Consensus, Unavailable};
 
-/// The longest that another node may keep a question.
+/// How long to wait for a peer's response.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 impl Consensus {
-    /// Asks the leader's own memory; on the leader, this node's.
+    /// Sends a request to the leader's handler, bypassing the log. On the leader, calls the handler directly.
     pub fn ask(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes, Unavailable>> {
         Box::pin(async move {
             if self.is_leader() {
@@ -27,7 +27,7 @@ impl Consensus {
             let answer = tokio::select! {
                 biased;
                 answer = client.ask(wire::AskRequest { envelope }) => answer,
-                // One that is frozen does not answer, and another may lead by now.
+                // A frozen leader never responds, so give up when the leader changes.
                 _ = leadership.wait_for(|now| now.leader != Some(leader)) => return Err(Unavailable::NoLeader),
                 () = time::sleep(ASK_LIMIT) => return Err(Unavailable::NoLeader),
             };

@@ -1,6 +1,7 @@
 //! Pipelined replication over one bidirectional stream, with responses in request order.
 //!
-//! One task takes the requests and passes on the responses, so a stream that is dropped takes no request from the next one.
+//! One task both reads the requests and delivers the responses, so a dropped stream cannot consume a request that is
+//! meant for its successor.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,13 +22,13 @@ use crate::mutant::Mutant;
 use crate::runtime::time;
 use crate::types::C;
 
-/// Requests that wait for HTTP/2 to take them. What comes while they wait goes into one.
+/// The number of requests that wait for HTTP/2. Entries that arrive meanwhile are batched into the next request.
 const QUEUE: usize = 1;
 
 type Request = AppendEntriesRequest<C>;
 type Response = RpcResult<AppendResult<C>>;
 
-/// Opens a stream to one node, and gives its answers.
+/// Opens a stream to one peer, and returns the stream of its responses.
 pub(crate) async fn open<'s, S>(
     links: PeerChannels,
     target: u64,
@@ -42,7 +43,7 @@ where
         Outbound { links, target, open: Some((input, queue)), pending: PendingResponses::new(time::now()) };
     let opening = client.append_stream(ReceiverStream::new(queued));
     let mut opening = pin!(time::timeout(IDLE_MAX, opening));
-    // What follows does not wait for the other node's first word; nor does the end of a stream of one request.
+    // Keep sending while the call opens, so that neither further requests nor the stream's end wait for the peer.
     let opened = loop {
         tokio::select! {
             biased;
@@ -51,7 +52,7 @@ where
         }
     };
     let inbound = opened.map_err(|status| failed(&status))?.into_inner();
-    // It has been heard of just now.
+    // The peer has just responded, so restart the timeout.
     outbound.pending.since = time::now();
     let answers = futures::stream::unfold(Some((outbound, inbound)), |both| async {
         let (mut outbound, mut inbound) = both?;
@@ -66,17 +67,17 @@ fn unreachable(why: &str) -> RPCError<C> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
-/// The way to the other node.
+/// The sending side of a stream.
 struct Outbound<S> {
     links: PeerChannels,
     target: u64,
-    /// Where requests come from and go to. None when there are no more: the other node then ends its side, too.
+    /// The source and the queue of requests. `None` after the last request; the peer then closes its side too.
     open: Option<(S, mpsc::Sender<wire::AppendStreamRequest>)>,
     pending: PendingResponses,
 }
 
 impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
-    /// Sends the next request once there is room for it, or the stream's end. Dropped before that, it has taken none.
+    /// Sends the next request, or the end of the stream, once the queue has space. Cancel-safe: no request is lost.
     async fn send(&mut self) -> RpcResult<()> {
         let Some((input, queue)) = &mut self.open else {
             return std::future::pending().await;
@@ -91,7 +92,7 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
             return Ok(());
         }
         self.open = None;
-        // The other node answers the end of the stream with its own.
+        // The peer responds by closing its side, so the end counts as a pending request.
         self.pending.sent(time::now());
         Ok(())
     }
@@ -110,7 +111,7 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
                     self.pending.answered(time::now());
                     return Some(answer.map(|answer| answer.map_err(Into::into)).map_err(|status| failed(&status)));
                 }
-                // Before more is sent: a node that takes all and says nothing must be noticed, too.
+                // Check the timeout before sending more, to detect a peer that accepts requests but never responds.
                 () = pass(time_left) => return Some(Err(unreachable("the replication stream timed out"))),
                 sent = self.send() => {
                     if let Err(error) = sent {
@@ -132,7 +133,7 @@ async fn pass(time: Option<Duration>) {
 /// Counts the requests without a response.
 struct PendingResponses {
     count: usize,
-    /// Since when a response is awaited.
+    /// When the current wait for a response began.
     since: Instant,
 }
 
@@ -153,7 +154,7 @@ impl PendingResponses {
         self.count = self.count.saturating_sub(1);
     }
 
-    /// How much longer the other node may be silent. There is no limit while no response is pending.
+    /// The time left until the timeout. There is no limit while no response is pending.
     fn time_left(&self, now: Instant) -> Option<Duration> {
         (self.count > 0).then(|| IDLE_MAX.saturating_sub(now - self.since))
     }

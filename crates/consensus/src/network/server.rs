@@ -29,19 +29,19 @@ type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// A node whose log flush has taken this long fails its heartbeats, so that the leader does not count it as healthy.
 const STALLED_FLUSH: Duration = Duration::from_secs(1);
 
-/// Whose word it must be.
+/// Which nodes may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequiredCaller {
-    /// A node's on the roll: it says who its callers are, and is believed.
+    /// A node listed in State. Such a node is trusted to state the identity of the clients that it forwards for.
     Roll,
-    /// Any member's of the group. A node that was struck off the roll keeps its vote until the group has let it go, and
-    /// may hold what none of the others does: if it could not be elected, and its leader died, nobody could.
+    /// Also any Raft member. A node removed from State keeps its vote until its removal from Raft is committed, and may
+    /// have entries that no other node has. If the leader then dies, it may be the only node that can be elected.
     Member,
-    /// A member's, or that of whoever this node follows: a leader that was let go leads until it has handed over.
+    /// Also the current leader. A leader that has left the membership still leads until it has transferred leadership.
     Leader,
 }
 
-/// The peer door of one node.
+/// One node's implementation of the peer service.
 #[derive(Clone)]
 pub struct PeerServer {
     pub(crate) consensus: Consensus,
@@ -54,7 +54,7 @@ fn fatal(error: impl std::fmt::Display) -> Status {
 }
 
 impl PeerServer {
-    /// Checks cluster and sender, and gives the body.
+    /// Checks the cluster and the sender, and returns the message body.
     fn open<T>(
         &self,
         request: &Request<T>,
@@ -66,7 +66,7 @@ impl PeerServer {
         Ok(envelope.body.clone())
     }
 
-    /// A full disk takes no entries: what cannot be kept is not begun. The leader's beats are heard.
+    /// Decodes an append request. With a full disk, requests with entries are refused, but heartbeats are accepted.
     fn admit(&self, body: &bytes::Bytes) -> Result<AppendEntriesRequest<C>, Status> {
         let request: AppendEntriesRequest<C> = unpack(body)?;
         match !request.entries.is_empty() && self.consensus.disk().health().full {
@@ -80,7 +80,8 @@ impl PeerServer {
         Ok(message.into_request(self.consensus.vote().await))
     }
 
-    /// Which snapshot it is about. An old leader may not disturb what a newer one sends.
+    /// Identifies a snapshot transfer. Refuses an old leader, which could otherwise interrupt a newer leader's
+    /// transfer.
     fn which(&self, envelope: &wire::Envelope, id: bytes::Bytes) -> Result<(Vote, TransferId), Status> {
         let (vote, meta): (Vote, types::SnapshotMeta) = unpack(&envelope.body)?;
         if vote.leader_id.term < self.consensus.term() {
@@ -90,8 +91,8 @@ impl PeerServer {
         Ok((vote, TransferId { from, id, meta }))
     }
 
-    /// When the leader that this node follows said this, at the earliest. None: whoever said it leads no more, or does not
-    /// lead yet, or nobody knows when it was.
+    /// The earliest time at which the leader can have sent this status. `None` if the sender is not this node's current
+    /// leader, or if the time is unknown.
     fn sent_at(&self, message: &wire::LeadRequest) -> Option<Instant> {
         let from = message.envelope.as_ref()?.from;
         let lead = self.consensus.leadership().borrow().clone();
@@ -125,12 +126,12 @@ impl PeerServer {
         }
     }
 
-    /// How far whoever asks was.
+    /// The durable index that this node remembers for the caller.
     fn held_by(&self, envelope: Option<&wire::Envelope>) -> u64 {
         envelope.map_or(0, |envelope| self.consensus.others().held_by(envelope.from))
     }
 
-    /// A node that has no State yet cannot know the roll; its first entries come from the leader.
+    /// Whether State lists a node. Also true if this node's State is still empty, or too old to know that id.
     fn is_on_roll(&self, node: u64) -> bool {
         let state = &self.consensus.published().state;
         state.nodes.contains_key(&NodeId(node)) || state.nodes.is_empty() || state.next_node.0 <= node
@@ -162,11 +163,11 @@ impl PeerService for PeerServer {
         let peer = request.extensions().get::<Peer>().cloned();
         let server = self.clone();
         let inbound = request.into_inner();
-        // Whatever is wrong ends the stream; the sender starts a new one.
+        // Any error ends the stream, and the sender opens a new one.
         let entries = futures::stream::unfold(inbound, move |mut inbound| {
             let (server, peer) = (server.clone(), peer.clone());
             async move {
-                // A leader that has nothing to send would keep a node that stops for as long.
+                // Otherwise an idle leader's open stream would delay this node's shutdown.
                 let next = server.consensus.unless_stopped(inbound.message()).await?;
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), RequiredCaller::Member);
@@ -180,7 +181,7 @@ impl PeerService for PeerServer {
             let body = pack(&answer)?;
             Ok(wire::AppendStreamResponse { body })
         });
-        // Left open, it would keep the door of a node that stops.
+        // An open stream would keep the peer listener from shutting down.
         let stopped = self.consensus.0.stop.clone().cancelled_owned();
         Ok(Response::new(Box::pin(answers.take_until(stopped))))
     }
@@ -235,7 +236,7 @@ impl PeerService for PeerServer {
         let (answer, answered) = tokio::sync::oneshot::channel();
         let (incoming, store) = (self.consensus.incoming().clone(), self.consensus.snapshots().clone());
         let (raft, meta) = (self.consensus.raft().clone(), which.meta.clone());
-        // A task of its own: when the caller is gone, this call is dropped, and what has come must be kept.
+        // Use a separate task: this call is dropped when the caller disconnects, and the received part must be kept.
         self.consensus.spawn(async move {
             let received = incoming.receive(&store, which, first.offset, inbound).await;
             let installed = match received {
@@ -244,7 +245,7 @@ impl PeerService for PeerServer {
                     .map_err(fatal),
                 Err(status) => Err(status),
             };
-            // Whoever asked may be gone.
+            // The caller may have disconnected.
             let _ = answer.send(installed);
         });
         let installed = answered.await.map_err(|_| fatal("this node is stopping"))??;
@@ -269,7 +270,7 @@ impl PeerService for PeerServer {
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let envelope = request.get_ref().envelope.as_ref();
         let body = self.open(&request, envelope, RequiredCaller::Roll)?;
-        // An older program does not say its vote.
+        // An older release does not send its vote.
         let reported = envelope.zip(unpack(&body).ok());
         let witness = reported.map(|(envelope, vote)| FollowerConfirmation { node: envelope.from, vote });
         let index = self.consensus.read_index_for(witness).await.map_err(fatal)?;
@@ -283,7 +284,7 @@ impl PeerService for PeerServer {
     ) -> Result<Response<wire::ProposeResponse>, Status> {
         self.open(&request, request.get_ref().envelope.as_ref(), RequiredCaller::Roll)?;
         let proposals = request.into_inner().entries.into_iter().map(|bytes| async move {
-            // One that cannot be read is tried again alone; the others have nothing to do with it.
+            // An undecodable proposal is retried on its own, and does not fail the rest of the batch.
             let verdict = match proposal::decode(&bytes) {
                 Ok(forwarded) => self.consensus.propose_here(forwarded).await,
                 Err(why) => {
@@ -325,7 +326,7 @@ impl PeerService for PeerServer {
             let published = self.consensus.published();
             self.consensus.programs().merge_known(known, &published.state, at);
             self.consensus.hear_differed(message.differed_age_ms, at);
-            // Either can end a node for good.
+            // Either call can stop a node permanently, so only the current leader's status gets here.
             self.consensus.hear_compare(message.compare_index, message.odd_index);
             self.consensus.hear_held(&message.held, message.committed_index);
         }

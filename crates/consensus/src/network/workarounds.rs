@@ -8,7 +8,7 @@ use crate::mutant::Mutant;
 use crate::snapshot::SnapshotFile;
 use crate::types::{C, LogId, Raft, Vote, log_id};
 
-/// Takes a snapshot, and returns when a crash cannot take away what is in it.
+/// Installs a snapshot, and returns once its content is durable.
 pub(crate) async fn install(
     raft: &Raft,
     vote: Vote,
@@ -22,11 +22,12 @@ pub(crate) async fn install(
     Ok(raft.install_full_snapshot(vote, snapshot).await?)
 }
 
-/// A log that ends before a snapshot does may end with entries of a later leader than the snapshot's last, which were
-/// never committed. Left there they would count as the log's end, and nothing could be appended behind the snapshot.
+/// Truncates uncommitted entries from a later leader than the snapshot's last entry. A log that is shorter than the
+/// snapshot can end with such entries. openraft would treat them as the end of the log, and could not append after the
+/// snapshot.
 ///
-/// The node must have been told that `last` is committed: then whatever takes their place meanwhile is committed as it
-/// comes, and is not cut.
+/// The node must already know that `last` is committed. Any entries that replace the tail meanwhile are then committed
+/// on arrival, and are not truncated.
 async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
     let first = raft.with_raft_state(move |state| {
         let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;
@@ -34,15 +35,15 @@ async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), Raft
         ids.find(|id| *id > last)
     });
     if let Some(first) = first.await? {
-        // A log is cut where it has another entry than its leader says, and no leader has written this one.
+        // openraft truncates the log where it conflicts with the leader's previous entry. No real entry has this id.
         let other = log_id(0, 0, first.index);
         raft.append_entries(beat(vote, Some(other), None)).await?.ok();
     }
     Ok(())
 }
 
-/// A request without entries, in the leader's name. A rejection needs no handling: it is expected, or the
-/// snapshot gets it too.
+/// An append request without entries, under the leader's vote. A rejection needs no handling: either it is expected, or
+/// the snapshot is rejected for the same reason.
 fn beat(vote: Vote, previous: Option<LogId>, committed: Option<LogId>) -> AppendEntriesRequest<C> {
     AppendEntriesRequest { vote, prev_log_id: previous, entries: Vec::new(), leader_commit: committed }
 }

@@ -1,6 +1,6 @@
 //! Tracks requests that are in the leader's log but not yet applied.
 //!
-//! Their outcome is unknown, so no caller may be told that such a request was refused.
+//! Their outcome is unknown, so the leader must not report such a request as refused.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use reeve_domain::{Entry, digest};
 
-/// Requests under way. Cheap to clone.
+/// The requests in flight. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct InFlightRequests(Arc<Inner>);
 
@@ -19,7 +19,7 @@ struct Inner {
     written: Mutex<TermRequests>,
 }
 
-/// By their hashes: two that share one only wait for each other.
+/// The hashes of one term's requests. A collision only makes one request wait for another.
 #[derive(Default)]
 struct TermRequests {
     term: u64,
@@ -27,8 +27,8 @@ struct TermRequests {
 }
 
 impl InFlightRequests {
-    /// It is about to be written to the log. What was written in an earlier term is applied, or gone, before a leader is
-    /// settled in the next one.
+    /// Records a request that is about to be appended. Requests of earlier terms are forgotten: they are applied or
+    /// truncated before the leader commits an entry of its own term.
     pub(crate) fn write(&self, term: u64, entry: &Entry) {
         let hash = self.hash(entry);
         let mut written = self.0.written.lock();
@@ -38,13 +38,13 @@ impl InFlightRequests {
         written.requests.insert(hash);
     }
 
-    /// The hash of one that is applied. On a node that does not lead there is nothing to look for.
+    /// The hash of an applied entry, or `None` if no requests are tracked, as is usual on a follower.
     pub(crate) fn hash_if_any(&self, entry: &Entry) -> Option<u64> {
         let is_any = !self.0.written.lock().requests.is_empty();
         is_any.then(|| self.hash(entry))
     }
 
-    /// They were applied, and the State that knows what became of them is published.
+    /// Forgets applied requests. Call this after publishing the State that holds their outcomes.
     pub(crate) fn settled(&self, hashes: impl Iterator<Item = u64>) {
         let mut written = self.0.written.lock();
         for hash in hashes {
@@ -52,13 +52,13 @@ impl InFlightRequests {
         }
     }
 
-    /// Whether an earlier try of the same request may yet be carried out.
+    /// Whether an earlier attempt of the same request may still be applied.
     pub(crate) fn holds(&self, entry: &Entry) -> bool {
         let hash = self.hash(entry);
         self.0.written.lock().requests.contains(&hash)
     }
 
-    /// By the caller's name for it; without one, by what it says.
+    /// Hashes the actor and the request id, or the actor and the command if there is no id.
     fn hash(&self, entry: &Entry) -> u64 {
         let who = entry.actor.name();
         match &entry.request {
@@ -90,20 +90,20 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_under_way_from_the_log_to_the_state() {
+    fn a_request_is_in_flight_from_append_until_it_is_published() {
         let under_way = InFlightRequests::default();
         let (one, other) = (entry("ann", Some("r-1")), entry("ann", Some("r-2")));
         under_way.write(3, &one);
         assert!(under_way.holds(&one) && !under_way.holds(&other));
-        assert!(!under_way.holds(&entry("ben", Some("r-1"))), "another's of the same name");
+        assert!(!under_way.holds(&entry("ben", Some("r-1"))), "the same id from another actor");
         assert!(!under_way.holds(&entry("ann", None)));
         under_way.write(3, &entry("ann", None));
-        assert!(under_way.holds(&entry("ann", None)), "without a name it is what it says");
+        assert!(under_way.holds(&entry("ann", None)), "a request without an id is identified by its command");
         under_way.write(3, &other);
         let hash = under_way.hash_if_any(&one);
         under_way.settled(hash.into_iter());
         assert!(!under_way.holds(&one) && under_way.holds(&other));
         under_way.write(4, &one);
-        assert!(!under_way.holds(&other), "of an earlier term");
+        assert!(!under_way.holds(&other), "requests of an earlier term are forgotten");
     }
 }

@@ -1,11 +1,11 @@
 //! Appends proposals to the log on the leader, and forwards them in batches from a follower.
 //!
 //! ```text
-//! propose ─► leads? ──► Gate (again) ─► stamp ─► log
+//! propose ─► leads? ──► policy (again) ─► stamp ─► log
 //!              └─ no ─► queue ─► ≤ 512 in a batch, ≤ 4 batches under way ─► the leader's propose_here
 //! ```
-//! While there is no leader a proposal waits until its deadline. On a change of leader what was under way is
-//! given up and sent again: the domain answers a request that it has seen before with its first answer.
+//! Without a leader, a proposal waits until its deadline. When the leader changes, proposals in flight are sent again.
+//! That is safe because the state machine returns the original result for a request that it has seen before.
 
 pub(crate) mod in_flight;
 
@@ -36,17 +36,17 @@ use crate::network::channels::ChannelKind;
 const BATCH_MAX: usize = 512;
 /// Bytes in one batch, unless a single proposal is larger.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// An entry is metadata; one that is larger would hold up everything behind it.
+/// Entries hold only metadata. A larger one would delay all entries after it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// A schema push lists thousands of files in one entry, and masking rules thousands of tables. Both are rare.
 const LARGE_ENTRY_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
 /// Batches under way at once.
 const BATCHES_MAX: usize = 4;
-/// Proposals that wait to be sent; more are held back at the door.
+/// The capacity of the queue. When it is full, callers wait.
 const QUEUE: usize = 4096;
 /// The longest one batch may take before it is given up and sent again.
 const BATCH_LIMIT: Duration = Duration::from_secs(5);
-/// The pause after a failed try, so that a leader that is just coming up is not stormed.
+/// The pause after a failed attempt, so that retries do not overload a new leader.
 const PAUSE: Duration = Duration::from_millis(20);
 
 struct QueuedProposal {
@@ -54,7 +54,7 @@ struct QueuedProposal {
     answer: oneshot::Sender<Option<LeaderDecision>>,
 }
 
-/// The queue towards the leader.
+/// The queue of proposals to forward to the leader.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     queue: mpsc::Sender<QueuedProposal>,
@@ -86,7 +86,7 @@ impl ForwardTask {
             let Ok(permit) = under_way.clone().acquire_owned().await else {
                 return;
             };
-            // While this one waited for its place, more may have come.
+            // More proposals may have arrived while this batch waited for its permit.
             while batch.len() < BATCH_MAX {
                 let Ok(more) = self.waiting.try_recv() else { break };
                 batch.push(more);
@@ -102,7 +102,7 @@ impl ForwardTask {
     }
 }
 
-/// How many of them go into one message; at least one.
+/// How many proposals fit into one message; at least one.
 fn fitting(batch: &[QueuedProposal]) -> usize {
     let mut bytes = 0;
     let fits = |queued: &&QueuedProposal| {
@@ -112,7 +112,7 @@ fn fitting(batch: &[QueuedProposal]) -> usize {
     batch.iter().take_while(fits).count().max(1)
 }
 
-/// Sends one batch; when it fails, or the leader changes, everyone is told to try again.
+/// Sends one batch. If that fails or the leader changes, each waiter gets `None` and retries.
 async fn send(consensus: &Consensus, batch: Vec<QueuedProposal>) {
     let mut leadership = consensus.leadership();
     let lead = leadership.borrow_and_update().clone();
@@ -132,7 +132,7 @@ async fn send(consensus: &Consensus, batch: Vec<QueuedProposal>) {
     let mut results = results.unwrap_or_default().into_iter();
     for answer in answers {
         let verdict = results.next().and_then(|bytes| proposal::decode_decision(&bytes).ok());
-        // Whoever asked may have reached its deadline.
+        // The caller may have reached its deadline.
         drop(answer.send(verdict));
     }
 }
@@ -154,7 +154,7 @@ impl Consensus {
     ) -> BoxFuture<'_, Result<Committed, Unavailable>> {
         Box::pin(async move {
             if let Err(refusal) = self.check_version(&self.published().state, &proposal.entry.command) {
-                // Here already: a leader of an older release could not even read it.
+                // Refuse before forwarding, because a leader of an older release could not decode the command.
                 return Ok(self.refused(refusal));
             }
             let mut packed = None;
@@ -174,7 +174,7 @@ impl Consensus {
         })
     }
 
-    /// How far each voter's clock is from the one in the middle, in milliseconds; nothing on a node that does not lead.
+    /// Each voter's offset from the median clock, in milliseconds. Empty unless this node is the leader.
     pub fn clock_offsets(&self) -> BTreeMap<u64, i64> {
         match self.is_leader() {
             true => self.log_time().offsets(self.asking()),
@@ -195,7 +195,7 @@ impl Consensus {
         Committed { revision: self.published().state.revision, outcome: Err(refusal) }
     }
 
-    /// Packs it once, and only when it has to travel.
+    /// Makes one attempt. The proposal is encoded only if it must be forwarded, and `packed` caches the bytes.
     async fn try_propose(
         &self,
         proposal: &ForwardedProposal,
@@ -222,8 +222,8 @@ impl Consensus {
         Ok(Some(verdict))
     }
 
-    /// A refusal says that nothing has come of a request and nothing will. While an earlier try of it may be in the log
-    /// nobody can say so, and it waits for what becomes of that; an earlier try that was carried out has its answer.
+    /// A refusal promises that the request has had no effect and never will. So while an earlier attempt may be in the
+    /// log, the caller must retry instead. If an earlier attempt was applied, its result is returned.
     fn refuse(&self, entry: &Entry, refusal: Refusal) -> LeaderDecision {
         if Mutant::RefuseBlindly.is_planted() {
             return LeaderDecision::Refused(refusal);
@@ -232,7 +232,7 @@ impl Consensus {
         if !is_settled || self.under_way().holds(entry) {
             return LeaderDecision::Again;
         }
-        // Looked at behind that: what is under way no longer is in it.
+        // Read State after the check above: a request that is no longer in flight has its result in State.
         let published = self.published();
         let requests = &published.state.requests;
         let known = entry.request.as_ref().and_then(|key| requests.recall(entry.actor.name(), key));
@@ -249,11 +249,11 @@ impl Consensus {
     async fn wait_for_leader(&self) {
         time::sleep(PAUSE).await;
         let mut leadership = self.leadership();
-        // The watch ends with the node; then the deadline ends the wait.
+        // If the node stops, this returns an error, and the caller's deadline ends the retries.
         let _ = leadership.wait_for(|lead| lead.leader.is_some()).await;
     }
 
-    /// Writes a proposal as the leader: policy once more, the stamp, the log.
+    /// Handles a proposal on the leader: checks policy again, sets the timestamp, and appends the entry.
     pub(crate) async fn propose_here(&self, proposal: ForwardedProposal) -> LeaderDecision {
         if !self.is_leader() {
             return LeaderDecision::Again;
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_what_fits_in_one_message_and_never_nothing() {
+    fn a_batch_fits_in_one_message_and_is_never_empty() {
         let queued =
             |bytes: usize| QueuedProposal { bytes: vec![0; bytes].into(), answer: oneshot::channel().0 };
         let half = BATCH_BYTES_MAX / 2;

@@ -1,11 +1,12 @@
 //! Follower-confirmed reads: of three voters, the leader and the requesting follower are a quorum.
 //!
 //! ```text
-//! reads begin ─► follower looks at its vote ─► leader: the same vote, and we two are a quorum ─► the index, at once
-//!                                                     └ otherwise: a round of heartbeats, as for its own reads
+//! reads begin ─► follower sends its vote ─► leader: same vote, and the two are a quorum ─► read index, at once
+//!                                              └ otherwise: a round of heartbeats, as for its own reads
 //! ```
-//! A round of heartbeats shows that a quorum still had the leader's vote after the reads began, so that no later leader
-//! had acknowledged anything by then. The follower's word shows the same, in one trip for two. No clock comes into it.
+//! A round of heartbeats proves that a quorum still held the leader's vote after the reads began, so no later leader
+//! had acknowledged anything by then. The follower's vote proves the same with one round trip instead of two. Neither
+//! depends on clocks.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::Consensus;
 use crate::mutant::Mutant;
 use crate::types::Vote;
 
-/// Whom a node followed after the reads began that it asks for.
+/// A follower's vote, sampled after the reads in its ReadIndex request began.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FollowerConfirmation {
     pub(crate) node: u64,
@@ -23,7 +24,7 @@ pub(crate) struct FollowerConfirmation {
 }
 
 impl FollowerConfirmation {
-    /// Whether it makes a quorum with a leader of this vote: of both groups, while one becomes the other.
+    /// Whether this follower and the leader with `vote` form a quorum, in both halves of a joint configuration.
     fn confirms(&self, vote: &Vote, configs: &[BTreeSet<u64>]) -> bool {
         let both = BTreeSet::from([self.node, vote.leader_id.node_id]);
         let is_quorum = |voters: &BTreeSet<u64>| voters.intersection(&both).count() > voters.len() / 2;
@@ -32,19 +33,19 @@ impl FollowerConfirmation {
 }
 
 impl Consensus {
-    /// This node's vote, from consensus itself: what others are told of it lags, and may name a leader that this node has
-    /// helped to replace.
+    /// This node's vote, read from the Raft core. The metrics lag, and may name a leader that this node has already
+    /// voted to replace.
     pub(crate) async fn vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| *state.vote_ref()).await.ok()
     }
 
-    /// The index that reads must wait for, when this node leads and a witness is all that it needs.
+    /// The read index, if this node is the leader and the follower's confirmation completes a quorum.
     pub(crate) async fn index_witnessed(&self, witness: FollowerConfirmation) -> Option<u64> {
         let lookup = self.raft().with_raft_state(move |state| {
             let (vote, group) = (state.vote_ref(), state.membership_state.effective());
             let is_confirmed =
                 witness.confirms(vote, group.get_joint_config()) || Mutant::BelieveWitness.is_planted();
-            // Until an entry of its own is committed, a leader may lack what the one before it acknowledged.
+            // Until an entry of its own term commits, a leader's commit index may not cover all acknowledged writes.
             let settled = state.cluster_committed().filter(|id| *id.committed_leader_id() == vote.leader_id);
             let leads = state.server_state == ServerState::Leader;
             settled.filter(|_| leads && is_confirmed).map(|id| id.index)
@@ -63,21 +64,21 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_counts_where_it_and_the_leader_are_a_quorum() {
+    fn a_follower_confirms_a_read_when_it_and_the_leader_are_a_quorum() {
         let vote = Vote::new_committed(3, 1);
         assert!(confirms(2, vote, &[&[1, 2, 3]]));
         assert!(confirms(2, vote, &[&[1, 2], &[1, 2, 3]]));
-        assert!(!confirms(2, vote, &[&[1, 2, 3, 4]]), "half of them");
+        assert!(!confirms(2, vote, &[&[1, 2, 3, 4]]), "two of four are no quorum");
         assert!(!confirms(2, vote, &[&[1, 2, 3, 4, 5]]));
         assert!(!confirms(4, vote, &[&[1, 2, 3]]), "a learner");
         assert!(!confirms(1, vote, &[&[1, 2, 3]]), "the leader counts once");
-        assert!(!confirms(2, vote, &[&[2, 3, 4]]), "a leader that was let go");
-        assert!(!confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]), "of the old group only");
+        assert!(!confirms(2, vote, &[&[2, 3, 4]]), "a leader that was removed");
+        assert!(!confirms(2, vote, &[&[1, 2, 3], &[1, 3, 4]]), "a quorum of the old configuration only");
         assert!(!confirms(2, vote, &[]));
     }
 
     #[test]
-    fn a_witness_of_another_vote_counts_for_nothing() {
+    fn a_follower_with_another_vote_does_not_confirm_a_read() {
         let others = [
             Vote::new(4, 3),
             Vote::new(3, 1),

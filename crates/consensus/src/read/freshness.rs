@@ -9,20 +9,20 @@ use tokio::time::Instant;
 
 use crate::runtime::time;
 
-/// Words of the leader that are kept until this node has applied what they speak of.
+/// How many leader contacts are kept. An older one is needed until this node has applied a newer one's commit index.
 const CONTACTS_MAX: usize = 64;
 
-/// What the leader told this node.
+/// The status messages that this node has received from the leader.
 ///
-/// The network may hold a word back for a while. So the leader sends each node's own clock back, as the node last
-/// told it: a word is as old as the clock in it, however long it travelled.
+/// The network may delay a message. So the leader echoes the clock reading that this node last reported, and a message
+/// counts as sent at that reading, however long it travelled.
 #[derive(Clone)]
 pub(crate) struct Freshness {
     contacts: Arc<Mutex<VecDeque<LeaderContact>>>,
-    /// The other nodes' clocks, as they last told them.
+    /// The clock reading that each peer last reported.
     clocks: Arc<Mutex<BTreeMap<u64, u64>>>,
     started: Instant,
-    /// What this node's clock began with: by chance, so that another life's clock is not mistaken for this one's.
+    /// The clock's initial value. It is random, so that a reading from before a restart is not mistaken for a new one.
     start_ms: u64,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Freshness {
 struct LeaderContact {
     term: u64,
     at: Instant,
-    /// No word up to this one was said later.
+    /// The latest `at` of this contact and all earlier ones.
     latest: Instant,
     committed_index: u64,
     quorum_age: Duration,
@@ -46,12 +46,12 @@ impl Freshness {
         }
     }
 
-    /// This node's clock, for the leader to send back.
+    /// This node's clock reading, for the leader to echo.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.start_ms + (time::now() - self.started).as_millis() as u64
     }
 
-    /// The other nodes' clocks, as they last told them.
+    /// The clock reading that each peer last reported.
     pub(crate) fn clocks(&self) -> BTreeMap<u64, u64> {
         self.clocks.lock().clone()
     }
@@ -60,21 +60,21 @@ impl Freshness {
         self.clocks.lock().insert(node, clock_ms);
     }
 
-    /// The leader of `term` had committed so far when a quorum last answered it, so long ago. It said so after this
-    /// node's clock stood at `clock_ms`.
+    /// Records a leader's status: its commit index, and the time since a quorum last responded to it. The status was
+    /// sent after this node's clock read `clock_ms`.
     pub(crate) fn record_contact(&self, term: u64, committed_index: u64, quorum_age_ms: u64, clock_ms: u64) {
         if let Some(at) = self.sent_at(clock_ms) {
             self.record_contact_at(term, committed_index, quorum_age_ms, at);
         }
     }
 
-    /// When a word was said, at the earliest, that carries this clock. None: this node's never stood there.
+    /// The earliest send time of a message that echoes `clock_ms`. `None` if this node's clock never had that value.
     pub(crate) fn sent_at(&self, clock_ms: u64) -> Option<Instant> {
         let is_own = (self.start_ms..=self.clock_ms()).contains(&clock_ms);
         is_own.then(|| self.started + Duration::from_millis(clock_ms - self.start_ms))
     }
 
-    /// A word that was said no earlier than `at`. A leader hears its own, too.
+    /// Records a status that was sent no earlier than `at`. The leader records its own status too.
     pub(crate) fn record_contact_at(&self, term: u64, committed_index: u64, quorum_age_ms: u64, at: Instant) {
         let mut contacts = self.contacts.lock();
         if contacts.back().is_some_and(|last| term < last.term) {
@@ -95,7 +95,7 @@ impl Freshness {
         contacts.push_back(contact);
     }
 
-    /// The bound for a node that has applied so far; none when it heard nothing that it has applied.
+    /// The upper bound on staleness at `applied_index`. `None` if this node has applied no contact's commit index.
     pub(crate) fn staleness(&self, applied_index: u64) -> Option<Duration> {
         self.staleness_at(applied_index, time::now())
     }
@@ -104,7 +104,7 @@ impl Freshness {
         let contacts = self.contacts.lock();
         let mut least: Option<Duration> = None;
         for contact in contacts.iter().rev() {
-            // Nearly always the last word is all that a read has to look at.
+            // Earlier contacts cannot lower the bound. Usually this stops the loop after the newest contact.
             if least.is_some_and(|least| least <= now.duration_since(contact.latest)) {
                 break;
             }
@@ -117,7 +117,7 @@ impl Freshness {
 }
 
 impl LeaderContact {
-    /// How old a view is, at the most, that holds what this word speaks of.
+    /// The maximum staleness of a view that includes this contact's commit index.
     fn age(&self, now: Instant) -> Duration {
         now.duration_since(self.at) + self.quorum_age
     }
@@ -128,13 +128,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_is_as_old_as_the_silence_and_what_the_leader_admits() {
+    fn staleness_is_the_contacts_age_plus_the_leaders_quorum_age() {
         let (freshness, start) = (Freshness::new(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(freshness.staleness_at(10, at(0)), None);
         freshness.record_contact_at(1, 10, 50, at(0));
         assert_eq!(freshness.staleness_at(10, at(100)), Some(Duration::from_millis(150)));
-        assert_eq!(freshness.staleness_at(9, at(100)), None, "it has not applied what the leader spoke of");
+        assert_eq!(
+            freshness.staleness_at(9, at(100)),
+            None,
+            "the node has not applied the leader's commit index"
+        );
         freshness.record_contact_at(1, 20, 0, at(100));
         assert_eq!(freshness.staleness_at(10, at(100)), Some(Duration::from_millis(150)));
         assert_eq!(freshness.staleness_at(20, at(100)), Some(Duration::ZERO));
@@ -142,12 +146,12 @@ mod tests {
         assert_eq!(
             freshness.staleness_at(99, at(300)),
             Some(Duration::from_millis(200)),
-            "an old leader is not heard"
+            "a contact from an earlier term is ignored"
         );
     }
 
     #[test]
-    fn a_word_is_kept_only_while_no_later_one_says_more() {
+    fn a_contact_is_dropped_when_a_later_one_supersedes_it() {
         let freshness = Freshness::new();
         let start = Instant::now() - Duration::from_secs(1);
         let at = |ms| start + Duration::from_millis(ms);
@@ -157,17 +161,21 @@ mod tests {
         assert_eq!(kept(), 1);
         freshness.record_contact_at(1, 12, 0, at(200));
         freshness.record_contact_at(1, 12, 400, at(300));
-        assert_eq!(kept(), 3, "one that is behind may need the first, and the last says less");
+        assert_eq!(
+            kept(),
+            3,
+            "a lagging node needs the first contact, and the last one is staler than the second"
+        );
         let age = |applied| freshness.staleness_at(applied, at(1_000)).map(|age| age.as_millis());
         assert_eq!([9, 10, 12].map(age), [None, Some(950), Some(800)]);
     }
 
     #[test]
-    fn the_youngest_word_counts_wherever_it_stands() {
+    fn the_freshest_contact_counts_whatever_the_arrival_order() {
         let freshness = Freshness::new();
         let start = Instant::now() - Duration::from_secs(1);
         let at = |ms| start + Duration::from_millis(ms);
-        // The second and the third were held back on their way.
+        // The second and third messages were delayed in transit.
         for (index, sent_ms) in [(10, 500), (11, 100), (12, 200)] {
             freshness.record_contact_at(1, index, 0, at(sent_ms));
         }
@@ -180,7 +188,7 @@ mod tests {
         freshness.record_contact(1, 10, 0, 0);
         freshness.record_contact(1, 10, 0, freshness.start_ms - 1);
         freshness.record_contact(1, 10, 0, freshness.clock_ms() + 60_000);
-        assert_eq!(freshness.staleness(10), None, "a clock that this node never had");
+        assert_eq!(freshness.staleness(10), None, "this node's clock never had these readings");
         let clock_ms = freshness.clock_ms();
         std::thread::sleep(Duration::from_millis(30));
         freshness.record_contact(1, 10, 50, clock_ms);

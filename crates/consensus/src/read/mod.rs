@@ -24,8 +24,8 @@ use crate::network::channels::ChannelKind;
 /// Readers that wait for one round.
 const WAITING_MAX: usize = 4096;
 const ROUND_LIMIT: Duration = Duration::from_secs(2);
-/// A round costs all nodes about as much as so many answers do. After one that served as many, the next one gathers for a
-/// tick of the runtime's clock; who reads alone waits for nothing.
+/// A round costs the cluster about as much as serving this many reads. After a round with at least this many readers,
+/// the loop pauses for one timer tick to batch more. A lone reader is never delayed.
 const MANY: usize = 10;
 const REST: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub enum ReadConsistency {
     /// Sees everything that was acknowledged before it began.
     Linearizable,
-    /// Sees at least this revision. That holds on a node that has recovered nothing more; how old it is may be unknown.
+    /// Sees at least this revision. A node can serve this without a leader, so the staleness may be unknown.
     AtLeast(Revision),
     /// Answers at once; flagged when staler than this.
     Bounded(Duration),
@@ -47,9 +47,9 @@ pub enum ReadConsistency {
 #[derive(Clone, Debug)]
 pub struct ReadView {
     pub published: Arc<PublishedState>,
-    /// None: nobody knows.
+    /// `None` if unknown.
     pub staleness: Option<Duration>,
-    /// The bound that was asked for does not hold, or nobody knows how old this is.
+    /// The staleness is unknown, or exceeds the requested bound.
     pub stale: bool,
 }
 
@@ -83,7 +83,7 @@ impl ReadQueue {
         (ReadQueue { waiters, rounds }, ReadIndexTask { waiting, count })
     }
 
-    /// The index that the next round gives; none when there was no leader to ask.
+    /// Waits for the next round and returns its read index. `None` if the round failed.
     async fn index(&self) -> Option<u64> {
         let (sender, receiver) = oneshot::channel();
         self.waiters.send(sender).await.ok()?;
@@ -94,14 +94,14 @@ impl ReadQueue {
 impl ReadIndexTask {
     pub(crate) async fn run(mut self, consensus: Consensus) {
         let mut waiters = Vec::new();
-        // Whoever comes while a round is under way waits for the next one: a round that began before the
-        // question could miss what was acknowledged between.
+        // A reader that arrives during a round waits for the next one. A round that began before the read could miss a
+        // write that was acknowledged in between.
         while self.waiting.recv_many(&mut waiters, WAITING_MAX).await > 0 {
             self.count.fetch_add(1, Ordering::Relaxed);
             let index = time::timeout(ROUND_LIMIT, consensus.round()).await.ok().flatten();
             let is_busy = waiters.len() >= MANY;
             for waiter in waiters.drain(..) {
-                // Whoever asked may have reached its deadline.
+                // The reader may have reached its deadline.
                 let _ = waiter.send(index);
             }
             if is_busy {
@@ -112,7 +112,7 @@ impl ReadIndexTask {
 }
 
 impl Consensus {
-    /// A view that is as fresh as asked, or says that it is not.
+    /// Returns a view at the requested consistency level. A view that misses its staleness bound is flagged.
     pub fn read(
         &self,
         level: ReadConsistency,
@@ -140,22 +140,22 @@ impl Consensus {
         })
     }
 
-    /// How often this node asked how far the group has come, for however many who waited.
+    /// The number of ReadIndex rounds that this node has run.
     pub fn read_rounds(&self) -> u64 {
         self.read_queue().rounds.load(Ordering::Relaxed)
     }
 
-    /// How old this node's view may be.
+    /// The upper bound on this node's staleness.
     pub fn staleness(&self) -> Option<Duration> {
         self.age_of(&self.published())
     }
 
-    /// How old a view may be that was taken before.
+    /// The upper bound on the staleness of a view that was taken earlier.
     pub fn age_of(&self, view: &PublishedState) -> Option<Duration> {
         if Mutant::UnderstateAge.is_planted() {
             return Some(Duration::ZERO);
         }
-        // The leader hears itself, too: what it said a moment ago holds while newer entries are being applied.
+        // The leader also uses its own recent status messages, which give a bound while it applies newer entries.
         let lead = self.leadership().borrow().clone();
         let applied = view.applied_index;
         let own = lead.commit_status().filter(|status| status.committed_index <= applied);
@@ -164,7 +164,7 @@ impl Consensus {
     }
 
     fn view(&self, max: Option<Duration>) -> ReadView {
-        // The age last: who is stopped for a while between the two has an older view, and says so.
+        // Compute the age last, so that it includes any pause of this process after it took the view.
         let published = self.published();
         let staleness = self.age_of(&published);
         let stale = staleness.is_none_or(|age| max.is_some_and(|max| age > max));
@@ -183,7 +183,7 @@ impl Consensus {
         }
     }
 
-    /// One question to the leader for all who wait.
+    /// Runs one ReadIndex round for all waiting readers.
     async fn round(&self) -> Option<u64> {
         if self.is_leader() {
             let linearizer = self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
@@ -193,22 +193,22 @@ impl Consensus {
         let leader = leadership.borrow_and_update().leader?;
         let address = self.address_of(leader)?;
         let mut client = self.links().client(leader, &address, ChannelKind::Beat);
-        // Looked at now, when all who wait for this round have begun.
+        // Sample the vote now, after all reads of this round have begun.
         let envelope = self.links().envelope(leader, &self.vote().await?).ok()?;
         tokio::select! {
             biased;
             answer = client.read_index(wire::ReadIndexRequest { envelope }) => {
                 let answer = answer.ok()?.into_inner();
-                // A node that was rolled back has forgotten whom it voted for, and is no witness.
+                // A rolled-back node has forgotten how it voted, so its vote must not confirm a read.
                 self.others().remind(answer.caller_held).ok()?;
                 Some(answer.index)
             }
-            // One that is frozen would hold up every reader here, although another leads by now.
+            // A frozen leader would block every reader on this node, so give up when the leader changes.
             _ = leadership.wait_for(|now| now.leader != Some(leader)) => None,
         }
     }
 
-    /// The leader's side of a follower's round: it joins the leader's own, unless the two need nobody else.
+    /// Serves a follower's ReadIndex request. Joins the leader's next round, unless the two nodes are a quorum.
     pub(crate) async fn read_index_for(
         &self,
         witness: Option<FollowerConfirmation>,
@@ -221,7 +221,7 @@ impl Consensus {
         self.leader_read_index().await
     }
 
-    /// How far the group has come, by a round of this node's own, which must lead.
+    /// Gets the read index from this node's next round. Fails unless this node is the leader.
     pub(crate) async fn leader_read_index(&self) -> Result<u64, Unavailable> {
         if !self.is_leader() {
             return Err(Unavailable::NoLeader);
@@ -233,12 +233,12 @@ impl Consensus {
         self.board().reached.index.wait(index).await;
     }
 
-    /// Returns when this node has the revision. It may never: the caller has a deadline, or a stream that ends.
+    /// Waits until this node has applied the revision. That may never happen, so the caller must limit the wait.
     pub async fn wait_for_revision(&self, revision: Revision) {
         self.board().reached.revision.wait(revision.0).await;
     }
 
-    /// Returns when an operation, a group or somebody's rights have changed since a revision.
+    /// Waits until an operation, a group or a principal has changed after a revision.
     pub async fn wait_for_work(&self, since: Revision) {
         self.board().reached.work.wait(since.next().0).await;
     }

@@ -1,10 +1,11 @@
 //! Encodes and decodes a snapshot's payload: the State.
 //!
 //! ```text
-//! before the cluster is founded:  State
-//! after:                          head | (length | piece)*          see docs/contributing/decisions/0022
+//! before bootstrap:  State
+//! afterwards:        head | (length | piece)*          see docs/contributing/decisions/0022
 //! ```
-//! The head reads as a State of a later release, so a program of before says what to install, and takes it for no damage.
+//! The head decodes as a State of a later release. So a release that predates pieces asks for an upgrade instead of
+//! reporting damage.
 
 use std::io::{self, Read, Write};
 
@@ -17,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::decode::{PartialCluster, PartialState, unknown_state};
 use crate::release;
 
-/// How a head begins, and no State does: a map of two, and the first one's name.
+/// The first bytes of a head: a map of two fields, the first named `pieces`. No State begins like this.
 const BEGINS: &[u8] = b"\x82\xa6pieces";
-/// How pieces are laid out.
+/// The version of the pieces' layout.
 const LAYOUT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -28,12 +29,12 @@ struct Head {
     cluster: PartialCluster,
 }
 
-/// Why there is no State.
+/// Why a payload could not be decoded.
 #[derive(Debug)]
 pub(super) enum BodyError {
-    /// The file does not give its bytes.
+    /// Reading the file failed.
     File(io::Error),
-    /// Nobody wrote this.
+    /// The payload is not valid in any release.
     Damaged(String),
     /// Another release wrote it.
     Unknown(String),
@@ -45,7 +46,7 @@ impl From<io::Error> for BodyError {
     }
 }
 
-/// Writes a State so that every node of its cluster can read it.
+/// Writes a State in a format that every node of its cluster can read.
 pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
     let version = state.cluster.version;
     if version < version::PIECES {
@@ -63,7 +64,7 @@ pub(super) fn write(state: &State, to: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads a State of any release, to the last byte.
+/// Reads a State in either format. Trailing bytes are an error.
 pub(super) fn read(mut from: impl Read) -> Result<State, BodyError> {
     let mut first = Vec::new();
     from.by_ref().take(BEGINS.len() as u64).read_to_end(&mut first)?;
@@ -104,7 +105,7 @@ fn in_pieces(mut from: impl Read) -> Result<State, BodyError> {
     }
 }
 
-/// No more room is taken than there are bytes, whatever its length says.
+/// Reads one piece. The buffer grows only as bytes arrive, so a wrong length cannot cause a huge allocation.
 fn next_piece(from: &mut impl Read, bytes: &mut Vec<u8>) -> Result<(), BodyError> {
     let mut exactly = |len: u64, bytes: &mut Vec<u8>| {
         bytes.clear();
@@ -118,7 +119,8 @@ fn next_piece(from: &mut impl Read, bytes: &mut Vec<u8>) -> Result<(), BodyError
     exactly(len, bytes)
 }
 
-/// Its blocks have opened: what is all there, and cannot be read, is of another release.
+/// Classifies a decoding error. The blocks were authenticated, so complete but undecodable data is from another
+/// release.
 fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
     match error {
         Error::InvalidMarkerRead(_) | Error::InvalidDataRead(_) => BodyError::Damaged(error.to_string()),
@@ -126,7 +128,7 @@ fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
     }
 }
 
-/// A later release may put its pieces together in another way.
+/// Classifies an error in assembling the pieces. It counts as damage only if the cluster version is supported.
 fn unfit(cluster: &PartialCluster, why: InvalidPieces) -> BodyError {
     match release::check(cluster.version) {
         Ok(()) => BodyError::Damaged(why.to_string()),

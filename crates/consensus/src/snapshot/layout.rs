@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::types::SnapshotMeta;
 
 pub(super) const MAGIC: &[u8; 8] = b"REEVESN1";
-/// Plain bytes in a block at the most: votes and appends wait while one is packed for another node. In this crate's own
-/// tests small States have several blocks, too.
+/// The maximum plaintext size of a block. Votes and appends wait while a block is encoded for a peer. This crate's
+/// tests use a small size, so that small States also span several blocks.
 pub(super) const BLOCK_BYTES_MAX: usize = if cfg!(test) { 512 } else { 256 << 10 };
-/// A sealed block that is longer was written by nobody, whatever this program cuts its own to.
+/// No release writes a longer encrypted block, whatever its `BLOCK_BYTES_MAX`.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Of a sector that the disk cannot read.
+/// The error number for an unreadable sector.
 const EIO: i32 = 5;
 
 #[derive(Serialize, Deserialize)]

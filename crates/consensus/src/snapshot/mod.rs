@@ -3,7 +3,8 @@
 //! ```text
 //! magic | header len | sealed header | (len | crc32c | sealed block)* | 0 | SHA-256 of all before
 //! ```
-//! Written beside, fsynced, renamed, folder fsynced; two are kept, and the file of a third for the next one.
+//! A snapshot is written to a temporary file (a draft), synced and renamed, and then the directory is synced. The
+//! newest two snapshots are kept, and the file of a third is recycled for the next one.
 
 mod body;
 mod layout;
@@ -40,7 +41,7 @@ use read::{check_sum, meta_of, sum_of};
 use reeve_storage::envelope::EnvelopeKey;
 
 const KEEP: usize = 2;
-/// Damaged ones that are kept as evidence.
+/// How many damaged snapshots are kept as evidence.
 pub(crate) const DAMAGED_KEEP: usize = 2;
 
 /// Where a node keeps its snapshots.
@@ -50,24 +51,24 @@ pub(crate) struct SnapshotStore {
     cluster: String,
     sealer: EnvelopeKey,
     drafts: Arc<AtomicU64>,
-    /// One was due and could not be written.
+    /// A snapshot was due but could not be written.
     owed: Arc<AtomicBool>,
     readers: Readers,
     damages: DamageList,
 }
 
-/// A snapshot that was read; none when there was none.
+/// A loaded snapshot, or `None` if the node has none.
 pub(crate) type LoadedSnapshot = Option<(SnapshotMeta, State)>;
 
-/// A whole snapshot on disk.
+/// A complete snapshot file.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     pub(crate) path: PathBuf,
-    /// Received, and not taken in yet.
+    /// Set while the file is still a draft.
     _draft: Option<Arc<Draft>>,
 }
 
-/// A file that goes away with this, unless it was renamed before.
+/// A temporary file that is deleted on drop, unless it was renamed.
 #[derive(Debug)]
 struct Draft(PathBuf);
 
@@ -104,7 +105,7 @@ impl SnapshotStore {
         self.folder.join(format!("snapshot-{index:020}"))
     }
 
-    /// Writes a state; `before_rename` makes durable what the snapshot supersedes.
+    /// Writes a snapshot. `before_rename` must make durable whatever depends on the entries that the snapshot replaces.
     pub(crate) fn write(
         &self,
         meta: &SnapshotMeta,
@@ -120,9 +121,8 @@ impl SnapshotStore {
         Ok(taken)
     }
 
-    /// The newest snapshot, as far as it says of itself what it holds: changes wait for this, so no more of it is read.
-    /// One that is known to be damaged is an error, not a reason to use an older one in silence: the log need not reach
-    /// back to that.
+    /// The newest snapshot. Only its header is read, because applying entries waits for this call. If it is known to be
+    /// damaged, this fails instead of using an older one, which the log may no longer reach back to.
     pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let mut tries = 0;
         loop {
@@ -135,14 +135,14 @@ impl SnapshotStore {
             }
             match meta_of(self, &path) {
                 Ok(meta) => return Ok(Some((meta, SnapshotFile { path, _draft: None }))),
-                // It was damaged and has been taken away meanwhile.
+                // The file was damaged, and has been removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && tries <= KEEP => {}
                 Err(error) => return Err(self.give_up(&path, error)),
             }
         }
     }
 
-    /// A snapshot that is to be sent cannot be read. A damaged one is kept as evidence, and another one is owed.
+    /// Handles an error in reading a snapshot to send. A damaged file is kept as evidence, and a new snapshot is due.
     fn give_up(&self, path: &Path, why: io::Error) -> io::Error {
         if is_damage(&why) {
             self.owe();
@@ -153,7 +153,7 @@ impl SnapshotStore {
         why
     }
 
-    /// One is due and cannot be written now: it is tried again.
+    /// Marks a snapshot as overdue, so that it is retried.
     pub(crate) fn owe(&self) {
         self.owed.store(true, Ordering::Relaxed);
     }
@@ -162,20 +162,19 @@ impl SnapshotStore {
         self.owed.load(Ordering::Relaxed)
     }
 
-    /// What stands for a snapshot that cannot be made now: nobody can open it, and who wants to send it tries again after
-    /// a while.
+    /// A placeholder for a snapshot that cannot be made now. Opening it fails, so a sender retries after its backoff.
     pub(crate) fn none(&self) -> (SnapshotMeta, SnapshotFile) {
         let path = self.folder.join("none");
         (SnapshotMeta::default(), SnapshotFile { path, _draft: None })
     }
 
-    /// What this node begins with: the newest snapshot that is whole, which must reach to where the log begins.
+    /// The snapshot to start from: the newest intact one, which must cover all purged entries.
     pub(crate) fn best(&self, purged: Option<u64>) -> io::Result<LoadedSnapshot> {
         self.must_reach(self.newest_whole()?, purged)
     }
 
-    /// The newest snapshot that is whole. Damaged ones are set aside and named; an older one is as good as long as the
-    /// log still reaches back to it.
+    /// Loads the newest intact snapshot, and reports and sets aside damaged ones. An older snapshot is usable as long
+    /// as the log reaches back to it.
     pub(crate) fn newest_whole(&self) -> io::Result<LoadedSnapshot> {
         for path in self.files()?.into_iter().rev() {
             let file = SnapshotFile { path, _draft: None };
@@ -188,7 +187,7 @@ impl SnapshotStore {
         Ok(None)
     }
 
-    /// `purged`: the last entry that only a snapshot holds.
+    /// Fails unless the snapshot covers `purged`, the index of the last purged entry.
     pub(crate) fn must_reach(
         &self,
         whole: LoadedSnapshot,
@@ -213,8 +212,8 @@ impl SnapshotStore {
         self.let_go(path)
     }
 
-    /// Tells of a damaged snapshot, and gives it a second name. It keeps its place until another one is there: in the
-    /// place of nothing at all a leader could send nothing.
+    /// Reports a damaged snapshot and hard-links it as evidence. The original stays until it has a replacement, because
+    /// a leader without any snapshot could send none.
     fn keep_evidence(&self, path: &Path, why: &io::Error) -> io::Result<()> {
         let aside = evidence_of(path);
         self.damages.found(DataDirPart::Snapshots, format!("{why}; it is kept as {}", aside.display()));
@@ -223,7 +222,7 @@ impl SnapshotStore {
         }
         if !is_same(path, &aside)? {
             remove_if_there(&aside)?;
-            // Not every file system gives a file two names.
+            // Not every file system supports hard links.
             fs::hard_link(path, &aside).or_else(|_| fs::rename(path, &aside))?;
         }
         let mut kept = self.names(|name| name.ends_with(".damaged"))?;
@@ -231,7 +230,7 @@ impl SnapshotStore {
         kept.iter().try_for_each(|old| remove_if_there(old))
     }
 
-    /// Takes a damaged snapshot out of its place, unless another one has that by now.
+    /// Removes a damaged snapshot, unless a new file has already replaced it.
     pub(crate) fn let_go(&self, path: &Path) -> io::Result<()> {
         if is_same(path, &evidence_of(path))? {
             fs::remove_file(path)?;
@@ -239,12 +238,12 @@ impl SnapshotStore {
         File::open(&self.folder)?.sync_all()
     }
 
-    /// Reads every snapshot again; `rest` is told how much was read, and may end it. Says which are damaged.
+    /// Rereads every snapshot and returns the damaged ones. `rest` receives the number of bytes read, and can abort.
     pub(crate) fn check(&self, mut rest: impl FnMut(u64) -> io::Result<()>) -> io::Result<Vec<PathBuf>> {
         let mut damaged = Vec::new();
         for path in self.files()? {
             match check_sum(self, &path, &mut rest) {
-                // Newer ones have taken its place meanwhile, and what was left of it is no damage.
+                // The file was pruned during the read, which is not damage.
                 Err(error) if error.kind() == io::ErrorKind::NotFound || !path.exists() => {}
                 Err(error) if is_damage(&error) => {
                     self.keep_evidence(&path, &error)?;
@@ -256,30 +255,30 @@ impl SnapshotStore {
         Ok(damaged)
     }
 
-    /// What this node's own files are sealed with.
+    /// The key that encrypts this node's files.
     pub(crate) fn sealer(&self) -> &EnvelopeKey {
         &self.sealer
     }
 
-    /// What was found damaged.
+    /// The damage found so far.
     pub(crate) fn damages(&self) -> &DamageList {
         &self.damages
     }
 
-    /// Reads and checks a whole snapshot, both at once: with many tenants each takes a while.
+    /// Decodes a snapshot and verifies its checksum in parallel, since each is slow with many tenants.
     pub(crate) fn load(&self, file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
-        // From before the first look at the file to after the last.
+        // Keep the file from being shrunk or recycled until both readers have finished.
         let _reading = self.readers.begin(&file.path);
         let (sum, read) = thread::scope(|side| {
             let sum = side.spawn(|| check_sum(self, &file.path, |_| Ok(())));
             let read = self.read(file);
             (sum.join().unwrap_or_else(|panic| resume_unwind(panic)), read)
         });
-        // What was read, or stood in the way of it, counts for nothing when the sum is wrong.
+        // A checksum error takes precedence over the decoded result, and over any decoding error.
         sum.and(read)
     }
 
-    /// Reads a snapshot whose sum may be wrong.
+    /// Decodes a snapshot without verifying its checksum.
     fn read(&self, file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
         let (meta, reader) = Reader::open_unchecked(self, &file.path)?;
         let state = body::read(reader).map_err(|unread| match unread {
@@ -293,11 +292,11 @@ impl SnapshotStore {
         Ok((meta, state))
     }
 
-    /// Gives a whole snapshot its place among the others, for good.
+    /// Durably renames a complete draft to its final name, and prunes older snapshots.
     pub(crate) fn take_in(&self, file: &SnapshotFile, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let path = self.path_of(meta);
         if file.path != path {
-            // Before the draft loses its name: whoever finds no file handle tries again.
+            // Open the directory before the rename, so that the caller can retry if file descriptors have run out.
             let folder = File::open(&self.folder)?;
             fs::rename(&file.path, &path)?;
             folder.sync_all()?;
@@ -308,19 +307,19 @@ impl SnapshotStore {
         Ok(SnapshotFile { path, _draft: None })
     }
 
-    /// What tells a snapshot from every other one, as long as it is whole: the sum at its end.
+    /// The id of a snapshot file: the checksum at its end.
     pub(crate) fn id_of(&self, file: &SnapshotFile) -> io::Result<[u8; SUM_BYTES as usize]> {
         sum_of(&file.path)
     }
 
-    /// Opens a snapshot to be sent, block by block. All of it is checked first, which takes a while.
+    /// Opens a snapshot to send it block by block. Verifies the whole file first, which takes a while.
     pub(crate) fn blocks(&self, file: &SnapshotFile) -> io::Result<Reader> {
         let opened = Reader::open(self, &file.path);
         let (_, reader) = opened.map_err(|error| self.give_up(&file.path, error))?;
         Ok(reader)
     }
 
-    /// Whether somebody reads all of a snapshot.
+    /// Whether any snapshot is being read.
     #[cfg(test)]
     pub(crate) fn is_read(&self) -> bool {
         self.readers.are_there()
@@ -330,7 +329,7 @@ impl SnapshotStore {
         self.names(|name| !name.contains('.'))
     }
 
-    /// Snapshots whose names are like that, the oldest first.
+    /// The snapshot files whose names satisfy `like`, oldest first.
     fn names(&self, like: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
@@ -345,12 +344,12 @@ impl SnapshotStore {
     }
 }
 
-/// The second name that a damaged snapshot gets.
+/// The path under which a damaged snapshot is kept as evidence.
 fn evidence_of(path: &Path) -> PathBuf {
     path.with_extension("damaged")
 }
 
-/// Whether two names are of one file.
+/// Whether two paths refer to the same file.
 fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
     let of = |path: &Path| match fs::metadata(path) {
         Ok(found) => Ok(Some((found.dev(), found.ino()))),

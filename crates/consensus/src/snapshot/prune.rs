@@ -1,8 +1,8 @@
 //! Deletes old snapshot files incrementally.
 //!
-//! A file system frees what a file holds in one step of its journal, and every flush on that disk waits for the step to
-//! end, the log's too: on ext4 50 to 80 ms for a hundred megabytes. So one file is kept for the next snapshot. Any other
-//! loses its name at once, and what it holds in the background, once nobody reads it any more.
+//! A file system frees a file's blocks in one journal transaction, and every flush on that disk waits for it, including
+//! the log's. On ext4 that takes 50 to 80 ms for 100 MB. So one file is recycled for the next snapshot. Any other is
+//! unlinked at once, and shrunk in the background after its last reader has finished.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -20,29 +20,30 @@ use super::write::rest;
 use super::{KEEP, SnapshotStore, evidence_of, is_same};
 use crate::threads::in_background;
 
-/// Freed between two rests of the disk.
+/// The bytes that are freed between two pauses.
 const FREED_AT_ONCE: u64 = 1 << 20;
 
-/// Who reads which snapshot and needs it to its end. Clones share it.
+/// Counts the readers of each snapshot, so that no file is shrunk while it is read. Clones share the counts.
 #[derive(Clone, Default)]
 pub(super) struct Readers(Arc<Mutex<HashMap<PathBuf, ReaderCount>>>);
 
-/// A snapshot that is read.
+/// The readers of one path.
 #[derive(Default)]
 struct ReaderCount {
     readers: usize,
-    /// Files that have lost this name meanwhile.
+    /// Files that were unlinked from this path meanwhile, to be freed after the last reader.
     gone: Vec<File>,
 }
 
-/// One who reads.
+/// Counts as one reader until dropped.
 pub(super) struct ReaderGuard {
     readers: Readers,
     path: PathBuf,
 }
 
 impl Readers {
-    /// Comes before the file is opened: whoever takes it away has taken its name first, and looks here then.
+    /// Registers a reader. Call this before opening the file, because pruning unlinks first and then checks for
+    /// readers.
     pub(super) fn begin(&self, path: &Path) -> ReaderGuard {
         self.0.lock().entry(path.to_owned()).or_default().readers += 1;
         ReaderGuard { readers: self.clone(), path: path.to_owned() }
@@ -57,7 +58,7 @@ impl Readers {
         self.0.lock().contains_key(path)
     }
 
-    /// Frees a file that had this name, once nobody reads it any more.
+    /// Frees a file that was unlinked from `path`, after its last reader has finished.
     fn free_behind(&self, path: &Path, file: File) {
         match self.0.lock().get_mut(path) {
             Some(read) => read.gone.push(file),
@@ -81,11 +82,11 @@ impl Drop for ReaderGuard {
 }
 
 impl SnapshotStore {
-    /// Makes room behind a snapshot that has got its place.
+    /// Removes old and damaged snapshots after a new one has been added.
     pub(super) fn prune(&self) -> io::Result<()> {
         let mut whole = Vec::new();
         for path in self.files()? {
-            // A damaged one kept its place for as long as there was no other. It stays as evidence.
+            // A damaged snapshot was kept only until it had a replacement. Its evidence link stays.
             match is_same(&path, &evidence_of(&path))? {
                 true => fs::remove_file(&path)?,
                 false => whole.push(path),
@@ -99,7 +100,7 @@ impl SnapshotStore {
         if fs::metadata(path)?.len() <= FREED_AT_ONCE {
             return fs::remove_file(path);
         }
-        // After a power cut half a snapshot must not be found under its name.
+        // Rename first, so that a power cut cannot leave a partly freed file under a snapshot's name.
         let gone = path.with_extension("tmp");
         files::rename(path, &gone)?;
         if !self.readers.are_at(path) && self.keep_spare(&gone)? {
@@ -112,13 +113,13 @@ impl SnapshotStore {
     }
 }
 
-/// Takes away a file that nobody reads.
+/// Deletes a file that has no readers.
 pub(super) fn take_away(path: &Path) -> io::Result<()> {
     take_name(path)?.into_iter().for_each(free);
     Ok(())
 }
 
-/// Takes a file's name away. What comes back holds much, and is to be freed.
+/// Unlinks a file. For a large file, returns an open handle through which the caller must free it.
 fn take_name(path: &Path) -> io::Result<Option<File>> {
     let is_large = fs::metadata(path)?.len() > FREED_AT_ONCE;
     let file = is_large.then(|| OpenOptions::new().write(true).open(path));
@@ -127,27 +128,27 @@ fn take_name(path: &Path) -> io::Result<Option<File>> {
     Ok(file)
 }
 
-/// Frees a file that has no name any more, in the background: votes and appends may wait for whoever calls this.
+/// Frees an unlinked file in the background, because votes and appends may be waiting for the calling thread.
 fn free(file: File) {
     let work = move || {
         if let Err(error) = free_piece_by_piece(&file) {
             tracing::warn!(%error, "cannot shrink an old snapshot gradually; freeing the rest at once");
         }
     };
-    // It begins with this, and nobody waits for its end. Without a thread all of the file is freed here.
+    // Polling once starts the thread, which is not awaited. If it cannot start, the whole file is freed here.
     drop(in_background(work).now_or_never());
 }
 
-/// Does the same here, and takes its time.
+/// Shrinks an unlinked file step by step on this thread, with pauses.
 pub(crate) fn free_piece_by_piece(file: &File) -> io::Result<()> {
     let about = file.metadata()?;
-    // Evidence has a second name, and is kept whole.
+    // A file that still has a link, such as evidence of damage, is left intact.
     let mut left = if about.nlink() == 0 { about.len() } else { 0 };
     while left > FREED_AT_ONCE {
         let since = Instant::now();
         left -= FREED_AT_ONCE;
         file.set_len(left)?;
-        // Left to the journal, many pieces would be freed in one step after all.
+        // Without a sync, the journal would merge many steps into one transaction.
         file.sync_all()?;
         rest(since);
     }

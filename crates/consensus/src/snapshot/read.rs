@@ -16,7 +16,7 @@ use super::layout::{
 use super::prune::ReaderGuard;
 use crate::types::SnapshotMeta;
 
-/// A snapshot being read; its bytes are those of the state.
+/// Reads a snapshot's decrypted payload.
 pub(crate) struct Reader {
     path: PathBuf,
     id: [u8; SUM_BYTES as usize],
@@ -30,7 +30,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// What tells this file from every other one: its sum.
+    /// The file's checksum, which identifies it.
     pub(crate) fn id(&self) -> [u8; SUM_BYTES as usize] {
         self.id
     }
@@ -41,7 +41,7 @@ impl Reader {
         Reader::begin(store, path, id, reading)
     }
 
-    /// The same without a look at the sum. Who calls this has it checked, and lets go of all that was read when it is
+    /// Like `open`, without verifying the checksum. The caller must verify it, and discard what was read if it is
     /// wrong.
     pub(super) fn open_unchecked(store: &SnapshotStore, path: &Path) -> io::Result<(SnapshotMeta, Reader)> {
         let reading = store.readers.begin(path);
@@ -110,12 +110,12 @@ impl Read for Reader {
     }
 }
 
-/// What a snapshot says it holds. Behind its header nothing is looked at.
+/// Reads only a snapshot's header, and returns its metadata.
 pub(super) fn meta_of(store: &SnapshotStore, path: &Path) -> io::Result<SnapshotMeta> {
     read_header(store, path, &mut BufReader::new(File::open(path)?))
 }
 
-/// The sum that stands at a file's end, whether it is right or not.
+/// The checksum stored at the end of a file, unverified.
 pub(super) fn sum_of(path: &Path) -> io::Result<[u8; SUM_BYTES as usize]> {
     let mut from = File::open(path)?;
     from.seek(SeekFrom::End(-(SUM_BYTES as i64)))?;
@@ -151,7 +151,7 @@ fn read_u32(from: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_be_bytes(bytes))
 }
 
-/// Checks the sum over the whole file before any of it is believed.
+/// Verifies the checksum of the whole file, and returns it.
 pub(super) fn check_sum(
     store: &SnapshotStore,
     path: &Path,
@@ -178,7 +178,7 @@ pub(super) fn check_sum(
     Ok(written)
 }
 
-/// Where a file whose sum does not match is odd, as far as its blocks can tell.
+/// Locates the damage in a file whose checksum does not match, using the checksums of its blocks.
 fn damage_location(store: &SnapshotStore, path: &Path) -> io::Result<String> {
     let bytes = fs::read(path)?;
     let body = &bytes[..bytes.len().saturating_sub(SUM_BYTES as usize)];

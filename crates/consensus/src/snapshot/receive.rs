@@ -1,10 +1,11 @@
 //! Receives a snapshot from the leader. An interrupted transfer resumes where it stopped.
 //!
 //! ```text
-//! how much of this very file is here? ─► blocks from there on ─► the sum over all of it ─► a whole file
-//!        ▲ cut: what came is put down ────────┘
+//! leader asks for the offset ─► sends blocks from there ─► checksum is verified ─► complete file
+//!        ▲                            │
+//!        └─ received part is kept ◄───┘ interrupted
 //! ```
-//! There is one draft at a time, of one file of one sender: whoever comes last has the turn.
+//! Only one partial snapshot is kept, for one file of one sender. A new transfer cancels the current one.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,30 +25,30 @@ use crate::runtime;
 use crate::runtime::time;
 use crate::types::SnapshotMeta;
 
-/// A sender that says nothing for so long has gone.
+/// A transfer is abandoned after this long without a message.
 const STILL_MAX: Duration = Duration::from_secs(60);
-/// What came is kept for so long.
+/// How long the received part of an interrupted transfer is kept.
 const KEPT_MAX: Duration = Duration::from_secs(600);
 
-/// Which snapshot: who sends it, which of its files, and what that says it holds.
+/// Identifies a transfer by its sender, the file's checksum, and the snapshot's metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TransferId {
     pub(crate) from: u64,
-    /// The file's own sum: no two files have the same.
+    /// The file's checksum, which is unique to it.
     pub(crate) id: Bytes,
     pub(crate) meta: SnapshotMeta,
 }
 
-/// The place for the one draft. Clones share it.
+/// Receives one snapshot at a time. Clones share the slot for the partial snapshot.
 #[derive(Clone, Default)]
 pub(crate) struct SnapshotReceiver {
     slot: Arc<Mutex<Option<PartialSnapshot>>>,
-    /// Of whoever came last.
+    /// Cancels the most recent transfer.
     current_transfer: Arc<Lock<CancellationToken>>,
     put_down: Arc<AtomicU64>,
 }
 
-/// Half a snapshot.
+/// A partly received snapshot.
 struct PartialSnapshot {
     which: TransferId,
     writer: Writer,
@@ -80,22 +81,22 @@ impl PartialSnapshot {
     }
 }
 
-/// The turn to use the place.
+/// Exclusive access to the slot.
 struct SlotGuard {
     slot: OwnedMutexGuard<Option<PartialSnapshot>>,
-    /// Somebody else has come.
+    /// Cancelled when another transfer wants the slot.
     is_over: CancellationToken,
 }
 
 impl SnapshotReceiver {
-    /// How much of this snapshot is here. A transfer that is still under way is over with this.
+    /// How many bytes of this snapshot have been received. Cancels any running transfer.
     pub(crate) async fn offset(&self, which: &TransferId) -> u64 {
         let guard = self.acquire_slot().await;
         let half = guard.slot.as_ref().filter(|half| half.which == *which);
         half.map_or(0, |half| half.offset)
     }
 
-    /// Receives a snapshot from an offset on, and gives the whole file once its sum is right.
+    /// Receives a snapshot from `offset` on, verifies its checksum, and returns the complete file.
     pub(crate) async fn receive(
         &self,
         store: &SnapshotStore,
@@ -150,7 +151,7 @@ impl SnapshotReceiver {
         SlotGuard { slot: self.slot.clone().lock_owned().await, is_over }
     }
 
-    /// Keeps what has come, for a while.
+    /// Keeps the received part for `KEPT_MAX`, so that the transfer can resume.
     fn put_down(&self, guard: &mut SlotGuard, mut half: PartialSnapshot) {
         half.number = self.put_down.fetch_add(1, Ordering::Relaxed);
         tracing::info!(
@@ -162,7 +163,7 @@ impl SnapshotReceiver {
     }
 }
 
-/// Lets go of a half that nobody came back for.
+/// Discards a partial snapshot if its transfer has not resumed in time.
 async fn forget(slot: Weak<Mutex<Option<PartialSnapshot>>>, number: u64) {
     time::sleep(KEPT_MAX).await;
     let Some(slot) = slot.upgrade() else { return };
@@ -172,7 +173,7 @@ async fn forget(slot: Weak<Mutex<Option<PartialSnapshot>>>, number: u64) {
     }
 }
 
-/// The next message; why there is none, when the way is cut.
+/// The next message, or the reason why the transfer was interrupted.
 async fn next(
     guard: &SlotGuard,
     inbound: &mut Streaming<wire::InstallSnapshotRequest>,

@@ -1,8 +1,8 @@
 //! Recycles an old snapshot's file: the next snapshot overwrites it.
 //!
-//! A file that grows changes what the file system notes of it, so each of its flushes waits for the journal, and the
-//! log's flushes behind it. Room that is only reserved would change that, too, once it is written to. What has been
-//! written before is flushed without the journal, and nothing has to be freed.
+//! A growing file changes file system metadata, so each of its flushes waits for the journal and delays the log's
+//! flushes. Writing to preallocated space changes metadata too. Overwriting blocks that were written before needs no
+//! journal commit, and nothing has to be freed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek};
@@ -11,11 +11,12 @@ use std::path::Path;
 
 use super::SnapshotStore;
 
-/// No snapshot is called so, and no draft: it is there after a restart, too.
+/// This name matches neither snapshots nor drafts, so the file survives a restart.
 const SPARE: &str = "old.spare";
 
 impl SnapshotStore {
-    /// Keeps a file that is no snapshot any more. False: there is another one, or somebody gave it a second name.
+    /// Keeps a former snapshot as the spare file. Returns false if there is a spare already, or the file has a hard
+    /// link.
     pub(super) fn keep_spare(&self, file: &Path) -> io::Result<bool> {
         let spare = self.folder.join(SPARE);
         let is_kept = fs::metadata(file)?.nlink() == 1 && !spare.try_exists()?;
@@ -25,7 +26,7 @@ impl SnapshotStore {
         Ok(is_kept)
     }
 
-    /// A file for a draft: the spare one with all that is in it, or else a new one.
+    /// Opens the file for a draft: the spare one with its old content, or else a new one.
     pub(super) fn file_for(&self, draft: &Path) -> io::Result<File> {
         match fs::rename(self.folder.join(SPARE), draft) {
             Ok(()) => OpenOptions::new().write(true).open(draft),
@@ -34,7 +35,7 @@ impl SnapshotStore {
     }
 }
 
-/// Ends a file behind what was written to it last: it may have been longer before.
+/// Truncates a file at its current position, since a recycled file may be longer.
 pub(super) fn end_here(mut file: &File) -> io::Result<()> {
     let end = file.stream_position()?;
     if file.metadata()?.len() > end {

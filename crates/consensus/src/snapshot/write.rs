@@ -16,18 +16,18 @@ use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::threads::give_way;
 use crate::types::SnapshotMeta;
 
-/// After so many bytes the disk is given a rest: the log's flushes share it, and wait behind what it was given.
+/// The writer syncs and pauses after this many bytes, because the log's flushes queue behind them on the same disk.
 const BYTES_AT_ONCE: usize = 256 << 10;
-/// About a tenth of a millisecond of encoding.
+/// The bytes written between two yields of the CPU: about 0.1 ms of encoding.
 const PIECE_BYTES: usize = 32 << 10;
-/// The rest is so many times as long as the disk took, and no longer than this.
+/// A pause lasts `REST` times as long as the sync before it, up to `REST_MAX`.
 const REST: u32 = 2;
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl SnapshotStore {
-    /// Begins a file that blocks are pushed into.
+    /// Starts a new draft.
     pub(crate) fn writer(&self, meta: &SnapshotMeta) -> io::Result<Writer> {
-        // One may come from the leader while this node writes its own: each draft has its own name.
+        // A snapshot may arrive from the leader while this node writes its own, so each draft has a unique name.
         let number = self.drafts.fetch_add(1, Ordering::Relaxed);
         let draft = Draft(self.path_of(meta).with_extension(format!("{number}.tmp")));
         let mut out =
@@ -42,12 +42,12 @@ impl SnapshotStore {
     }
 }
 
-/// Leaves the disk to others for a while, after it was kept busy since then.
+/// Pauses in proportion to how long the disk has been busy since `since`.
 pub(super) fn rest(since: Instant) {
     std::thread::sleep((since.elapsed() * REST).min(REST_MAX));
 }
 
-/// Lets go of the processor after each piece.
+/// Yields the CPU after each write.
 struct YieldingWriter<W>(W);
 
 impl<W: Write> Write for YieldingWriter<W> {
@@ -77,7 +77,8 @@ impl HashingWriter {
 /// A snapshot being written.
 pub(crate) struct Writer {
     sealer: EnvelopeKey,
-    /// Closed before its draft is taken away: what it has not written yet would make that long again.
+    /// Declared before `draft`, so that it is dropped first. Its buffered bytes would regrow a file that is being
+    /// freed.
     out: HashingWriter,
     draft: Draft,
     block: Vec<u8>,
@@ -89,7 +90,7 @@ impl Writer {
     pub(crate) fn write_state(&mut self, state: &State) -> io::Result<()> {
         let mut pieces = BufWriter::with_capacity(PIECE_BYTES, YieldingWriter(self));
         let written = body::write(state, &mut pieces).and_then(|()| pieces.flush());
-        // Dropped whole, it would try once more what has failed.
+        // Dropping the `BufWriter` itself would retry a write that has failed.
         drop(pieces.into_parts());
         written
     }
@@ -122,7 +123,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the file and makes it durable. It stays a draft until it is taken in.
+    /// Completes and syncs the file. It stays a draft until `SnapshotStore::take_in` renames it.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
         self.flush_block()?;
         self.out.write_all(&0u32.to_be_bytes())?;

@@ -1,11 +1,11 @@
 //! Detects divergence: all nodes periodically hash their State at the same log index and compare.
 //!
 //! ```text
-//! leader: an index soon to come ─(with its word)─► every node: clones its State there, hashes it aside
-//!   ▲                                                 │
-//!   └───────────────(with the answer)─────────────────┘   a majority agrees ─► the odd one is told, and ends
+//! leader picks an upcoming index ─(status)─► each node clones its State there and hashes it in the background
+//! leader compares the hashes ◄─(status response)─┘
+//!    └─► a node that differs from the majority is notified, and stops
 //! ```
-//! That there was an odd one, all others remember: somebody must say so when it is gone.
+//! The remaining nodes remember that a divergence occurred, so that it is still reported after the diverged node stops.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,13 +27,13 @@ use crate::runtime::time;
 use crate::threads;
 use crate::{Consensus, Fatal};
 
-/// How far ahead the index lies: nobody shall have passed it when it hears of it.
+/// How far ahead the leader picks the index, so that no node has passed it when the request arrives.
 const AHEAD: u64 = 64;
-/// When the log has not moved for so long, all nodes stand still at one place.
+/// If nothing is applied for this long, the cluster is idle, and the nodes compare at the current index instead.
 const QUIET: Duration = Duration::from_secs(2);
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A leader that is the odd one itself ends after so long at the latest, whether anybody heard why or not.
+/// How long a diverged leader waits for a peer to learn of the divergence before it stops.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 const CONDEMNED: &str = "diverged.json";
 
@@ -42,17 +42,17 @@ const CONDEMNED: &str = "diverged.json";
 pub(crate) struct DivergenceCheck(Arc<Inner>);
 
 struct Inner {
-    /// Where the State is to be hashed; 0 for nowhere.
+    /// The index at which to hash the State, or 0 for none.
     wanted: AtomicU64,
     states: mpsc::Sender<(u64, State)>,
     own: Mutex<Option<StateHash>>,
-    /// Of the leader: what the others answered.
+    /// Leader only: the hashes that the peers reported.
     others: Mutex<BTreeMap<u64, StateHash>>,
-    /// Of the leader: nodes whose State is another one, and where.
+    /// Leader only: the diverged nodes, each with the index of the comparison.
     odd: Mutex<BTreeMap<u64, u64>>,
-    /// When nodes were last found to differ, as far as this one knows.
+    /// When a divergence was last found, as far as this node knows.
     differed: Mutex<Option<Instant>>,
-    /// Of the leader: another node knows that, too.
+    /// Leader only: whether a peer has received the report of the divergence.
     is_delivered: AtomicBool,
     folder: PathBuf,
     fatal: Fatal,
@@ -65,34 +65,34 @@ pub(crate) struct StateHash {
     pub(crate) hash: Hash,
 }
 
-/// What is wrong with a folder that is not used again.
+/// Why a data directory must not be used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DataDirFault {
-    /// Its State is not the others' at this entry.
+    /// Its State differs from the other nodes' at this index.
     Strayed(u64),
-    /// Its node once held the log up to this entry. It is right as far as it goes.
+    /// Its log once reached this index. The entries that it still has are correct.
     RolledBack(u64),
 }
 
-/// What is read again of a folder's flaw. Programs of before named none: what they condemned had strayed.
+/// The fields read back from the marker file. Older releases wrote no `flaw`, and marked only diverged directories.
 #[derive(Deserialize)]
 struct FaultMarker {
     flaw: DataDirFault,
     crc32c: u32,
 }
 
-/// What came of a comparison.
+/// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DivergenceOutcome {
     Same,
-    /// These differ from a majority.
+    /// These nodes differ from the majority.
     Odd(Vec<u64>),
-    /// They differ, and nobody has a majority.
+    /// The hashes differ, and none has a majority.
     Torn,
 }
 
-/// Compares what the nodes answered; so many vote.
+/// Compares the reported hashes. `voters` is the total number of voters.
 pub(crate) fn compare_hashes(answers: &BTreeMap<u64, Hash>, voters: usize) -> DivergenceOutcome {
     let mut counts: BTreeMap<Hash, usize> = BTreeMap::new();
     for hash in answers.values() {
@@ -109,7 +109,7 @@ pub(crate) fn compare_hashes(answers: &BTreeMap<u64, Hash>, voters: usize) -> Di
 }
 
 impl DivergenceCheck {
-    /// Starts the hashing beside everything else.
+    /// Starts the low-priority thread that hashes States.
     pub(crate) fn start(folder: &Path, fatal: Fatal) -> io::Result<DivergenceCheck> {
         let (states, waiting) = mpsc::channel::<(u64, State)>();
         let compare = DivergenceCheck(Arc::new(Inner {
@@ -124,7 +124,7 @@ impl DivergenceCheck {
             fatal,
         }));
         let inner = Arc::downgrade(&compare.0);
-        // It ends with the last handle.
+        // The thread exits when the last handle is dropped.
         let work = move || {
             threads::step_back();
             for (index, state) in waiting {
@@ -142,9 +142,9 @@ impl DivergenceCheck {
         index > 0 && self.wanted() == index
     }
 
-    /// Takes a State, which costs nothing, to hash it aside.
+    /// Clones the State, which is cheap, and queues it for hashing.
     pub(crate) fn take(&self, index: u64, state: &State) {
-        // Whoever hashes ends with the node only.
+        // The hashing thread exits only when the node stops.
         let _ = self.0.states.send((index, state.clone()));
     }
 
@@ -160,29 +160,29 @@ impl DivergenceCheck {
         self.0.others.lock().insert(node, mark);
     }
 
-    /// Where a node was found to differ; 0 when it was not.
+    /// The index at which a node was found to have diverged, or 0.
     pub(crate) fn odd_at(&self, node: u64) -> u64 {
         self.0.odd.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// Nodes were found to differ at this time.
+    /// Records that a divergence was found at this time.
     pub(crate) fn note_differed(&self, at: Instant) {
         let mut last = self.0.differed.lock();
         *last = (*last).max(Some(at));
     }
 
-    /// How long ago nodes were last found to differ; none when they never were.
+    /// The time since a divergence was last found, if ever.
     pub(crate) fn differed(&self) -> Option<Duration> {
         let last = *self.0.differed.lock();
         last.map(|at| time::now().saturating_duration_since(at))
     }
 
-    /// Another node knows that nodes differed.
+    /// Records that a peer has received the report of the divergence.
     pub(crate) fn mark_delivered(&self) {
         self.0.is_delivered.store(true, Ordering::Relaxed);
     }
 
-    /// Ends this node for good: what it holds is not what the others hold.
+    /// Stops this node permanently, because its State differs from the majority's.
     pub(crate) fn condemn(&self, index: u64) {
         let own = self.own().map(|mark| hex(&mark.hash)).unwrap_or_default();
         let why = format!(
@@ -198,7 +198,7 @@ impl DataDirFault {
     }
 }
 
-/// Ends this node for good: what it holds cannot be believed, and its folder is not used again.
+/// Stops this node permanently: writes a marker that keeps its data directory from being used again, then exits.
 pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
     let text = serde_json::json!({ "flaw": flaw, "why": why, "crc32c": flaw.sum() }).to_string();
     if let Err(error) = files::write(&folder.join(CONDEMNED), text.as_bytes()) {
@@ -207,7 +207,7 @@ pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &st
     fatal.raise(why);
 }
 
-/// Refuses the folder of a node that differed from the others, or had forgotten what it acknowledged.
+/// Fails if the directory is marked as diverged or rolled back.
 pub(crate) fn check(folder: &Path) -> io::Result<()> {
     let file = folder.join(CONDEMNED);
     match std::fs::read(&file) {
@@ -221,8 +221,8 @@ pub(crate) fn check(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// How far the node of a folder that was rolled back once held the log; none when nothing is wrong with it. One whose
-/// State strayed is refused.
+/// The index that a rolled-back directory's log once reached, or `None` if the directory has no marker. Fails for a
+/// diverged directory.
 pub(crate) fn rolled_back_from(folder: &Path) -> io::Result<Option<u64>> {
     let Err(refused) = check(folder) else {
         return Ok(None);
@@ -237,12 +237,12 @@ pub(crate) fn rolled_back_from(folder: &Path) -> io::Result<Option<u64>> {
 }
 
 impl Consensus {
-    /// How long ago nodes were last found to differ, as far as this one knows.
+    /// The time since a divergence was last found, as far as this node knows.
     pub fn differed(&self) -> Option<Duration> {
         self.compare().differed()
     }
 
-    /// A word of the leader's: where to hash, and whether this node was found to differ.
+    /// Handles the leader's status: the index to hash at, and the index at which this node diverged, or 0.
     pub(crate) fn hear_compare(&self, wanted: u64, odd_at: u64) {
         if odd_at > 0 {
             return self.compare().condemn(odd_at);
@@ -252,7 +252,7 @@ impl Consensus {
         }
     }
 
-    /// The leader said at this time how long ago nodes were last found to differ.
+    /// Records the age of the last divergence from a leader's status that was sent at `sent_at`.
     pub(crate) fn hear_differed(&self, age_ms: Option<u64>, sent_at: Instant) {
         let at = age_ms.and_then(|ms| sent_at.checked_sub(Duration::from_millis(ms)));
         if let Some(at) = at {
@@ -268,7 +268,7 @@ impl Consensus {
         }
     }
 
-    /// The leader's loop.
+    /// Runs a comparison periodically while this node is the leader.
     pub(crate) async fn keep_comparing(self) {
         let mut beat = time::interval(self.compare_period());
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -294,7 +294,7 @@ impl Consensus {
         let answers = self.answers(index);
         let found = compare_hashes(&answers, voters.len());
         if found != DivergenceOutcome::Same {
-            // Nobody else knows yet.
+            // No peer knows of this divergence yet.
             self.compare().0.is_delivered.store(false, Ordering::Relaxed);
             self.compare().note_differed(time::now());
         }
@@ -312,7 +312,7 @@ impl Consensus {
                     "these nodes' states differ from the majority's; stopping them"
                 );
                 if nodes.contains(&self.node_id()) {
-                    // The others shall know why they lost their leader.
+                    // Report the divergence to the peers before this leader stops.
                     self.tell_once();
                     let is_delivered = || self.compare().0.is_delivered.load(Ordering::Relaxed);
                     self.until(FAREWELL_MAX, is_delivered).await;
@@ -328,7 +328,7 @@ impl Consensus {
         self.compare().own().filter(|mark| mark.index == index).map(|mark| mark.hash)
     }
 
-    /// What is known of the voters at an index.
+    /// The voters' hashes at an index, as far as they have been reported.
     fn answers(&self, index: u64) -> BTreeMap<u64, Hash> {
         let others = self.compare().0.others.lock().clone();
         let at = others.into_iter().filter(|(_, mark)| mark.index == index);
@@ -340,7 +340,7 @@ impl Consensus {
             .collect()
     }
 
-    /// Waits for the log to come to an index; gives up when it stands still.
+    /// Waits until this node has hashed its State at `index`. Returns false if the log stops advancing first.
     async fn comes_to(&self, index: u64) -> bool {
         let (mut at, mut since) = (0, time::now());
         while self.own_hash(index).is_none() {
@@ -376,11 +376,15 @@ mod tests {
     }
 
     #[test]
-    fn the_odd_one_is_who_differs_from_a_majority() {
+    fn a_node_that_differs_from_the_majority_has_diverged() {
         assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 7), (3, 7)]), 3), DivergenceOutcome::Same);
         assert_eq!(compare_hashes(&answers(&[(1, 7)]), 3), DivergenceOutcome::Same);
         assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8), (3, 7)]), 3), DivergenceOutcome::Odd(vec![2]));
-        assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8)]), 3), DivergenceOutcome::Torn, "one is silent");
+        assert_eq!(
+            compare_hashes(&answers(&[(1, 7), (2, 8)]), 3),
+            DivergenceOutcome::Torn,
+            "the third voter has not reported"
+        );
         assert_eq!(compare_hashes(&answers(&[(1, 7), (2, 8), (3, 9)]), 3), DivergenceOutcome::Torn);
         let five = answers(&[(1, 7), (2, 8), (3, 7), (4, 7), (5, 9)]);
         assert_eq!(compare_hashes(&five, 5), DivergenceOutcome::Odd(vec![2, 5]));
@@ -392,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condemned_folder_is_not_used_again() {
+    fn a_marked_data_directory_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         check(folder.path()).unwrap();
         std::fs::write(folder.path().join(CONDEMNED), "it differed").unwrap();

@@ -27,7 +27,7 @@ use crate::mutant::Mutant;
 use crate::propose::in_flight::InFlightRequests;
 use crate::release;
 
-/// After so long a snapshot is taken in again for which there was no room, or no file handle.
+/// The delay before retrying a snapshot installation that ran out of disk space or file descriptors.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// The state as readers see it.
@@ -42,7 +42,7 @@ pub struct PublishedState {
 #[derive(Clone)]
 pub(crate) struct SharedState {
     pub(crate) published: Arc<ArcSwap<PublishedState>>,
-    /// Who waits for one index or one revision is told after the state is published.
+    /// Wakes the tasks that wait for an index or a revision, after the state is published.
     pub(crate) reached: Arc<AppliedProgress>,
 }
 
@@ -69,7 +69,8 @@ impl SharedState {
     }
 }
 
-/// Whether all is untouched that orders follow from, and the right to hear them.
+/// Whether the operations and groups that agents' orders derive from, and the principals that authorize them, are
+/// unchanged.
 fn is_same_work(before: &State, after: &State) -> bool {
     before.operations.ptr_eq(&after.operations)
         && before.groups.ptr_eq(&after.groups)
@@ -88,12 +89,12 @@ pub struct StateMachine {
     compare: Option<DivergenceCheck>,
     disk: Option<DiskMonitor>,
     under_way: InFlightRequests,
-    /// What was under way and is applied, until everyone can read it.
+    /// The hashes of in-flight requests that are applied but not yet published.
     settled: Vec<u64>,
 }
 
 impl StateMachine {
-    /// Begins at the newest snapshot, or empty.
+    /// Starts from the newest snapshot, or from an empty State.
     pub(crate) fn begin(
         best: io::Result<LoadedSnapshot>,
         store: SnapshotStore,
@@ -121,17 +122,17 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Hands its State on where it is to be compared.
+    /// Sets the divergence check that receives the State at requested indexes.
     pub(crate) fn compare_with(&mut self, compare: DivergenceCheck) {
         self.compare = Some(compare);
     }
 
-    /// Makes no snapshot while that disk is full: half of one helps nobody.
+    /// Skips snapshots while this disk is full, since they could not be completed.
     pub(crate) fn stop_snapshots_on(&mut self, disk: DiskMonitor) {
         self.disk = Some(disk);
     }
 
-    /// Says of each request that it was applied.
+    /// Sets the tracker from which applied requests are removed.
     pub(crate) fn settle(&mut self, under_way: InFlightRequests) {
         self.under_way = under_way;
     }
@@ -144,13 +145,13 @@ impl StateMachine {
         self.board.publish(&self.state, self.last.as_ref().map_or(0, |id| id.index));
     }
 
-    /// Applies one command. What cannot be read must stop the node: to skip it would be to diverge.
+    /// Applies one command. An undecodable entry stops the node, because skipping it would make the State diverge.
     fn run(&mut self, index: u64, bytes: &[u8]) -> io::Result<Applied> {
         let mut entry = decode(index, bytes).map_err(|why| self.stop(why))?;
         if Mutant::ForgetRequest.is_planted() {
             entry.request = None;
         }
-        // openraft does not notice when its worker panics: the node would lead on and answer nobody.
+        // openraft does not notice when its worker panics: the node would stay leader but never respond.
         let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut self.state, &entry)));
         if Mutant::StrayState.is_planted() && index == 30 {
             self.state.cluster.id.push('?');
@@ -159,13 +160,13 @@ impl StateMachine {
         let applied = applied.map_err(|_| {
             self.stop(format!("log entry {index} could not be applied: the program panicked"))
         })?;
-        // A raise ends here who cannot follow, before anybody sees a State that this program might not understand.
+        // If the entry raised the cluster version beyond what this program supports, stop before publishing the State.
         release::check(self.state.cluster.version)
             .map_err(|why| self.stop(format!("log entry {index}: {why}")))?;
         Ok(applied)
     }
 
-    /// A State of another release is no damage: the process ends as it does for an unknown entry.
+    /// Ends the process if the error is about a State from another release, as an unknown entry does.
     fn stop_if_unknown(&self, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::Unsupported {
             self.fatal.raise(&error.to_string());
@@ -173,7 +174,7 @@ impl StateMachine {
         error
     }
 
-    /// Tells the others in this process what was applied.
+    /// Passes the applied changes to the sink.
     fn tell(&self, applied: &[Arc<Applied>]) -> io::Result<()> {
         let delivered = catch_unwind(AssertUnwindSafe(|| self.sink.applied(applied)));
         delivered
@@ -227,7 +228,7 @@ impl RaftStateMachine<C> for StateMachine {
             }
             responders.extend(responder.map(|responder| (responder, committed)));
         }
-        // First everyone can read it, then those who asked are told: read your own writes.
+        // Publish before responding, so that callers can read their own writes.
         if !applied.is_empty() {
             self.tell(&applied)?;
         }
@@ -269,7 +270,7 @@ impl RaftStateMachine<C> for StateMachine {
             let (store, snapshot, announced) = (self.store.clone(), snapshot.clone(), meta.last_log_id);
             let taken = runtime::spawn_blocking(move || take_in(&store, &snapshot, announced.as_ref()));
             match taken.await.map_err(io::Error::other)? {
-                // openraft ends a node that cannot take a snapshot in, and this passes.
+                // openraft would stop the node on an error, but this one is temporary.
                 Err(error) if files::is_wanting(&error) => {
                     tracing::warn!(%error, "cannot install a snapshot; retrying");
                     time::sleep(AGAIN).await;
@@ -280,14 +281,14 @@ impl RaftStateMachine<C> for StateMachine {
         let (read, state) = loaded.map_err(|error| self.stop_if_unknown(error))?;
         let former = self.board.published.load_full();
         self.take_over(read, state);
-        // To free a whole State takes a while, and votes and appends wait for this thread.
+        // Freeing a whole State takes a while, and would delay votes and appends on this thread.
         runtime::spawn_blocking(move || drop(former));
         self.sink.timer()(TimedEvent::SnapshotInstall, began.elapsed());
         Ok(())
     }
 
-    /// openraft applies nothing until this returns, and asks anew each time it tries to send a snapshot. So all of it is
-    /// read later, by whoever sends it.
+    /// openraft applies nothing until this returns, and calls it for every attempt to send a snapshot. So only the
+    /// header is read here, and the sender reads the rest later.
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<openraft::alias::SnapshotOf<C, SnapshotFile>>> {
@@ -295,7 +296,7 @@ impl RaftStateMachine<C> for StateMachine {
         let newest = runtime::spawn_blocking(move || store.newest()).await;
         match newest.map_err(io::Error::other)? {
             Ok(newest) => Ok(newest.map(|(meta, snapshot)| openraft::Snapshot { meta, snapshot })),
-            // A node whose State is in memory is well: another one is made of that.
+            // The node is still healthy: it writes a new snapshot from the State in memory.
             Err(error) => {
                 tracing::warn!(%error, "the newest snapshot cannot be sent; another one is due");
                 self.store.owe();
@@ -312,7 +313,7 @@ impl StateMachine {
     }
 }
 
-/// Only what was read whole may take the place of what is there.
+/// Loads and verifies a received snapshot, and only then adds it to the store.
 fn take_in(
     store: &SnapshotStore,
     snapshot: &SnapshotFile,
@@ -328,10 +329,10 @@ fn take_in(
     Ok((read, state))
 }
 
-/// Writes a snapshot of a cloned State, beside the running state machine.
+/// Writes a snapshot of a cloned State while the state machine keeps running.
 pub struct SnapshotBuilder {
     meta: SnapshotMeta,
-    /// Until it is written.
+    /// `None` once `write` has been called.
     state: Option<State>,
     store: SnapshotStore,
     sink: Arc<dyn AppliedSink>,
@@ -343,8 +344,8 @@ type Snapshot = openraft::alias::SnapshotOf<C, SnapshotFile>;
 impl RaftSnapshotBuilder<C> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    /// openraft ends a node whose snapshot fails. Without room, or a file handle, it is owed instead: the log keeps what
-    /// would have been in it, and openraft passes over one that holds nothing.
+    /// openraft stops a node whose snapshot fails. So after any error except a disk failure, the snapshot is marked as
+    /// overdue and an empty placeholder is returned. openraft ignores the placeholder, and the log keeps its entries.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         match self.write().await {
             Err(error) if !files::has_failed(&error) => {
@@ -359,10 +360,10 @@ impl RaftSnapshotBuilder<C> for SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Writes it, and ends the node when the disk itself fails: what was written before may be lost, too.
+    /// Writes the snapshot. A disk failure stops the node, because earlier writes may be lost too.
     pub(crate) async fn write(&mut self) -> io::Result<Snapshot> {
         let began = Instant::now();
-        // It must end in the background, too: with it goes all that was changed since it was cloned.
+        // Drop the clone in the background too: that frees the old version of everything that has changed since.
         let state = self.state.take();
         let state = state.ok_or_else(|| io::Error::other("this snapshot was written before"))?;
         let (meta, store, sink) = (self.meta.clone(), self.store.clone(), self.sink.clone());

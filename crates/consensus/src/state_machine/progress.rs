@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Above so many waiters those who gave up are cleared away.
+/// Above this many waiters, the cancelled ones are removed.
 const GIVEN_UP_MAX: usize = 4_096;
 
-/// How far something has come.
+/// A monotonic counter that tasks can wait on.
 #[derive(Default)]
 pub(crate) struct Progress {
     reached: AtomicU64,
@@ -20,14 +20,14 @@ pub(crate) struct Progress {
 struct Waiters {
     by_goal: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     count: usize,
-    /// How many were left by the last clearing: that many more must come before it is worth another one.
+    /// The number of waiters after the last cleanup. The next cleanup waits until that number has doubled.
     left: usize,
 }
 
 impl Progress {
-    /// It has come so far; never back.
+    /// Raises the counter to `at`, and wakes the waiters whose target is reached. It never decreases.
     pub(crate) fn reach(&self, at: u64) {
-        // Before the lock: who registers afterwards sees it, who did before is woken below.
+        // Update before locking: a waiter that registers later sees the new value, and an earlier one is woken below.
         self.reached.fetch_max(at, Ordering::SeqCst);
         let mut waiting = self.waiting.lock();
         while let Some(first) = waiting.by_goal.first_entry()
@@ -36,19 +36,19 @@ impl Progress {
             let there = first.remove();
             waiting.count -= there.len();
             for waiter in there {
-                // Whoever waited may have given up.
+                // The waiter may have been cancelled.
                 let _ = waiter.send(());
             }
         }
     }
 
-    /// Returns when it has come so far. It may never: the caller has a deadline.
+    /// Waits until the counter reaches `goal`. That may never happen, so the caller needs a deadline.
     pub(crate) async fn wait(&self, goal: u64) {
         let Some(reached) = self.register(goal) else {
             return;
         };
         if reached.await.is_err() {
-            // The node is going away, and the goal with it.
+            // The node is stopping, so the goal will never be reached.
             std::future::pending().await
         }
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everyone_is_woken_when_the_goal_is_reached_and_not_before() {
+    async fn a_waiter_is_woken_when_its_goal_is_reached_and_not_before() {
         let progress = Progress::default();
         progress.reach(3);
         progress.wait(3).await;
@@ -103,14 +103,14 @@ mod tests {
         near.await;
         assert!((&mut far).now_or_never().is_none());
         progress.reach(6);
-        assert_eq!(progress.reached.load(Ordering::SeqCst), 7, "never back");
+        assert_eq!(progress.reached.load(Ordering::SeqCst), 7, "the counter never decreases");
         progress.reach(9);
         far.await;
         assert_eq!(progress.waiting.lock().count, 0);
     }
 
     #[tokio::test]
-    async fn nobody_sleeps_through_it() {
+    async fn no_wakeup_is_lost() {
         let progress = Arc::new(Progress::default());
         let waiting: Vec<_> = (1..=2_000)
             .map(|goal| {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_gave_up_is_forgotten() {
+    async fn cancelled_waiters_are_removed() {
         let progress = Progress::default();
         for goal in 1..=3 * GIVEN_UP_MAX as u64 {
             assert!(progress.wait(goal).now_or_never().is_none());
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ten_thousand_who_go_on_waiting_are_not_looked_through_for_each_that_comes() {
+    async fn live_waiters_are_not_rescanned_for_each_new_one() {
         let progress = Progress::default();
         let mut waiting = Vec::new();
         let mut clearings = std::collections::BTreeSet::new();

@@ -26,13 +26,13 @@ use crate::types::{SnapshotMeta, log_id};
 use crate::{AppliedSink, Fatal, NotDurable};
 use reeve_storage::envelope::EnvelopeKey;
 
-/// Small enough that a few records need another file of the log.
+/// Small enough that the log starts a new file after a few records.
 const CHUNK_BYTES: usize = 700;
-/// Set for a test that has a process of its own.
+/// Set in the child process of a test that runs itself in isolation.
 const SUBPROCESS_ENV: &str = "REEVE_TEST_ALONE";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_ends_when_a_part_of_it_panicked() {
+async fn a_panic_in_a_raft_task_stops_the_node() {
     let cluster = Cluster::founded(1_000).await;
     let node = cluster.nodes[&1].consensus.clone();
     node.spawn(async { panic!("on purpose") });
@@ -47,13 +47,13 @@ async fn a_node_ends_when_a_part_of_it_panicked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_in_order_does_not_say_that_it_panicked() {
+async fn an_orderly_shutdown_reports_no_fatal_error() {
     let mut cluster = Cluster::founded(1_000).await;
     cluster.stop(1).await;
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 }
 
-/// An archive on a disk that does not take it.
+/// A sink whose first `make_durable` fails with the given error.
 struct FailingSink(Mutex<Option<NotDurable>>);
 
 impl AppliedSink for FailingSink {
@@ -67,7 +67,7 @@ impl AppliedSink for FailingSink {
 }
 
 #[tokio::test]
-async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
+async fn a_snapshot_is_retried_unless_the_archive_failed_permanently() {
     let full = || io::Error::from(io::ErrorKind::StorageFull);
     let failed = || io::Error::from_raw_os_error(5);
     let cases = [
@@ -91,15 +91,15 @@ async fn a_snapshot_waits_for_room_and_ends_the_node_when_its_disk_failed() {
         assert_eq!(!ended.lock().is_empty(), is_end, "{message}");
         assert_eq!(store.is_owed(), !is_error, "{message}");
         if let Ok(nothing) = built {
-            assert_eq!(nothing.meta.last_log_id, None, "openraft passes over it");
+            assert_eq!(nothing.meta.last_log_id, None, "openraft ignores an empty snapshot");
             machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-            assert!(!store.is_owed(), "it is made when it is tried again");
+            assert!(!store.is_owed(), "the retry succeeds");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_write_snapshots_goes_on_and_makes_up_for_it() {
+async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
     // The attempt that succeeds may have begun before the last write, but not before the first snapshot was due.
     let cluster = Cluster::founded(41).await;
     let folder = cluster.folder(1).join("snapshots");
@@ -113,16 +113,16 @@ async fn a_node_that_cannot_write_snapshots_goes_on_and_makes_up_for_it() {
     cluster.wait_until(1, |node| node.owes_snapshot()).await;
     std::fs::remove_file(&folder).unwrap();
     std::fs::rename(&aside, &folder).unwrap();
-    // Nobody writes any more: it comes by itself.
+    // The snapshot is retried without any further write.
     cluster.wait_until(1, |node| !node.owes_snapshot()).await;
     let (meta, _) = node.snapshots().newest().unwrap().unwrap();
     assert!(meta.last_log_id.unwrap().index >= 40);
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 }
 
-/// openraft would say only that the log failed, and that ends a node for good.
+/// openraft would report only a generic log failure, which stops a node permanently.
 #[tokio::test]
-async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
+async fn the_log_reports_a_failure_to_create_a_file_itself() {
     for what in ["a vote", "a cut", "a commit", "a purge"] {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(String::new())));
         let captured = ended.clone();
@@ -147,9 +147,9 @@ async fn a_log_that_finds_no_place_for_another_file_says_so_itself() {
     }
 }
 
-/// The log's writer ends where it cannot remove an old file, and drops the flushes that wait behind that.
+/// The log's writer exits if it cannot remove an old file, and drops the flushes that are queued.
 #[tokio::test]
-async fn a_log_whose_writer_has_ended_ends_the_node() {
+async fn the_node_stops_when_the_log_writer_exits() {
     let folder = tempfile::tempdir().unwrap();
     let (sender, receiver) = channel();
     let fatal = Fatal::new(move |why| drop(sender.send(why.to_owned())));
@@ -162,7 +162,7 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
         std::thread::yield_now();
     }
 
-    // The flush that takes the purge along is held until another one waits behind it.
+    // Hold the flush that includes the purge until another flush is queued after it.
     let (go, gate) = channel::<()>();
     let gate = Mutex::new(gate);
     log.tell(Arc::new(move |_, _| {
@@ -174,18 +174,18 @@ async fn a_log_whose_writer_has_ended_ends_the_node() {
     drop(go);
     first.await;
     let why = receiver.recv_timeout(Duration::from_secs(20));
-    let why = why.expect("the node lives on, and flushes nothing any more");
+    let why = why.expect("the node keeps running although it can no longer flush");
     assert!(why.contains("the log writer has stopped") && why.contains("No such file"), "{why}");
     let later = log.save_vote(&vote_from_wal(((2, 1), 0))).await;
-    assert!(later.is_err(), "whoever comes later is not kept waiting");
+    assert!(later.is_err(), "a later write must fail instead of hanging");
 }
 
-/// File handles are counted for a whole process: the test begins one in which nobody else needs any.
+/// The limit on file descriptors applies to the whole process, so this test runs itself in a child process.
 #[test]
-fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
+fn a_snapshot_can_be_added_after_running_out_of_file_descriptors() {
     if std::env::var_os(SUBPROCESS_ENV).is_none() {
         let run = Command::new(std::env::current_exe().unwrap())
-            .arg("a_snapshot_that_found_no_file_handle_is_taken_in_later")
+            .arg("a_snapshot_can_be_added_after_running_out_of_file_descriptors")
             .env(SUBPROCESS_ENV, "1")
             .output()
             .unwrap();
@@ -206,10 +206,10 @@ fn a_snapshot_that_found_no_file_handle_is_taken_in_later() {
 }
 
 #[test]
-fn an_old_snapshot_that_stays_keeps_no_new_one_out() {
+fn an_undeletable_old_snapshot_does_not_block_new_ones() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    // No file, so nobody removes it as one.
+    // A directory, so that removing it as a file fails.
     std::fs::create_dir(folder.path().join("snapshot-0")).unwrap();
     for index in [10, 20, 30] {
         snapshot_at(&store, index);
@@ -218,7 +218,7 @@ fn an_old_snapshot_that_stays_keeps_no_new_one_out() {
     assert_eq!(newest.last_log_id, Some(log_id(1, 1, 30)));
 }
 
-/// What a backup or the snapshot of a machine does: all of the folder is as it was.
+/// Replaces a whole directory with an older copy, as restoring a backup or a VM snapshot does.
 fn put_back(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(to).unwrap() {
         let path = entry.unwrap().path();
@@ -235,7 +235,7 @@ fn put_back(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_was_put_back_as_a_whole_is_told_from_one_that_is_behind() {
+async fn a_rolled_back_node_stops_and_a_lagging_one_does_not() {
     let mut cluster = Cluster::of_three(1_000).await;
     let leader = cluster.leader().await;
     let away = if leader == 3 { 2 } else { 3 };
@@ -244,7 +244,7 @@ async fn a_folder_that_was_put_back_as_a_whole_is_told_from_one_that_is_behind()
     for number in 0..5 {
         cluster.region(leader, &format!("r{number}"), None).await;
     }
-    // It was away, and has all that it ever acknowledged.
+    // The node lags, but still has everything that it acknowledged.
     cluster.start(away).await;
     let last = cluster.nodes[&leader].consensus.published().applied_index;
     cluster.wait_until(away, |node| node.published().applied_index >= last).await;

@@ -71,7 +71,7 @@ impl PeerHandlers for AllowAllHandlers {
 
 pub(super) struct Node {
     pub(super) consensus: Consensus,
-    /// Everything of the node runs here; without it nothing of the node is left.
+    /// Runs all of the node's tasks. Dropping it kills the node.
     runtime: tokio::runtime::Runtime,
 }
 
@@ -82,11 +82,11 @@ pub(super) struct Cluster {
     addresses: BTreeMap<u64, SocketAddr>,
     pub(super) snapshot_entries: u64,
     gate: Arc<BlockingSink>,
-    /// Why a node could not go on, by its id; a program would have ended.
+    /// The fatal errors by node id. In production each would have ended the process.
     pub(super) ended: Arc<parking_lot::Mutex<Vec<(u64, String)>>>,
 }
 
-/// A sink that can make a snapshot wait: where its archive is to be durable, or where it is taken in.
+/// A sink that can block a snapshot while it is being built or installed.
 #[derive(Default)]
 pub(super) struct BlockingSink {
     state: parking_lot::Mutex<BlockingState>,
@@ -114,14 +114,14 @@ impl BlockingSink {
         self.opened.notify_all();
     }
 
-    /// Returns when a snapshot stands still.
+    /// Waits until a snapshot is blocked.
     pub(super) async fn is_waited_at(&self) {
         let poll = async {
             while self.state.lock().waiting == 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("no snapshot came");
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("no snapshot was blocked in time");
     }
 
     fn pass(&self, is_closed: impl Fn(&BlockingState) -> bool) {
@@ -137,7 +137,7 @@ impl AppliedSink for BlockingSink {
     fn applied(&self, _: &[Arc<Applied>]) {}
 
     fn installed(&self, state: &State) {
-        // A node that starts takes its own snapshot in, of what it had long ago.
+        // Do not block the small snapshot that a restarting node loads from its own disk.
         self.pass(|closed| closed.installing && state.regions.len() > 15);
     }
 
@@ -176,7 +176,7 @@ pub(super) fn entry(actor: Actor, request: Option<&str>, command: Command) -> Fo
     ForwardedProposal { entry, caller: Vec::new() }
 }
 
-/// The command that founds a cluster of one node.
+/// The command that bootstraps a cluster of one node.
 pub(super) fn founding(peer_address: &str) -> Command {
     Command::Found(BootstrapCluster {
         cluster: name("test"),
@@ -196,13 +196,13 @@ pub(super) fn founding(peer_address: &str) -> Command {
 }
 
 impl Cluster {
-    /// One founded node.
+    /// A bootstrapped cluster of one node.
     pub(super) async fn founded(snapshot_entries: u64) -> Cluster {
         Cluster::founded_at(snapshot_entries, Arc::default()).await
     }
 
     async fn founded_at(snapshot_entries: u64, gate: Arc<BlockingSink>) -> Cluster {
-        // RUST_LOG shows what the nodes say.
+        // Set RUST_LOG to see the nodes' logs.
         let logs =
             tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env());
         let _ = logs.with_test_writer().try_init();
@@ -218,12 +218,12 @@ impl Cluster {
         cluster
     }
 
-    /// A founded cluster of three voters.
+    /// A bootstrapped cluster of three voters.
     pub(super) async fn of_three(snapshot_entries: u64) -> Cluster {
         Cluster::gated(snapshot_entries, Arc::default()).await
     }
 
-    /// The same, with snapshots that can be made to wait.
+    /// Like `of_three`, with a sink that can block snapshots.
     pub(super) async fn gated(snapshot_entries: u64, gate: Arc<BlockingSink>) -> Cluster {
         let mut cluster = Cluster::founded_at(snapshot_entries, gate).await;
         for id in [2, 3] {
@@ -331,17 +331,17 @@ impl Cluster {
         self.folders[&id].path()
     }
 
-    /// Takes a node away: its socket closes and it stops, without handing anything over.
+    /// Kills a node without a leadership transfer, and closes its socket.
     pub(super) async fn kill(&mut self, id: u64) {
         let Node { consensus, runtime } = self.nodes.remove(&id).unwrap();
         drop(consensus);
         tokio::task::spawn_blocking(|| drop(runtime)).await.unwrap();
     }
 
-    /// Holds all of a node still for so long; it keeps its sockets and hears nothing of it.
+    /// Freezes a node for a while, with its sockets open. The returned channel receives a message when it thaws.
     pub(super) fn freeze(&self, id: u64, long: Duration) -> std::sync::mpsc::Receiver<()> {
         let (thawed, thaws) = std::sync::mpsc::channel();
-        // Its runtime has one thread, and this keeps it.
+        // The node's runtime has one thread, and this task blocks it.
         self.nodes[&id].runtime.spawn(async move {
             let _ = thawed.send(());
             std::thread::sleep(long);
@@ -352,7 +352,7 @@ impl Cluster {
         thaws
     }
 
-    /// Takes a node away after its own goodbye.
+    /// Shuts a node down gracefully.
     pub(super) async fn stop(&mut self, id: u64) {
         let node = self.nodes[&id].consensus.clone();
         self.nodes[&id].runtime.spawn(async move { node.shutdown().await }).await.unwrap();
@@ -375,10 +375,10 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("it never became true");
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("the condition was not met in time");
     }
 
-    /// Why a node cannot go on, once it says so.
+    /// Waits for a node's fatal error, and returns its message.
     pub(super) async fn end_of(&self, id: u64) -> String {
         let poll = async {
             loop {
@@ -389,10 +389,10 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("it goes on")
+        tokio::time::timeout(Duration::from_secs(20), poll).await.expect("the node reported no fatal error")
     }
 
-    /// The leader, once everyone here agrees on one that lives.
+    /// Waits until all running nodes agree on a running leader, and returns it.
     pub(super) async fn leader(&self) -> u64 {
         let agreed = || {
             let leaders: Vec<_> =
@@ -415,7 +415,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A runtime may not be dropped where it could block another one.
+        // Dropping a runtime blocks, which is not allowed inside another runtime.
         for (_, node) in std::mem::take(&mut self.nodes) {
             node.runtime.shutdown_background();
         }

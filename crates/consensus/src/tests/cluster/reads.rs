@@ -12,11 +12,11 @@ use crate::{ReadConsistency, Unavailable};
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
+async fn a_restarted_node_without_a_leader_flags_every_read_as_stale() {
     let mut cluster = Cluster::of_three(1000).await;
     let written = cluster.region(1, "vn", None).await;
     cluster.wait_until(3, |own| own.published().state.revision >= written.revision).await;
-    // It is told its age while it hears the leader.
+    // The node knows its staleness while it is in contact with the leader.
     cluster.wait_until(3, |own| own.staleness().is_some()).await;
     for id in [1, 2, 3] {
         cluster.stop(id).await;
@@ -34,7 +34,7 @@ async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
     let refused = isolated.read(ReadConsistency::AtLeast(has.next()), shortly).await.unwrap_err();
     assert_eq!(refused, Unavailable::NotCaughtUp { requested: has.next() });
 
-    // With one more it is a majority: it recovers, knows its age, and has what was acknowledged.
+    // A second node restores the majority. Node 3 then knows its staleness, and has the acknowledged write.
     cluster.start(1).await;
     cluster.wait_until(3, |own| own.staleness().is_some()).await;
     let isolated = &cluster.nodes[&3].consensus;
@@ -45,7 +45,7 @@ async fn a_node_that_started_again_and_heard_nobody_flags_whatever_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_readers_ask_the_leader_a_few_times() {
+async fn a_thousand_readers_share_a_few_read_index_rounds() {
     const READERS: u64 = 1_000;
     let cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
@@ -64,7 +64,7 @@ async fn a_thousand_readers_ask_the_leader_a_few_times() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does() {
+async fn a_follower_of_three_confirms_reads_without_a_heartbeat_round() {
     const READS: u64 = 20;
     let cluster = Cluster::of_three(1000).await;
     let id = cluster.leader().await;
@@ -84,18 +84,18 @@ async fn a_follower_of_three_needs_no_heartbeat_and_whoever_is_no_witness_does()
         assert_eq!(leader.index_witnessed(FollowerConfirmation { node, vote }).await, None, "{node} {vote}");
     }
     let witness = FollowerConfirmation { node: id, vote };
-    assert_eq!(follower.index_witnessed(witness).await, None, "it does not lead");
+    assert_eq!(follower.index_witnessed(witness).await, None, "only the leader gives a read index");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_once_further_than_its_folder_is_no_witness() {
+async fn rolled_back_follower_does_not_confirm_reads() {
     let cluster = Cluster::of_three(1000).await;
     let id = cluster.leader().await;
     let other = if id == 1 { 2 } else { 1 };
     let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
     follower.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
-    // It has all that is committed, and the leader's vote: only what the leader remembers speaks against it.
+    // The follower has all committed entries and the leader's vote. Only the index that the leader remembers is higher.
     let once = follower.published().applied_index + 1_000;
     leader.others().record_held(other, once, once);
     let shortly = tokio::time::Instant::now() + Duration::from_secs(1);

@@ -14,7 +14,7 @@ use super::{Cluster, PlaintextDialer, entry};
 use crate::network::channels::{ChannelKind, Client, PeerChannels, pack};
 use crate::types::{C, Entry, Vote, log_id};
 
-/// The term of a leader that nobody has heard of yet.
+/// The term of a fake leader, higher than any real term in this test.
 const TERM: u64 = 9;
 const LEADER: u64 = 3;
 const REMOVED: u64 = 2;
@@ -31,7 +31,7 @@ async fn asks_for_a_vote(client: &mut Client) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
+async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     let mut cluster = Cluster::founded(1_000).await;
     cluster.start(REMOVED).await;
     cluster.put_on_the_roll(REMOVED).await;
@@ -56,7 +56,7 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
     assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, "this node was removed"));
 
-    // Of a group of three it is let go in two steps, of which the second is not committed.
+    // A fake leader removes the node from a group of three in two steps, and commits only the first.
     let last = node.raft().metrics().borrow_watched().last_applied.unwrap();
     let nodes: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::new(format!("n{id}")))).collect();
     let left: BTreeMap<u64, BasicNode> = [1, LEADER].map(|id| (id, nodes[&id].clone())).into();
@@ -79,20 +79,20 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     let committed = |by| move |node: &crate::Consensus| node.status().commit_index == last.index + by;
     cluster.wait_until(1, committed(1)).await;
     assert!(node.voters().iter().all(|id| *id != REMOVED), "its log has the second step");
-    assert!(!is_gone(&node), "it may be needed yet");
+    assert!(!is_gone(&node), "the node is listed until its removal commits");
     asks_for_a_vote(&mut removed).await.expect("its vote may be needed");
     let wish = wire::ReadIndexRequest { envelope: envelope(REMOVED, &()) };
     let denied = removed.read_index(wish).await.unwrap_err();
-    assert_eq!(denied.code(), Code::PermissionDenied, "it speaks for nobody any more");
+    assert_eq!(denied.code(), Code::PermissionDenied, "a removed node may not request a read index");
 
     let message = envelope(LEADER, &tell(steps, 2));
     leader.append(wire::AppendRequest { envelope: message }).await.unwrap();
     cluster.wait_until(1, committed(2)).await;
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
-    assert_eq!(denied.code(), Code::PermissionDenied, "nothing takes it back");
+    assert_eq!(denied.code(), Code::PermissionDenied, "the removal is committed");
     assert!(is_gone(&node));
 
-    // The leader lets itself go, and leads until it has handed over.
+    // The leader removes itself, and leads until it has transferred leadership.
     let sole_member = BTreeMap::from([(1, BasicNode::new("n1"))]);
     let sole_member = step(3, Membership::new(vec![[1].into()], sole_member).unwrap());
     let mut farewell = tell(vec![sole_member], 3);
@@ -105,6 +105,6 @@ async fn a_removed_node_is_heard_until_nothing_can_take_its_leaving_back() {
     let transfer: TransferLeaderRequest<C> = TransferLeaderRequest::new(vote, 1, farewell.leader_commit);
     let hand_over = |from| wire::TransferLeaderRequest { envelope: envelope(from, &transfer) };
     let denied = removed.transfer_leader(hand_over(REMOVED)).await.unwrap_err();
-    assert_eq!(denied.code(), Code::PermissionDenied, "it leads nobody");
-    leader.transfer_leader(hand_over(LEADER)).await.expect("it is followed");
+    assert_eq!(denied.code(), Code::PermissionDenied, "only the leader may transfer leadership");
+    leader.transfer_leader(hand_over(LEADER)).await.expect("a removed leader may still transfer leadership");
 }

@@ -15,7 +15,10 @@ async fn any_node_takes_a_write_and_reads_it_back() {
         let response = cluster.region(via, region, None).await;
         assert_eq!(response.outcome, Ok(Answer::Region(name(region))));
         let own = &cluster.nodes[&via].consensus;
-        assert!(own.published().state.regions.contains_key(&name(region)), "it cannot read its own write");
+        assert!(
+            own.published().state.regions.contains_key(&name(region)),
+            "the node cannot read its own write"
+        );
         for node in cluster.nodes.values() {
             let view = node.consensus.read(ReadConsistency::Linearizable, soon()).await.unwrap();
             assert!(view.state().regions.contains_key(&name(region)), "a linearizable read missed a write");
@@ -26,7 +29,7 @@ async fn any_node_takes_a_write_and_reads_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_decides_policy_again() {
+async fn the_leader_checks_policy_again() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = reeve_domain::group::Region { name: name("vn"), display_name: String::new() };
@@ -50,7 +53,11 @@ async fn a_lost_leader_costs_no_acknowledged_write_and_no_request_is_done_twice(
 
     cluster.kill(first).await;
     let again = cluster.region(other, "vn", Some("r-1")).await;
-    assert_eq!((again.revision, again.outcome), (before.revision, before.outcome), "done twice");
+    assert_eq!(
+        (again.revision, again.outcome),
+        (before.revision, before.outcome),
+        "the request was executed twice"
+    );
     let fresh = cluster.region(other, "vn", Some("r-2")).await;
     assert!(matches!(fresh.outcome, Err(Refusal::AlreadyExists(_))));
     assert_eq!(cluster.region(other, "eu", None).await.outcome, Ok(Answer::Region(name("eu"))));
@@ -62,7 +69,7 @@ async fn a_lost_leader_costs_no_acknowledged_write_and_no_request_is_done_twice(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_reads_go_on_flagged_and_writes_say_so() {
+async fn without_a_quorum_reads_are_flagged_stale_and_writes_fail() {
     let mut cluster = Cluster::of_three(1000).await;
     cluster.region(1, "vn", None).await;
     let bounded = ReadConsistency::Bounded(Duration::from_secs(10));
@@ -91,7 +98,7 @@ async fn without_a_quorum_reads_go_on_flagged_and_writes_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_who_was_away_longer_than_the_log_comes_back_by_a_snapshot() {
+async fn a_node_behind_the_purged_log_catches_up_by_snapshot() {
     let mut cluster = Cluster::of_three(20).await;
     let leader = cluster.leader().await;
     let away = if leader == 3 { 2 } else { 3 };
@@ -104,7 +111,7 @@ async fn one_who_was_away_longer_than_the_log_comes_back_by_a_snapshot() {
     let hash = |id: u64| cluster.nodes[&id].consensus.published().state.hash();
     assert_eq!(hash(away), hash(leader));
 
-    // What came by a snapshot is there after a restart, too.
+    // The received snapshot survives a restart.
     cluster.kill(away).await;
     cluster.start(away).await;
     cluster.wait_until(away, |node| node.published().state.regions.len() == 60).await;
@@ -123,10 +130,10 @@ async fn a_graceful_stop_hands_leadership_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_graceful_stop_finds_the_heir_that_was_not_fit_a_moment_ago() {
+async fn a_graceful_stop_waits_for_an_eligible_transfer_target() {
     let cluster = Cluster::of_three(1000).await;
     let node = &cluster.nodes[&cluster.leader().await].consensus;
-    // That stands until they tell again how their disks are.
+    // All disks count as full until the peers report their health again.
     for id in node.voters() {
         let (full, slow) = (true, false);
         node.disk().record_health(id, DiskHealth { full, slow });
@@ -136,7 +143,7 @@ async fn a_graceful_stop_finds_the_heir_that_was_not_fit_a_moment_ago() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_nodes_that_are_asked_to_leave_at_once_the_last_one_stays() {
+async fn concurrent_removals_leave_at_least_one_node() {
     let cluster = Cluster::of_three(1000).await;
     let node = &cluster.nodes[&cluster.leader().await].consensus;
     let leave = |id: u64| async move {
@@ -149,13 +156,13 @@ async fn of_nodes_that_are_asked_to_leave_at_once_the_last_one_stays() {
     };
     let left = tokio::join!(leave(2), leave(1), leave(3));
     let roll = &node.published().state.nodes;
-    assert!(!roll.is_empty(), "all of them left: {left:?}");
-    assert!(roll.len() < 3, "nobody left: {left:?}");
+    assert!(!roll.is_empty(), "all nodes were removed: {left:?}");
+    assert!(roll.len() < 3, "no node was removed: {left:?}");
 }
 
-/// Both might be stopped as soon as they are off the roll, and who is left could not let go of either.
+/// Otherwise both nodes might be stopped once State drops them, and the remaining node could commit neither removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_one_leaves_when_the_group_has_let_the_one_before_go() {
+async fn a_removal_permit_waits_until_the_previous_removal_has_finished() {
     let cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let node = &cluster.nodes[&leader].consensus;
@@ -172,7 +179,7 @@ async fn the_next_one_leaves_when_the_group_has_let_the_one_before_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_turn_to_leave_ends_with_its_leader() {
+async fn a_removal_permit_is_invalid_after_a_leader_change() {
     let cluster = Cluster::of_three(1000).await;
     let first = cluster.leader().await;
     let node = &cluster.nodes[&first].consensus;
@@ -185,12 +192,12 @@ async fn a_turn_to_leave_ends_with_its_leader() {
     assert_eq!(
         node.removal_permit(tokio::time::Instant::now() + Duration::from_millis(500)).await.err(),
         Some(Unavailable::NoLeader),
-        "there is one turn at a time, and this node gives none"
+        "a former leader gives no second permit"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
+async fn version_reports_are_accepted_only_from_the_leader() {
     let cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let (hearer, other) = match leader {
@@ -210,7 +217,7 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
     let clock = client.lead(heartbeat(other, 0, 0)).await.unwrap().into_inner().clock_ms;
-    // The leader's own words come in between: only what is refused is heard of none of them.
+    // The real leader's messages overwrite the fake report, so try several times before concluding that it is refused.
     let mut is_accepted = async |heartbeat: wire::LeadRequest| {
         for _ in 0..20 {
             client.lead(heartbeat.clone()).await.unwrap();
@@ -220,17 +227,20 @@ async fn what_is_told_of_programs_is_heard_of_the_leader_alone() {
         }
         false
     };
-    assert!(!is_accepted(heartbeat(other, term, clock)).await, "it does not lead");
-    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "of a term before");
-    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "nobody knows when");
-    assert!(!is_accepted(heartbeat(leader, term, u64::MAX)).await, "of another life");
+    assert!(!is_accepted(heartbeat(other, term, clock)).await, "the sender is not the leader");
+    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "the term is old");
+    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "the send time is unknown");
+    assert!(
+        !is_accepted(heartbeat(leader, term, u64::MAX)).await,
+        "the clock reading is from another process"
+    );
     let now = node.freshness().clock_ms();
-    assert!(is_accepted(heartbeat(leader, term, now)).await, "it is heard of the leader");
+    assert!(is_accepted(heartbeat(leader, term, now)).await, "the leader's report is accepted");
 }
 
-/// Words that can end a node for good, from one that does not lead, and with a number that nobody can have said.
+/// Sends status fields that can stop a node permanently: first from a non-leader, then with an impossible index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_wrong_word_ends_no_node() {
+async fn one_invalid_status_message_stops_no_node() {
     let cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let (hearer, other) = match leader {
@@ -252,24 +262,24 @@ async fn one_wrong_word_ends_no_node() {
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
     client.lead(heartbeat(other, 900, 7)).await.unwrap();
-    assert!(node.others().held_by(other) < 900, "it does not lead");
-    assert_eq!(node.differed(), None, "nor is it believed that nodes differed");
+    assert!(node.others().held_by(other) < 900, "the sender is not the leader");
+    assert_eq!(node.differed(), None, "a non-leader's divergence report is ignored");
     client.lead(heartbeat(leader, u64::MAX, 0)).await.unwrap();
-    assert!(node.others().held_by(other) < 900, "nobody holds more than is committed");
+    assert!(node.others().held_by(other) < 900, "an index above the commit index is ignored");
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
     client.lead(heartbeat(leader, 900, 0)).await.unwrap();
-    assert_eq!(node.others().held_by(other), 900, "it is heard of the leader");
+    assert_eq!(node.others().held_by(other), 900, "the leader's report is accepted");
     let ago = node.differed().unwrap();
     assert!(ago >= Duration::from_secs(90), "{ago:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_note_that_cannot_be_written_ends_the_node_when_its_disk_failed() {
+async fn a_failed_bookkeeping_write_stops_the_node_only_on_a_disk_failure() {
     let cluster = Cluster::founded(1000).await;
     let node = &cluster.nodes[&1].consensus;
     let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
     assert!(!node.is_written("others.json", Err(full), true));
-    assert!(cluster.ended.lock().is_empty(), "there may be room again");
+    assert!(cluster.ended.lock().is_empty(), "a full disk is not fatal");
     let failed = std::io::Error::from_raw_os_error(5);
     assert!(!node.is_written("others.json", Err(failed), false));
     let why = cluster.end_of(1).await;
@@ -277,11 +287,11 @@ async fn a_note_that_cannot_be_written_ends_the_node_when_its_disk_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_hands_over_to_the_dead() {
+async fn a_dead_node_is_not_a_transfer_target() {
     let mut cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let mut others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    // Both have all of the log, and of equals the last one would be taken.
+    // Both followers have the whole log, and a tie goes to the highest id, so kill that one.
     let dead = others.pop().unwrap();
     cluster.kill(dead).await;
     cluster.wait_until(leader, |node| node.transfer_target() == Some(others[0])).await;
@@ -290,7 +300,7 @@ async fn nobody_hands_over_to_the_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_needs_nobody_is_never_stale() {
+async fn a_sole_voter_is_never_stale() {
     let cluster = Cluster::founded(1000).await;
     tokio::time::sleep(Duration::from_millis(600)).await;
     let bounded = ReadConsistency::Bounded(Duration::from_millis(500));
@@ -299,7 +309,7 @@ async fn a_leader_that_needs_nobody_is_never_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_too_large_is_refused_and_much_at_once_is_not() {
+async fn an_oversized_entry_is_refused_and_many_large_ones_are_not() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = |text: &str, bytes: usize| {
@@ -311,7 +321,7 @@ async fn what_is_too_large_is_refused_and_much_at_once_is_not() {
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     let all = names.iter().map(|text| cluster.say(follower, region(text, 900 << 10)));
     for response in futures::future::join_all(all).await {
-        // What the domain makes of it is its own business; it was decided, on every node.
+        // The domain may accept or refuse the command. What matters here is that it got a result.
         assert!(!matches!(response.outcome, Err(Refusal::Unauthenticated(_))));
     }
     let revision = cluster.nodes[&follower].consensus.published().state.revision;
@@ -321,12 +331,12 @@ async fn what_is_too_large_is_refused_and_much_at_once_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_leader_holds_nobody_up() {
+async fn a_frozen_leader_does_not_block_requests() {
     let cluster = Cluster::of_three(1000).await;
     let frozen = cluster.leader().await;
     let other = if frozen == 1 { 2 } else { 1 };
     let node = &cluster.nodes[&other].consensus;
-    // It is warm: its channels are open.
+    // Open the channels to the leader first.
     cluster.region(other, "vn", None).await;
     node.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
@@ -336,12 +346,12 @@ async fn a_frozen_leader_holds_nobody_up() {
         node.read(ReadConsistency::Linearizable, soon()),
         node.ask(b"you".as_slice().into()),
     );
-    assert!(thaws.try_recv().is_err(), "they waited until it thawed");
+    assert!(thaws.try_recv().is_err(), "the requests waited until the leader thawed");
     assert!(written.outcome.is_ok(), "{written:?}");
     assert!(read.unwrap().state().regions.contains_key(&name("vn")));
     assert_eq!(queried, Err(Unavailable::NoLeader));
 
-    // What it comes back to is what the others decided.
+    // After thawing, the old leader catches up with the others.
     cluster.wait_until(frozen, |node| node.published().state.regions.contains_key(&name("eu"))).await;
     let old = &cluster.nodes[&frozen].consensus;
     let view = old.read(ReadConsistency::Linearizable, soon()).await.unwrap();
@@ -375,7 +385,7 @@ async fn a_dead_node_is_not_dialled_without_a_pause() {
         }
         writes += 1;
     }
-    // Beats, words of the leader and replication: each a few times a second.
+    // Heartbeats, status messages and replication each dial a few times a second.
     let most = 20 + begun.elapsed().as_millis() / 20;
     assert!(dials <= most, "{dials} dials in {:?}", begun.elapsed());
 }

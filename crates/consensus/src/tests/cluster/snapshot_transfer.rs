@@ -31,15 +31,15 @@ use crate::{Consensus, ReadConsistency};
 
 /// Hundreds of blocks, in these tests.
 const STATE_BYTES: usize = 400_000;
-/// To read a hole of this size takes longer than any test.
+/// Reading a sparse file of this size takes longer than any test.
 const HOLE_BYTES: u64 = 1 << 40;
 
-/// Carries bytes to a node, and can be cut.
+/// A TCP proxy to a node, which can stall or cut its connections.
 struct FaultProxy {
     address: SocketAddr,
-    /// What went to the node.
+    /// The number of bytes forwarded to the node.
     forwarded: Arc<AtomicU64>,
-    /// How much may go.
+    /// Forwarding stalls at this number of bytes.
     limit: watch::Sender<u64>,
     cut: watch::Sender<u64>,
 }
@@ -99,7 +99,7 @@ async fn carry(
     tokio::join!(forth, back).1.ok();
 }
 
-/// Node 1, as far as it sends snapshots, and node 2, which receives them.
+/// The snapshot store of node 1, which sends, and a running node 2, which receives.
 struct Fixture {
     cluster: Cluster,
     folder: tempfile::TempDir,
@@ -119,7 +119,7 @@ impl Fixture {
 
     fn snapshot(&self, index: u64) -> (State, SnapshotMeta, SnapshotFile) {
         let mut state = State::default();
-        // Nothing that could be made smaller on the way.
+        // Random text, which cannot be compressed in transit.
         let mut chance = index;
         let mut letter = || {
             chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -140,7 +140,7 @@ impl Fixture {
         (state, meta, file)
     }
 
-    /// What a leader sends snapshots with.
+    /// The client with which a leader sends snapshots.
     async fn peer(&self, to: SocketAddr) -> PeerClient {
         let mut factory = NetworkFactory {
             links: PeerChannels::new(1, "test", Arc::new(PlaintextDialer)),
@@ -149,7 +149,7 @@ impl Fixture {
         factory.new_snapshot_client(2, &BasicNode::new(to.to_string())).await
     }
 
-    /// Sends it as a leader does.
+    /// Sends a snapshot as a leader does.
     async fn send(&self, to: SocketAddr, meta: &SnapshotMeta, file: &SnapshotFile) -> Result<(), String> {
         let mut peer = self.peer(to).await;
         let snapshot = openraft::Snapshot { meta: meta.clone(), snapshot: file.clone() };
@@ -158,7 +158,7 @@ impl Fixture {
         sent.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Bytes of the draft that lies on the receiver's disk.
+    /// The sizes of the drafts on the receiver's disk.
     fn drafts(&self) -> Vec<u64> {
         let files = |folder: &Path| {
             let entries = std::fs::read_dir(folder).unwrap();
@@ -175,7 +175,7 @@ impl Fixture {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), poll).await.expect("it never became true");
+        tokio::time::timeout(Duration::from_secs(30), poll).await.expect("the condition was not met in time");
     }
 
     fn received(&self) -> reeve_domain::digest::Hash {
@@ -230,7 +230,7 @@ fn messages(world: &Fixture, meta: &SnapshotMeta, file: &SnapshotFile) -> Vec<wi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
+async fn an_interrupted_transfer_resumes_where_it_stopped() {
     let world = Fixture::new().await;
     let (state, meta, file) = world.snapshot(50);
     let all = std::fs::metadata(&file.path).unwrap().len();
@@ -241,7 +241,7 @@ async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
         way.cut();
     };
     let (sent, ()) = tokio::join!(world.send(way.address, &meta, &file), cut);
-    sent.expect_err("it was cut");
+    sent.expect_err("the transfer was interrupted");
     assert_ne!(world.received(), state.hash());
     let id = world.store.blocks(&file).unwrap().id();
     let kept = offset(&mut world.client().await, &meta, &id).await;
@@ -251,8 +251,8 @@ async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
     let before = way.forwarded.load(Ordering::SeqCst);
     world.send(way.address, &meta, &file).await.unwrap();
     let again = way.forwarded.load(Ordering::SeqCst) - before;
-    // What frames and headers take is far less than what was kept.
-    assert!(again < all - kept + all / 10, "{again} bytes of {all} went, and {kept} were there");
+    // Allow a tenth for framing and headers, which is far less than the part that was kept.
+    assert!(again < all - kept + all / 10, "{again} of {all} bytes were sent, although {kept} had been kept");
     assert_eq!(world.received(), state.hash());
     assert_eq!(world.drafts().len(), 0, "a draft is left over");
 }
@@ -281,7 +281,7 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     client.install_snapshot(futures::stream::iter(whole)).await.unwrap();
     assert_eq!(world.received(), state.hash());
 
-    // One that its own disk changed is read for somebody who is there, and not sent.
+    // A snapshot that is damaged on the sender's disk is read only for a reachable peer, and is not sent.
     let (_, meta, file) = world.snapshot(60);
     let mut bytes = std::fs::read(&file.path).unwrap();
     bytes[STATE_BYTES / 2] ^= 4;
@@ -292,17 +292,17 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     };
     let found = || world.store.damages().locations().len();
     world.send(nobody, &meta, &file).await.unwrap_err();
-    assert_eq!(found(), 0, "all of it was read for nobody");
+    assert_eq!(found(), 0, "the snapshot was read for an unreachable peer");
     world.send(world.cluster.address(2), &meta, &file).await.unwrap_err();
     assert_eq!((found(), world.store.is_owed()), (1, true));
     assert_eq!((world.received(), world.drafts().len()), (state.hash(), 0));
     let pauses: Vec<_> = world.peer(nobody).await.backoff().unwrap().take(9).collect();
     assert!(pauses.is_sorted() && pauses[0] < pauses[2], "{pauses:?}");
-    assert!(pauses[8] < Duration::from_secs(5), "who comes back waits: {pauses:?}");
+    assert!(pauses[8] < Duration::from_secs(5), "the backoff is too long for a returning node: {pauses:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_snapshots_never_meet_and_the_last_comer_has_the_turn() {
+async fn a_new_transfer_cancels_the_current_one_and_snapshots_never_mix() {
     let world = Fixture::new().await;
     let (state, meta, file) = world.snapshot(50);
     let all = messages(&world, &meta, &file);
@@ -319,7 +319,7 @@ async fn two_snapshots_never_meet_and_the_last_comer_has_the_turn() {
     for message in &all[..60] {
         blocks.send(message.clone()).await.unwrap();
     }
-    // Most of it is on the disk; what is not is in the writer's hands.
+    // Most of the data is on disk, and the rest is in the writer's buffer.
     world.until(|world| world.drafts().first().is_some_and(|bytes| *bytes > kept / 2)).await;
     let here = offset(&mut client, &meta, &id).await;
     assert!(here > kept / 3, "{here} of {kept}");
@@ -342,15 +342,15 @@ async fn two_snapshots_never_meet_and_the_last_comer_has_the_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_waits_for_no_snapshot() {
+async fn writes_do_not_wait_for_snapshots() {
     let gate = Arc::new(super::BlockingSink::default());
-    // Snapshots are made only where this says so.
+    // The threshold is high enough that snapshots are made only on request.
     let mut cluster = Cluster::gated(1_000, gate.clone()).await;
     let leader = cluster.leader().await;
     let away = if leader == 3 { 2 } else { 3 };
     cluster.region(leader, "first", None).await;
 
-    // Its snapshot has begun, and cannot end.
+    // Block the leader's snapshot while it is being built.
     gate.close();
     let building = cluster.nodes[&leader].consensus.clone();
     building.snapshot_now().await.unwrap();
@@ -364,7 +364,7 @@ async fn a_write_waits_for_no_snapshot() {
     let has_one = |node: &Consensus| node.raft().metrics().borrow_watched().snapshot.is_some();
     cluster.wait_until(leader, has_one).await;
 
-    // One who was away needs a snapshot, and to read that has no end.
+    // A returning follower needs a snapshot. Enlarge the file, so that the leader never finishes reading it.
     let had = cluster.nodes[&away].consensus.published().applied_index;
     cluster.kill(away).await;
     for n in 0..60 {
@@ -386,10 +386,10 @@ async fn a_write_waits_for_no_snapshot() {
     for n in 0..10 {
         assert!(cluster.region(leader, &format!("read-{n}"), None).await.outcome.is_ok());
     }
-    assert!(building.snapshots().is_read(), "nothing was read meanwhile");
+    assert!(building.snapshots().is_read(), "the leader should still be reading the snapshot");
     newest.set_len(size).unwrap();
 
-    // That one counts as damaged now. The next one is taken in, and stands still in the other's hands.
+    // That snapshot now counts as damaged. The next one is sent, and blocks while the follower installs it.
     gate.is_waited_at().await;
     for n in 0..10 {
         assert!(cluster.region(leader, &format!("sent-{n}"), None).await.outcome.is_ok());

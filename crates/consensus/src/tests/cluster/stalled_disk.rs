@@ -10,10 +10,10 @@ use super::Cluster;
 const STANDSTILL: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_hands_over_while_it_waits_for_room_on_it() {
+async fn leadership_is_transferred_while_preallocation_is_blocked() {
     let cluster = Cluster::of_three(1_000).await;
     let leader = cluster.leader().await;
-    // Room is held in the last file of the log. Whoever opens a pipe to write waits until somebody reads.
+    // The monitor opens the newest log file to preallocate. Opening a FIFO for writing blocks, like a stalled disk.
     let last = cluster.folder(leader).join("wal/~.wal");
     mkfifoat(CWD, &last, Mode::RUSR | Mode::WUSR).unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -14,12 +14,12 @@ use crate::network::pipeline;
 use crate::types::Vote;
 
 #[tokio::test]
-async fn a_stream_takes_no_more_requests_when_nobody_hears_its_answers() {
+async fn a_stream_stops_taking_requests_when_its_responses_are_dropped() {
     let cluster = Cluster::founded(1_000).await;
     let links = PeerChannels::new(2, "test", Arc::new(PlaintextDialer));
     let client = links.client(1, &cluster.address(1).to_string(), ChannelKind::Append);
     let (requests, taken) = mpsc::channel(4);
-    // A newer leader that has nothing: its stream stays open.
+    // An empty request from a newer leader, which succeeds and leaves the stream open.
     let request = AppendEntriesRequest {
         vote: Vote::new_committed(9, 2),
         prev_log_id: None,
@@ -29,10 +29,10 @@ async fn a_stream_takes_no_more_requests_when_nobody_hears_its_answers() {
     requests.send(request).await.unwrap();
     let stream = pipeline::open(links, 1, client, ReceiverStream::new(taken));
     let mut answers = stream.await.unwrap();
-    let answer = answers.next().await.expect("an answer").expect("a whole one");
+    let answer = answers.next().await.expect("an answer").expect("a successful call");
     assert!(answer.is_ok(), "{answer:?}");
-    assert!(!requests.is_closed(), "it listens");
+    assert!(!requests.is_closed(), "the stream is open");
     drop(answers);
     let ended = tokio::time::timeout(Duration::from_secs(20), requests.closed());
-    ended.await.expect("it goes on taking requests");
+    ended.await.expect("the stream still takes requests");
 }

@@ -10,7 +10,7 @@ use super::trace::Syscall;
 
 const SECTOR_BYTES: usize = 512;
 
-/// What happened to the data folder; paths are relative to it.
+/// A change to the data directory. Paths are relative to it.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     Made {
@@ -30,19 +30,19 @@ pub(super) enum Event {
         data: Vec<u8>,
         ended: usize,
     },
-    /// What had ended before this began is on the disk.
+    /// Writes to this file that ended before trace line `began` are durable.
     SyncFile {
         inode: usize,
         began: usize,
     },
-    /// The names in this folder that had changed before are on the disk. Names of one folder reach it in order.
+    /// Earlier name changes in this directory are durable. A directory's name changes reach the disk in order.
     SyncFolder {
         path: PathBuf,
     },
     Ack(usize),
 }
 
-/// Follows descriptors and names through the calls.
+/// Converts system calls to events, tracking file descriptors and names.
 pub(super) fn events(calls: &[Syscall], root: &Path) -> Vec<Event> {
     let mut follow = TraceInterpreter::new(root);
     for call in calls {
@@ -56,7 +56,7 @@ struct TraceInterpreter<'a> {
     events: Vec<Event>,
     names: BTreeMap<PathBuf, usize>,
     sizes: Vec<usize>,
-    /// Descriptor: inode, position, whether it always writes at the end.
+    /// For each descriptor: the inode, the position, and whether it was opened with `O_APPEND`.
     open: BTreeMap<i64, (usize, usize, bool)>,
 }
 
@@ -80,7 +80,9 @@ impl<'a> TraceInterpreter<'a> {
             "openat" => self.open(call),
             "write" | "writev" | "pwrite64" => self.write(call),
             "fsync" | "fdatasync" => self.sync(call),
-            "ftruncate" if self.inside(&call.file().1).is_some() => panic!("nothing is cut off in one life"),
+            "ftruncate" if self.inside(&call.file().1).is_some() => {
+                panic!("the script must not truncate files")
+            }
             "rename" | "renameat" | "renameat2" => self.rename(call),
             "unlink" | "unlinkat" => self.remove(call),
             _ => {}
@@ -176,9 +178,9 @@ impl<'a> TraceInterpreter<'a> {
 /// The disk at one moment.
 pub(super) struct Disk<'a> {
     events: &'a [Event],
-    /// For each folder, how many events' names are on it for certain.
+    /// For each directory, the number of events whose name changes are certainly durable.
     named: BTreeMap<&'a Path, usize>,
-    /// For each inode, the line before which its writes are on it for certain.
+    /// For each inode, the trace line before which its writes are certainly durable.
     synced: BTreeMap<usize, usize>,
 }
 
@@ -205,7 +207,7 @@ impl<'a> Disk<'a> {
         acks.max().unwrap_or_default()
     }
 
-    /// Writes what is found after the power has come back. Whether anything was lost.
+    /// Writes one possible state of the files after a power cut. Returns whether any write was lost.
     pub(super) fn write_image(&self, folder: &Path, chance: &mut StdRng) -> bool {
         let mut lost = false;
         let mut known: BTreeMap<&Path, usize> = BTreeMap::new();
@@ -244,7 +246,8 @@ impl<'a> Disk<'a> {
         lost
     }
 
-    /// What a file holds, and whether it is all that was written. A sector is as it was after some of its writes.
+    /// A file's possible content, and whether it includes every write. Each sector keeps a prefix of its unsynced
+    /// writes.
     fn content(&self, inode: usize, chance: &mut StdRng) -> (Vec<u8>, bool) {
         let durable_before = self.synced.get(&inode).copied().unwrap_or_default();
         let (mut bytes, mut unsynced) = (Vec::new(), Vec::new());
@@ -259,7 +262,7 @@ impl<'a> Disk<'a> {
                 _ => {}
             }
         }
-        // All of it up to some write, or each sector by itself.
+        // Either all sectors keep the writes up to the same point, or each sector gets its own point.
         let in_order = chance.random_bool(0.5);
         let upto = chance.random_range(0..=unsynced.len());
         let mut versions: BTreeMap<usize, usize> = BTreeMap::new();
@@ -287,7 +290,7 @@ fn put(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {
     bytes[offset..end].copy_from_slice(data);
 }
 
-/// The parts of a write, sector by sector, each with its place in the file.
+/// Splits a write at sector boundaries. Returns each part with its offset in the file.
 fn sectors(offset: usize, data: &[u8]) -> Vec<(usize, &[u8])> {
     let (mut parts, mut at) = (Vec::new(), 0);
     while at < data.len() {

@@ -1,9 +1,9 @@
 //! Simulates power loss between any two system calls.
 //!
 //! ```text
-//! script (a child under strace) ─► trace ─► Disk: what was synced, what was not
+//! script (a child under strace) ─► trace ─► Disk: which writes were synced
 //!                                             └─► at any moment: an image in which each unsynced write is
-//!                                                 there, gone or torn by sectors ─► opened again ─► judged
+//!                                                 kept, lost or torn by sectors ─► reopened ─► verified
 //! ```
 
 mod disk;
@@ -22,9 +22,9 @@ use disk::{Disk, Event};
 const POINTS: usize = 400;
 const FOLDER: &str = "REEVE_CRASH_FOLDER";
 
-/// The child: runs the script in a folder and says what was acknowledged.
+/// Runs the script and prints each acknowledged step. The other tests run this as their traced child process.
 #[tokio::test]
-async fn the_script_keeps_what_it_promises() {
+async fn the_script_passes_verification_without_a_crash() {
     let own = tempfile::tempdir().unwrap();
     let given = std::env::var_os(FOLDER);
     let folder = given.as_deref().map_or(own.path(), Path::new);
@@ -34,16 +34,16 @@ async fn the_script_keeps_what_it_promises() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_power_cut_at_any_moment() {
+async fn acknowledged_writes_survive_a_power_cut_at_any_moment() {
     let events = traced();
     let acks = events.iter().filter(|event| matches!(event, Event::Ack(_))).count();
-    assert_eq!(acks, script::promises().len() - 1, "the trace is not whole");
+    assert_eq!(acks, script::promises().len() - 1, "the trace is incomplete");
     let (failures, torn) = power_cuts(&events, POINTS).await;
     assert!(failures.is_empty(), "{} of {POINTS}: {failures:#?}", failures.len());
     assert!(torn > POINTS / 4, "only {torn} images had lost anything");
 }
 
-/// The check is checked: an acknowledgement that leaves before its flush is found out.
+/// Tests the test: an acknowledgement that is moved before its flush must be detected.
 #[tokio::test]
 async fn an_answer_before_its_flush_is_found() {
     let mut events = traced();
@@ -68,9 +68,9 @@ fn traced() -> Vec<Event> {
         .arg("-o")
         .arg(&out)
         .arg(std::env::current_exe().unwrap())
-        .args(["the_script_keeps_what_it_promises", "--nocapture"])
+        .args(["the_script_passes_verification_without_a_crash", "--nocapture"])
         .env(FOLDER, &data)
-        // The counters of a coverage build are none of the data.
+        // Keep a coverage build's profile out of the data directory.
         .env("LLVM_PROFILE_FILE", folder.path().join("counters"))
         .output()
         .expect("strace (a Debian package) is missing");
@@ -78,9 +78,9 @@ fn traced() -> Vec<Event> {
     disk::events(&trace::read(&out), &data)
 }
 
-/// Cuts the power at random moments; what went wrong, and how many images had lost something.
+/// Simulates power cuts at random moments. Returns the failures, and the number of images that lost a write.
 async fn power_cuts(events: &[Event], points: usize) -> (Vec<String>, usize) {
-    // Right behind a write there is something to lose, right behind an answer something was promised.
+    // Cut right after a write, which can be lost, or right after an acknowledgement, which must hold.
     let is_worth_it = |at: &usize| matches!(events[at - 1], Event::Wrote { .. } | Event::Ack(_));
     let moments: Vec<usize> = (1..=events.len()).filter(is_worth_it).collect();
     let (mut failures, mut torn) = (Vec::new(), 0);

@@ -18,10 +18,10 @@ use crate::tests::storage::log_store::{append_all, begin_to_append};
 use crate::types::{Entry, Payload, SnapshotMeta, log_id};
 
 const STEPS: usize = 160;
-/// Small, so that the log often goes on in a new file.
+/// Small, so that the log often starts a new file.
 const CHUNK_BYTES: usize = 24_000;
 
-/// What an acknowledged step promises.
+/// The state that must be durable once a step is acknowledged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DurableExpectation {
     entries: Vec<Entry>,
@@ -31,7 +31,7 @@ pub(super) struct DurableExpectation {
     /// Entries before this index are in a snapshot.
     purged: usize,
     step: Step,
-    /// What was appended right before the step, which did not wait for it.
+    /// Entries that are appended right before the step, without waiting for their flush.
     behind: Vec<Entry>,
 }
 
@@ -44,13 +44,13 @@ enum Step {
     Vote,
     Mark,
     Snapshot,
-    /// An append, and a vote at once.
+    /// An append, immediately followed by a vote.
     AppendVote,
-    /// An append, and at once a cut that takes some of it away.
+    /// An append, immediately followed by a truncation.
     AppendCut,
 }
 
-/// What holds before the first step, and after each one.
+/// The expected state before the first step, and after each step.
 pub(super) fn promises() -> Vec<DurableExpectation> {
     let mut chance = StdRng::seed_from_u64(7);
     let mut all = vec![DurableExpectation::default()];
@@ -131,7 +131,7 @@ pub(super) async fn run(folder: &Path) {
             Step::Append => append_all(&mut log, after.entries[before.entries.len()..].to_vec()).await,
             Step::Cut => log.truncate_after(after.entries.last().map(|entry| entry.log_id)).await.unwrap(),
             Step::Vote => log.save_vote(&vote_from_wal(((after.term, 1), 0))).await.unwrap(),
-            // As openraft does it: what comes next is given to the log while the append is still under way.
+            // Like openraft, start the next operation while the append is still in flight.
             Step::AppendVote => {
                 let appended = begin_to_append(&mut log, after.behind.clone()).await;
                 log.save_vote(&vote_from_wal(((after.term, 1), 0))).await.unwrap();
@@ -151,21 +151,21 @@ pub(super) async fn run(folder: &Path) {
                 log.purge(upto).await.unwrap();
             }
         }
-        // One call of its own: the trace shows when it left.
+        // A single system call, so that the trace shows when the step was acknowledged.
         let mut out = std::io::stdout();
         out.write_all(format!("acked {}\n", number + 1).as_bytes()).unwrap();
         out.flush().unwrap();
     }
 }
 
-/// What must hold once so many steps were acknowledged, and what may hold already.
+/// The state that must be durable after `steps` acknowledged steps, and the next one, which may be durable already.
 fn promised(steps: usize) -> (DurableExpectation, DurableExpectation) {
     let all = promises();
     let next = all.get(steps + 1).unwrap_or(&all[steps]);
     (all[steps].clone(), next.clone())
 }
 
-/// Opens what is left and compares it with what was promised once so many steps were acknowledged.
+/// Opens a disk image, and compares it with the expected state after `acked` acknowledged steps.
 pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let (before, after) = promised(acked);
     let (mut log, snapshots) = open(folder).map_err(|error| error.to_string())?;
@@ -200,7 +200,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
             under_way.and_then(|at| after.behind.get(at)),
         ];
         if !promised.contains(&Some(entry)) {
-            return Err(format!("entry {index} is another one"));
+            return Err(format!("entry {index} has unexpected content"));
         }
     }
     if found.len() != there - purged {

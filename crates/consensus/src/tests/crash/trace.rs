@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) const CALLS: &str = "openat,write,writev,pwrite64,ftruncate,fsync,fdatasync,rename,renameat,renameat2,unlink,unlinkat,mkdir,mkdirat";
 
-/// A call that ended well.
+/// A successful system call.
 #[derive(Debug)]
 pub(super) struct Syscall {
     pub(super) name: String,
@@ -22,7 +22,7 @@ impl Syscall {
         descriptor(&self.args)
     }
 
-    /// The descriptor that it returned, of openat.
+    /// The descriptor that an `openat` call returned, and its path.
     pub(super) fn opened(&self) -> (i64, PathBuf) {
         let names = self.paths();
         (self.returned, names.into_iter().next().unwrap_or_default())

@@ -12,11 +12,11 @@ use super::environment::runtime::time::{now, sleep};
 use super::history::tell;
 use crate::{Committed, ReadConsistency, Unavailable};
 
-/// Names that several clients want.
+/// The number of region names that clients compete for.
 const CONTENDED: u64 = 40;
 const TRIES_MAX: u64 = 8;
 
-/// One client, until the world is over.
+/// Runs one client until the simulation ends.
 pub async fn play(world: SimCluster, number: u64) {
     let mut sequence = 0;
     while !world.is_over() {
@@ -61,7 +61,7 @@ async fn write(world: &SimCluster, number: u64, sequence: u64) {
             if !chance(20) {
                 return;
             }
-            // Its answer gets lost on the last few metres: it asks again.
+            // Pretend that the response was lost, and retry.
         }
         sleep(Duration::from_millis(drawn(1..400))).await;
         if world.is_over() {
@@ -70,7 +70,7 @@ async fn write(world: &SimCluster, number: u64, sequence: u64) {
     }
 }
 
-/// Proposes through any node; none when the end is unknown.
+/// Proposes through a random node. `None` if the outcome is unknown.
 pub async fn say(world: &SimCluster, command: Command, request: &str) -> Option<(u64, Committed)> {
     let node = pick(&world.running())?;
     let proposal = entry(Actor::Pilot, Some(request), command);
@@ -109,7 +109,7 @@ async fn read(world: &SimCluster, number: u64) {
     }
 }
 
-/// Looks at once, and holds a node to what it says of its age.
+/// Reads without waiting for the leader, and checks the staleness that the node reports.
 async fn read_locally(world: &SimCluster) {
     let Some(node) = pick(&world.running()) else {
         return;
@@ -152,7 +152,7 @@ async fn at_least(world: &SimCluster) {
         .await;
     if let Some(Ok(view)) = read {
         if view.state().revision < floor {
-            world.oracle().fail(format!("node {node} gave less than {floor:?}"));
+            world.oracle().fail(format!("node {node} returned a revision below {floor:?}"));
         }
         world.oracle().holds(node, view.state());
     }

@@ -32,7 +32,7 @@ use crate::{
 
 pub const CLUSTER: &str = "test";
 
-/// How large this world is, and how soon its logs are cut.
+/// The size of a simulated cluster, and how soon its logs are purged.
 #[derive(Clone, Debug)]
 pub struct ClusterSize {
     pub nodes: u64,
@@ -41,7 +41,7 @@ pub struct ClusterSize {
     pub trailing_entries: u64,
 }
 
-/// Log time may be as wrong as most clocks are; more is one clock's doing.
+/// The most that ordinary clock faults can put log time ahead. More means that a single wrong clock was followed.
 const AHEAD_MAX_MS: u64 = 2 * 3_600_000;
 
 /// Cheap to clone.
@@ -54,9 +54,9 @@ struct Inner {
     nodes: Mutex<BTreeMap<u64, Node>>,
     serial: AtomicU64,
     over: AtomicBool,
-    /// Nodes on their way to the roll.
+    /// The number of joins in progress.
     coming: AtomicU64,
-    /// Nobody else is taken off the roll.
+    /// Set while one fault has the exclusive right to remove a node.
     locked: AtomicBool,
     pub net: Net,
     pub oracle: Oracle,
@@ -68,11 +68,11 @@ struct Node {
     sim_archive: SimArchive,
     life: u64,
     consensus: Option<Consensus>,
-    /// Removed from the roll: it is not started again.
+    /// The node was removed, and is never started again.
     is_gone: bool,
     is_starting: bool,
     is_being_removed: bool,
-    /// It is not started again for now.
+    /// The node is temporarily kept from restarting.
     is_away: bool,
 }
 
@@ -103,12 +103,12 @@ impl SimCluster {
         &self.0.oracle
     }
 
-    /// A number that nobody else has.
+    /// A unique number.
     pub fn serial(&self) -> u64 {
         self.0.serial.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// No client begins anything any more.
+    /// Stops the clients from starting new requests.
     pub fn end(&self) {
         self.0.over.store(true, Ordering::Relaxed);
     }
@@ -117,7 +117,7 @@ impl SimCluster {
         self.0.over.load(Ordering::Relaxed) || self.0.oracle.wrong().is_some()
     }
 
-    /// Nodes that belong here, running or not.
+    /// The nodes that have not been removed, running or not.
     pub fn nodes(&self) -> Vec<u64> {
         let nodes = self.0.nodes.lock();
         let belong = nodes.iter().filter(|(_, node)| !node.is_gone);
@@ -142,7 +142,7 @@ impl SimCluster {
         Some(self.0.nodes.lock().get(&id)?.sim_archive.clone())
     }
 
-    /// Who most nodes think leads.
+    /// The leader with the highest term that any running node knows of.
     pub fn leader(&self) -> Option<u64> {
         let believed = self.running().into_iter().filter_map(|id| {
             let now = self.consensus(id)?.leadership().borrow().clone();
@@ -151,7 +151,7 @@ impl SimCluster {
         believed.max().map(|(_, leader)| leader)
     }
 
-    /// Runs something at a node, as its own task; none when the node dies meanwhile, or does not run.
+    /// Runs `work` as a task of a node. `None` if the node is not running or dies meanwhile.
     pub async fn at<T, F>(&self, id: u64, work: impl FnOnce(Consensus) -> F) -> Option<T>
     where
         T: Send + 'static,
@@ -165,7 +165,7 @@ impl SimCluster {
         let (sender, receiver) = oneshot::channel();
         let work = work(consensus);
         spawn_as(owner, async move {
-            // Whoever asked may be gone.
+            // The caller may be gone.
             let _ = sender.send(work.await);
         });
         receiver.await.ok()
@@ -187,18 +187,18 @@ impl SimCluster {
         let (sender, receiver) = oneshot::channel();
         let world = self.clone();
         spawn_as(owner, async move {
-            // Whoever started it may be gone.
+            // The caller may be gone.
             let _ = sender.send(world.open(owner, disk, sim_archive).await);
         });
         let consensus = match receiver.await {
-            // It died on the way.
+            // The node crashed while starting.
             Err(_) => return,
             Ok(Ok(consensus)) => consensus,
             Ok(Err(error)) => return self.0.oracle.fail(format!("node {id} does not start: {error}")),
         };
         let mut nodes = self.0.nodes.lock();
         let Some(node) = nodes.get_mut(&id).filter(|node| node.life == owner.life && node.is_starting) else {
-            // It died on the last metres; what it left must go without the lock.
+            // The node crashed just after starting. Drop its handle outside the lock.
             drop(nodes);
             return drop(consensus);
         };
@@ -226,9 +226,9 @@ impl SimCluster {
             timing: Timing::LAN,
             snapshot_entries: self.0.size.snapshot_entries,
             trailing_entries: self.0.size.trailing_entries,
-            // It hashes on a thread of its own; the judge compares instead.
+            // The divergence check uses a real thread, so it is off. The run compares the States at its end.
             compare_every: Duration::from_secs(24 * 3600),
-            // Of the machine that the simulation runs on nothing is asked.
+            // Make the run independent of the host's real disk.
             disk: crate::DiskSettings {
                 reserve_bytes: 0,
                 ballast_bytes: 0,
@@ -261,7 +261,7 @@ impl SimCluster {
         Consensus::begin(settings, opened, dialer, ear, Arc::new(SimHandlers(sim_archive)), fatal).await
     }
 
-    /// Takes a node away as a crash does: in the middle of everything, and its disk forgets what was not flushed.
+    /// Crashes a node: its tasks stop wherever they are, and its disk may lose unflushed writes.
     pub fn crash(&self, id: u64) {
         let (consensus, disk) = {
             let mut nodes = self.0.nodes.lock();
@@ -276,15 +276,15 @@ impl SimCluster {
         tell(format!("node {id} crashes; {kept} of {all} unflushed writes are kept"));
     }
 
-    /// Lets a node say goodbye, then takes it away.
+    /// Shuts a node down gracefully.
     pub async fn stop(&self, id: u64) {
-        tell(format!("node {id} is stopped in peace"));
+        tell(format!("node {id} is stopped gracefully"));
         let goodbye = self.at(id, |consensus| async move { consensus.shutdown().await });
         let _ = timeout(Duration::from_secs(12), goodbye).await;
         self.crash(id);
     }
 
-    /// A node that was removed is not started again.
+    /// Stops a removed node permanently.
     pub fn bury(&self, id: u64) {
         if let Some(node) = self.0.nodes.lock().get_mut(&id) {
             node.is_gone = true;
@@ -292,14 +292,14 @@ impl SimCluster {
         self.crash(id);
     }
 
-    /// Whether a node that has crashed stays away, whoever wants to start it.
+    /// Sets whether `start` leaves this node down.
     pub fn keep_away(&self, id: u64, is_away: bool) {
         if let Some(node) = self.0.nodes.lock().get_mut(&id) {
             node.is_away = is_away;
         }
     }
 
-    /// From here on one node is taken off the roll, and no other. False when somebody is leaving already.
+    /// Reserves the exclusive right to remove a node. Returns false if a removal is already in progress.
     pub fn lock_roll(&self) -> bool {
         let nodes = self.0.nodes.lock();
         let is_free = nodes.values().all(|node| node.is_gone || !node.is_being_removed);
@@ -314,7 +314,7 @@ impl SimCluster {
         self.0.locked.store(false, Ordering::Relaxed);
     }
 
-    /// Whether a node may go and enough are left; it is not counted any more from then on.
+    /// Marks a node as being removed, if at least `least` others remain. Returns whether it did.
     pub fn may_remove(&self, id: u64, least: usize) -> bool {
         let mut nodes = self.0.nodes.lock();
         let left = nodes.values().filter(|node| !node.is_gone && !node.is_being_removed).count();
@@ -327,7 +327,7 @@ impl SimCluster {
         }
     }
 
-    /// Whether there is room for another node; its place is taken from then on.
+    /// Reserves a slot for a new node, if that makes at most `most` nodes. Returns whether it did.
     pub fn may_join(&self, most: usize) -> bool {
         let coming = self.0.coming.fetch_add(1, Ordering::Relaxed) as usize;
         let has_capacity = self.nodes().len() + coming < most;
@@ -341,17 +341,17 @@ impl SimCluster {
         self.0.coming.load(Ordering::Relaxed) > 0
     }
 
-    /// Whoever was coming has come, or never will.
+    /// Releases the slot that `may_join` reserved.
     pub fn joined(&self) {
         self.0.coming.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Waits until something holds; false when it does not in time, or something went wrong before.
+    /// Waits for a condition. Returns false on a timeout, or once the oracle has found a failure.
     pub async fn until(&self, long: Duration, holds: impl FnMut() -> bool) -> bool {
         self.poll_until(long, Duration::from_millis(25), holds).await
     }
 
-    /// The same for what holds for moments only.
+    /// Like `until`, but polls every millisecond, for a condition that holds only briefly.
     pub async fn until_often(&self, long: Duration, holds: impl FnMut() -> bool) -> bool {
         self.poll_until(long, Duration::from_millis(1), holds).await
     }
@@ -372,10 +372,10 @@ fn owner(node: u64, life: u64) -> TaskOwner {
     TaskOwner { node, life, is_disk: false }
 }
 
-/// Tells in which terms a node leads, and whether its State runs backwards.
+/// Reports to the oracle the terms in which a node leads, and checks that its State never goes back.
 async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     let mut leadership = consensus.leadership();
-    // These change with each entry, too.
+    // Unlike `leadership`, the metrics change with each entry.
     let mut metrics = consensus.raft().metrics();
     let (mut index, mut revision, mut clock) = (0, Revision(0), reeve_domain::Stamp(0));
     loop {
@@ -389,7 +389,7 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
             oracle.fail(format!("the State of node {} ran backwards", consensus.node_id()));
         }
         if state.clock.millis_since(reeve_domain::Stamp(runtime::true_ms())) > AHEAD_MAX_MS {
-            oracle.fail(format!("log time ran ahead of every clock but one's: {:?}", state.clock));
+            oracle.fail(format!("log time followed a single wrong clock: {:?}", state.clock));
         }
         (index, revision, clock) = (published.applied_index, state.revision, state.clock);
         let is_over = tokio::select! {
@@ -403,7 +403,7 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     }
 }
 
-/// Hears what a node applies.
+/// Passes what a node applies to the oracle and to its simulated archive.
 struct OracleSink {
     node: u64,
     oracle: Oracle,
@@ -457,7 +457,7 @@ struct MemoryDialer {
 
 impl Dialer for MemoryDialer {
     fn channel(&self, _: u64, address: &str) -> Channel {
-        // Never dialled: `line` comes first.
+        // Never dialled, because `line` takes precedence.
         tonic::transport::Endpoint::from_shared(format!("http://{address}"))
             .expect("an address")
             .connect_lazy()
@@ -468,7 +468,7 @@ impl Dialer for MemoryDialer {
     }
 }
 
-/// Runs something of the world's own.
+/// Spawns a task that belongs to no node.
 pub fn aside(work: impl Future<Output = ()> + Send + 'static) {
     spawn_as(WORLD, work);
 }

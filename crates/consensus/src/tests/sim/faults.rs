@@ -49,7 +49,7 @@ pub enum Fault {
 
 use Fault::*;
 
-/// The jump of a clock that forgot what day it is.
+/// The clock skew of `ClockFarAhead`.
 pub const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
 pub const ALL: [Fault; 29] = [
@@ -84,7 +84,7 @@ pub const ALL: [Fault; 29] = [
     LoseArchives,
 ];
 
-/// Faults that are under way; the storm ends when all of them have ended.
+/// Counts the faults that are in progress.
 #[derive(Clone, Default)]
 pub struct ActiveFaults(Arc<AtomicU64>);
 
@@ -103,7 +103,7 @@ impl ActiveFaults {
     }
 }
 
-/// Plays with faults for so long; what it leaves behind is healed by the caller.
+/// Injects random faults for a while. The caller must heal whatever they leave behind.
 pub async fn storm(world: &SimCluster, kinds: &[Fault], long: Duration) -> ActiveFaults {
     let under_way = ActiveFaults::default();
     let end = super::environment::runtime::time::now() + long;
@@ -139,7 +139,7 @@ async fn play(world: SimCluster, kind: Fault) {
                 _ => aside(async move { membership::enter_joint(&changes).await }),
             }
             if world.until_often(Duration::from_secs(4), in_change).await {
-                tell("a change of the group is half done");
+                tell("a membership change is half done");
                 crash(&world, world.leader().into_iter().collect(), long).await;
             }
         }
@@ -170,13 +170,13 @@ async fn play(world: SimCluster, kind: Fault) {
                 return;
             };
             let hears = chance(50);
-            tell(format!("node {node} {} nobody", if hears { "reaches" } else { "hears" }));
+            tell(format!("node {node} cannot {}", if hears { "send" } else { "receive" }));
             let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != node).collect();
             let ways = others.into_iter().map(|other| if hears { (node, other) } else { (other, node) });
             cut(&world, ways.collect(), long).await;
         }
         Bridge => {
-            // All reach one node, and nobody reaches anybody else.
+            // All nodes reach the bridge, but not each other.
             let Some(bridge) = any else { return };
             tell(format!("node {bridge} is the only bridge"));
             let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != bridge).collect();
@@ -200,7 +200,7 @@ async fn play(world: SimCluster, kind: Fault) {
             let ms = drawn(20..400);
             let Some((a, b)) = two(&world) else { return };
             let ways = if chance(50) { ways_of(&world) } else { vec![(a, b)] };
-            tell(format!("{} ways are slow by {ms} ms", ways.len()));
+            tell(format!("{} links are delayed by {ms} ms", ways.len()));
             ways.iter().for_each(|(a, b)| world.net().slow(*a, *b, ms));
             sleep(2 * long).await;
             ways.iter().for_each(|(a, b)| world.net().slow(*a, *b, 0));
@@ -208,13 +208,13 @@ async fn play(world: SimCluster, kind: Fault) {
         LossyLinks => {
             let percent = drawn(2..40);
             let ways = ways_of(&world);
-            tell(format!("all ways lose {percent} %"));
+            tell(format!("all links lose {percent}% of their messages"));
             ways.iter().for_each(|(a, b)| world.net().lossy(*a, *b, percent));
             sleep(2 * long).await;
             ways.iter().for_each(|(a, b)| world.net().lossy(*a, *b, 0));
         }
         Doubles => {
-            tell("calls come twice");
+            tell("calls are duplicated");
             world.net().double(drawn(5..50));
             sleep(2 * long).await;
             world.net().double(0);
@@ -223,10 +223,10 @@ async fn play(world: SimCluster, kind: Fault) {
             let Some(node) = (if chance(50) { leader } else { any }) else {
                 return;
             };
-            tell(format!("the disk of node {node} stands still for {long:?}"));
+            tell(format!("the disk of node {node} stalls for {long:?}"));
             world.disk(node).inspect(|disk| disk.stall(long));
             if chance(60) {
-                // What was not flushed is lost with its node.
+                // Crash during the stall, so that unflushed writes are lost.
                 sleep(long.mul_f64(0.8)).await;
                 crash(&world, vec![node], Duration::from_millis(drawn(10..800))).await;
             }
@@ -250,7 +250,7 @@ async fn play(world: SimCluster, kind: Fault) {
         ClockFarAhead => {
             let Some(core) = here() else { return };
             let mut skew = core.skew_ms.lock();
-            // Two such clocks of three would be the group's own.
+            // At most one such clock: two of three would be the median.
             let is_first = skew.values().all(|off| *off < YEAR_MS);
             let Some(node) = leader.filter(|_| is_first && world.size().nodes > 2) else {
                 return;
@@ -277,7 +277,7 @@ async fn play(world: SimCluster, kind: Fault) {
         Remove => membership::remove(&world, any).await,
         RemoveLeader => membership::remove(&world, leader).await,
         LoseArchives => {
-            tell("every archive has a hole that nobody can fill");
+            tell("every archive gets a gap");
             let archives = world.nodes().into_iter().filter_map(|node| world.sim_archive(node));
             archives.for_each(|sim_archive| sim_archive.lose());
         }
@@ -292,8 +292,8 @@ async fn crash(world: &SimCluster, nodes: Vec<u64>, long: Duration) {
     }
 }
 
-/// A node has been struck off the roll and has its vote still, the leader dies for good, and what it wrote last came to
-/// that node alone.
+/// Kills the leader during a removal. The removed node still has its vote, and may be the only one that received the
+/// leader's last entries.
 async fn crash_in_removal(world: &SimCluster) {
     if world.nodes().len() == membership::NODES_MIN {
         membership::join(world).await;
@@ -329,15 +329,15 @@ async fn pause(node: Option<u64>, long: Duration) {
     let (Some(node), Some(core)) = (node, here()) else {
         return;
     };
-    tell(format!("node {node} is stopped for {long:?}"));
+    tell(format!("node {node} is paused for {long:?}"));
     core.stop(node);
     sleep(long).await;
     core.go_on(node);
-    tell(format!("node {node} goes on"));
+    tell(format!("node {node} resumes"));
 }
 
 async fn apart(world: &SimCluster, some: &[u64], others: &[u64], long: Duration) {
-    tell(format!("{some:?} and {others:?} are apart"));
+    tell(format!("{some:?} and {others:?} are partitioned"));
     let ways = some.iter().flat_map(|a| others.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
     cut(world, ways.collect(), long).await;
 }
@@ -348,7 +348,7 @@ async fn cut(world: &SimCluster, ways: Vec<(u64, u64)>, long: Duration) {
     ways.iter().for_each(|(a, b)| world.net().mend(*a, *b));
 }
 
-/// A follower is away, and meanwhile the others make snapshots and cut their logs.
+/// Partitions a follower while the other nodes take snapshots and purge their logs.
 async fn behind(world: &SimCluster, long: Duration) {
     let leader = world.leader();
     let followers: Vec<u64> = world.nodes().into_iter().filter(|node| Some(*node) != leader).collect();
@@ -364,14 +364,14 @@ async fn behind(world: &SimCluster, long: Duration) {
         }
     }
     ways.iter().for_each(|(a, b)| world.net().mend(*a, *b));
-    // What it lacks comes as a snapshot, and the way breaks in the middle of it.
+    // The follower now needs a snapshot. Sometimes break that transfer midway.
     let receives = || {
         let node = world.consensus(away);
         node.is_some_and(|node| node.incoming().is_busy())
     };
     if chance(60) && world.until_often(Duration::from_secs(4), receives).await {
         sleep(Duration::from_millis(drawn(0..30))).await;
-        tell(format!("the way of a snapshot to node {away} breaks"));
+        tell(format!("the snapshot transfer to node {away} breaks"));
         others.iter().for_each(|other| world.net().break_streams(*other, away));
     }
 }

@@ -9,7 +9,7 @@ use super::environment::executor;
 pub enum Event {
     /// A message between two nodes, and what became of it.
     Message { from: u64, to: u64, call: &'static str, fate: &'static str },
-    /// A fault, or what a client did and was told.
+    /// A fault, or a client's request and its result.
     Told(String),
 }
 
@@ -22,7 +22,7 @@ impl History {
         self.0.push((at_ns, event));
     }
 
-    /// Two runs with the same hash went alike.
+    /// Two runs with the same hash had the same events.
     pub fn hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.0.hash(&mut hasher);
@@ -37,14 +37,14 @@ impl History {
                 Event::Message { from, to, call, fate } => format!("{from} > {to} {call}: {fate}"),
                 Event::Told(message) => message.clone(),
             };
-            // Writing into a text does not fail.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{ms:>12.3} {line}");
         }
         text
     }
 }
 
-/// Writes a line into the history of the simulation that runs here.
+/// Adds a line to the history of this thread's simulation.
 pub fn tell(message: impl Into<String>) {
     note(Event::Told(message.into()));
 }

@@ -17,14 +17,14 @@ use super::environment::runtime::time::{now, sleep};
 use super::history::tell;
 use crate::{Committed, Consensus};
 
-/// Members at the most and, of those that are wanted, at the least.
+/// The limits on the number of nodes, not counting those being removed for the minimum.
 const NODES_MAX: usize = 6;
 pub const NODES_MIN: usize = 3;
 const FOUNDING: Duration = Duration::from_secs(60);
-/// Whoever is left takes over within this, other faults included; they end sooner.
+/// The time within which the remaining nodes must take over. Concurrent faults end sooner than this.
 const TAKING_OVER: Duration = Duration::from_secs(200);
 
-/// The first node and those that begin with it. False when that did not come about.
+/// Bootstraps the first node and joins the other initial nodes. Returns false if that fails.
 pub async fn found(world: &SimCluster) -> bool {
     world.start(1).await;
     let founded = world
@@ -44,7 +44,7 @@ pub async fn found(world: &SimCluster) -> bool {
     world.until(FOUNDING, || is_settled(world, all)).await
 }
 
-/// Whether the group is as large as that, in one plain configuration.
+/// Whether every running node sees `all` voters, no learners and no joint configuration.
 pub fn is_settled(world: &SimCluster, all: usize) -> bool {
     world.running().iter().all(|id| {
         world.consensus(*id).is_some_and(|consensus| {
@@ -55,7 +55,7 @@ pub fn is_settled(world: &SimCluster, all: usize) -> bool {
     })
 }
 
-/// Puts a new node on the roll, and starts it.
+/// Adds a new node to State, and starts it.
 pub async fn join(world: &SimCluster) {
     if !world.may_join(NODES_MAX) {
         return;
@@ -96,11 +96,11 @@ pub async fn join(world: &SimCluster) {
     match committed.outcome {
         Ok(Answer::Redeemed(redeemed)) => {
             let node = redeemed.node.map_or(0, |node| node.0);
-            tell(format!("node {node} is on the roll"));
+            tell(format!("node {node} was added"));
             world.start(node).await;
         }
         // A clock that jumped may have let the token expire.
-        other => tell(format!("nobody joins: {other:?}")),
+        other => tell(format!("the join failed: {other:?}")),
     }
 }
 
@@ -125,7 +125,7 @@ pub async fn enter_joint(world: &SimCluster) {
     world.at(leader, write).await;
 }
 
-/// Takes a node off the roll; a while later somebody switches it off, unless the others need its vote.
+/// Removes a node from State, and stops it a while later, once the others no longer need its vote.
 pub async fn remove(world: &SimCluster, node: Option<u64>) {
     let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
         return;
@@ -137,8 +137,8 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     }
 }
 
-/// Whether the others are a quorum without it. Who switches one of two voters off for good has lost the group, whatever
-/// the roll says; the leader knows best, and without one everybody is heard.
+/// Whether the other nodes are a quorum without `node`. Stopping one of two voters loses the quorum, even if State no
+/// longer lists it. The leader's view decides; without a leader, all running nodes must agree.
 fn is_spare(world: &SimCluster, node: u64) -> bool {
     let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != node).collect();
     let can_do_without = |consensus: Consensus| {
@@ -154,22 +154,22 @@ fn is_spare(world: &SimCluster, node: u64) -> bool {
     }
 }
 
-/// Takes a node off the roll. False when it must stay, or nobody knows.
+/// Removes a node from State. Returns false if it must stay, or if the outcome is unknown.
 pub async fn remove_node(world: &SimCluster, node: u64) -> bool {
     if !world.may_remove(node, NODES_MIN) {
         return false;
     }
     let command = Command::RemoveNode { node: NodeId(node) };
     let serial = world.serial();
-    tell(format!("node {node} is to leave the roll"));
+    tell(format!("node {node} is being removed"));
     let committed = surely(world, command, &format!("remove-{serial}")).await;
     if committed.is_some() {
-        tell(format!("node {node} is off the roll"));
+        tell(format!("node {node} was removed from State"));
     }
     committed.is_some()
 }
 
-/// Waits until the others have let a node go, while the one that led before is dead.
+/// Requires that the others finish removing `gone` while the former leader `dead` is down.
 pub async fn must_let_go(world: &SimCluster, gone: u64, dead: u64) {
     let has_let_go = || {
         let leader = world.leader().filter(|leader| ![gone, dead].contains(leader));
@@ -180,11 +180,11 @@ pub async fn must_let_go(world: &SimCluster, gone: u64, dead: u64) {
         })
     };
     if !world.until(TAKING_OVER, has_let_go).await && world.oracle().wrong().is_none() {
-        world.oracle().fail(format!("node {gone} was removed, and without node {dead} nobody lets it go"));
+        world.oracle().fail(format!("the removal of node {gone} does not finish without node {dead}"));
     }
 }
 
-/// Asks until it is known how the command ended; none when the world ends before.
+/// Retries a command until its outcome is known. `None` on a timeout, or once the run has failed.
 async fn surely(world: &SimCluster, command: Command, request: &str) -> Option<Committed> {
     let end = now() + Duration::from_secs(120);
     while now() < end && world.oracle().wrong().is_none() {

@@ -1,7 +1,7 @@
 //! The invariants that every run must satisfy.
 //!
-//! Every command that changes something gets a revision of its own, and every answer and every view says its
-//! revision: so the order of all is known, and each check is a comparison.
+//! Every command that changes something gets its own revision, and every response and view carries a revision. So the
+//! order of all events is known, and each check is a simple comparison.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use super::environment::executor::now_ns;
 use super::history::tell;
 use crate::Committed;
 
-/// What every node, every client and the judge at the end tell.
+/// Checks the observations that the nodes, the clients and the final verification report.
 #[derive(Clone, Default)]
 pub struct Oracle(Arc<Mutex<Observations>>);
 
 #[derive(Default)]
 struct Observations {
-    /// The first thing that was wrong.
+    /// The first violation found.
     wrong: Option<String>,
-    /// Who led, by term and node: a leader that starts again may not lead on in its old term.
+    /// The life in which each (term, node) led. A restarted leader must not resume leading in its old term.
     leaders: BTreeMap<(u64, u64), u64>,
     applied: BTreeMap<u64, Arc<Applied>>,
-    /// The newest revision that anybody was told of, when it was.
+    /// The highest revision that any client had seen over time, as (time in ns, revision).
     acked_revisions: Vec<(u64, u64)>,
-    /// What was acknowledged: regions by name, with their revision.
+    /// The acknowledged regions, each with its revision.
     acked: BTreeMap<Name, u64>,
     answers: BTreeMap<String, Committed>,
 }
@@ -43,7 +43,7 @@ impl Oracle {
         self.0.lock().wrong.get_or_insert(why);
     }
 
-    /// The newest revision that anybody was told of so far.
+    /// The highest revision that any client has seen so far.
     pub fn floor(&self) -> u64 {
         self.0.lock().acked_revisions.last().map_or(0, |(_, revision)| *revision)
     }
@@ -53,8 +53,8 @@ impl Oracle {
         self.0.lock().acked_revisions.push((now_ns(), revision.max(floor)));
     }
 
-    /// A node leads in one of its lives. (Two nodes may, one after the other, lead in one term: a vote's order is
-    /// that of term and node, and for each pair the majority has voted.)
+    /// Records that a node leads in one of its lives. Two nodes may lead one after the other in the same term, because
+    /// openraft orders votes by (term, node), and a majority votes for each such pair.
     pub fn leads(&self, term: u64, leader: u64, life: u64) {
         let known = *self.0.lock().leaders.entry((term, leader)).or_insert(life);
         if known != life {
@@ -76,7 +76,7 @@ impl Oracle {
         }
     }
 
-    /// A client was told how its command ended. `floor` is from before it first asked.
+    /// Checks a write's result. `floor` is the value of `floor()` before the client's first attempt.
     pub fn answered(&self, request: &str, committed: &Committed, floor: u64, unique: bool) {
         let known = self.0.lock().answers.get(request).cloned();
         if let Some(known) = known {
@@ -115,7 +115,7 @@ impl Oracle {
         }
     }
 
-    /// A linearizable read, begun when nobody knew of more than `floor`.
+    /// Checks a linearizable read. `floor` is the value of `floor()` when the read began.
     pub fn read(&self, node: u64, state: &State, floor: u64) {
         let revision = state.revision.0;
         if revision < floor {
@@ -127,7 +127,7 @@ impl Oracle {
         self.raise(revision);
     }
 
-    /// A view that says how old it is at the most.
+    /// Checks that a view is no staler than the `age` that its node reported.
     pub fn aged(&self, node: u64, state: &State, age: Duration, started_ns: u64) {
         let before = started_ns.saturating_sub(age.as_nanos() as u64);
         let owed = {
@@ -144,7 +144,7 @@ impl Oracle {
         self.holds(node, state);
     }
 
-    /// A State holds what was acknowledged up to its revision, and nothing that came later.
+    /// Checks that a State has every write acknowledged up to its revision, and no later one.
     pub fn holds(&self, node: u64, state: &State) {
         let (wrong, is_known) = {
             let book = self.0.lock();

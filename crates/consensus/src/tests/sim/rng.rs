@@ -8,7 +8,7 @@ pub struct SimRng(u64);
 impl SimRng {
     pub fn new(seed: u64) -> SimRng {
         let mut chance = SimRng(seed);
-        // Neighbouring seeds shall have nothing in common.
+        // Mix the seed, so that consecutive seeds give unrelated sequences.
         chance.0 = chance.next().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ seed.rotate_left(32);
         chance
     }
@@ -25,7 +25,7 @@ impl SimRng {
         range.start + self.next() % (range.end - range.start).max(1)
     }
 
-    /// True in so many of a hundred cases.
+    /// True with the given probability.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.next() % 100 < percent
     }

@@ -15,29 +15,29 @@ use super::oracle::Oracle;
 use crate::ReadConsistency;
 use crate::mutant::Mutant;
 
-/// After all faults have ended, everything works again within this.
+/// The time within which the cluster must fully recover after all faults have ended.
 const HEALING: Duration = Duration::from_secs(150);
-/// Clients are served again within this, whatever else has to settle.
+/// The time within which clients must be served again, even if recovery is not complete.
 const SERVING: Duration = Duration::from_secs(10);
-/// How long one node is waited for.
+/// The timeout of a read at one node.
 const ANSWERING: Duration = Duration::from_secs(2);
-/// Kinds of faults in one day, so that rare ones meet.
+/// The exclusive limit on the kinds of faults in one run. With few kinds, rare combinations occur more often.
 const KINDS_MAX: u64 = 9;
 
-/// What is wrong with the nodes themselves: nothing, all of them, or one.
+/// An optional bug, injected into all nodes or into the given one.
 pub type InjectedBug = Option<(Mutant, Option<u64>)>;
 
-/// How a day went.
+/// The result of a run.
 #[derive(Debug)]
 pub struct RunReport {
     pub wrong: Option<String>,
-    /// The same for the same seed, always.
+    /// Always the same for the same seed.
     pub hash: u64,
     pub history: History,
     pub acknowledged: usize,
 }
 
-/// Plays the day of a seed.
+/// Runs the random simulation for one seed.
 pub fn play(seed: u64, planted: InjectedBug, faults: &[Fault]) -> RunReport {
     let faults = faults.to_vec();
     scene(seed, planted, size, move |world| async move {
@@ -47,7 +47,7 @@ pub fn play(seed: u64, planted: InjectedBug, faults: &[Fault]) -> RunReport {
     })
 }
 
-/// Plays anything in a world of its own, whose size may be drawn.
+/// Runs a scenario in a new simulated cluster. `size` is called inside the simulation, so it may be random.
 pub fn scene<F>(
     seed: u64,
     planted: InjectedBug,
@@ -59,7 +59,7 @@ where
 {
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        // Another test may have begun to show them.
+        // Another test may have installed a subscriber already.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).try_init();
     }
     let folder = scratch();
@@ -69,7 +69,7 @@ where
         let world = SimCluster::new(size(), path, oracle.clone());
         let went = timeout(Duration::from_secs(1_800), what(world.clone())).await;
         if went.is_err() {
-            oracle.fail("the day does not end".to_owned());
+            oracle.fail("the run does not end".to_owned());
         }
         world.end();
         let nodes = world.running();
@@ -82,7 +82,7 @@ where
     RunReport { wrong, hash: history.hash() ^ core.polls().rotate_left(32), history, acknowledged }
 }
 
-/// In memory when there is such a place: a folder for snapshots, of which no flush must be waited for.
+/// A directory for snapshots, in memory if possible, so that syncs are fast.
 fn scratch() -> tempfile::TempDir {
     let mut make = tempfile::Builder::new();
     let make = make.prefix("reeve-sim-");
@@ -106,19 +106,19 @@ fn kinds(mut all: Vec<Fault>) -> Vec<Fault> {
 
 async fn whole(world: &SimCluster, kinds: &[Fault]) {
     if !membership::found(world).await {
-        return world.oracle().fail("the cluster was not founded".to_owned());
+        return world.oracle().fail("the cluster was not bootstrapped".to_owned());
     }
-    tell("founded");
+    tell("bootstrapped");
     for number in 0..world.size().clients {
         aside(client::play(world.clone(), number));
     }
     let long = Duration::from_millis(drawn(2_000..6_000));
     let under_way = storm(world, kinds, long).await;
-    // Faults end by themselves; those that wait for an answer end once the others have.
+    // Faults end by themselves. Those that wait for a response end once the cluster is healed.
     sleep(Duration::from_millis(drawn(0..2_000))).await;
     heal(world).await;
     if !world.until(2 * HEALING, || under_way.is_over()).await {
-        return world.oracle().fail("what was begun in the storm does not end".to_owned());
+        return world.oracle().fail("a fault is still in progress after healing".to_owned());
     }
     heal(world).await;
     serves(world).await;
@@ -146,7 +146,7 @@ async fn heal(world: &SimCluster) {
     }
 }
 
-/// One change and one linearizable read are answered soon.
+/// Requires that one write and one linearizable read succeed within `SERVING`.
 async fn serves(world: &SimCluster) {
     let (began, serial) = (now(), world.serial());
     let end = began + SERVING;
@@ -156,7 +156,7 @@ async fn serves(world: &SimCluster) {
         written = client::say(world, client::region(&name), &request).await;
     }
     let mut is_read = false;
-    // One that still catches up keeps nobody from the others: whoever asks goes on to the next.
+    // A node may still be catching up, so try the next one after a timeout, as a client would.
     let mut target = pick(&world.running());
     while let Some(node) = target.filter(|_| written.is_some() && !is_read && now() < end) {
         let deadline = end.min(now() + ANSWERING);
@@ -175,15 +175,15 @@ async fn serves(world: &SimCluster) {
     }
 }
 
-/// Everything works again, and nothing is missing.
+/// Requires that the membership settles, and that all nodes have the same State with every acknowledged write.
 async fn verify(world: &SimCluster) {
-    // Somebody may have asked to join in the storm, and come only now.
+    // A join that began during the faults may complete only now.
     let settled = world
         .until(HEALING, || !world.is_anybody_coming() && membership::is_settled(world, world.nodes().len()))
         .await;
     let nodes = world.nodes();
     if !settled {
-        let why = format!("the group of {nodes:?} does not come to rest:{}", status_report(world));
+        let why = format!("the membership of {nodes:?} does not settle:{}", status_report(world));
         if world.oracle().wrong().is_none() {
             world.oracle().fail(why);
         }
@@ -213,7 +213,7 @@ async fn verify(world: &SimCluster) {
         revisions.windows(2).all(|pair| pair[0] == pair[1])
     };
     if !world.until(HEALING, same).await {
-        return world.oracle().fail("the nodes do not come to the same entry".to_owned());
+        return world.oracle().fail("the nodes do not reach the same applied index".to_owned());
     }
     let states = states(world);
     for (node, index, hash) in &states {

@@ -8,9 +8,9 @@ use super::faults::Fault::{self, *};
 use super::run::{InjectedBug, RunReport, play};
 use crate::mutant::Mutant;
 
-/// Days in an ordinary run of the tests.
+/// The default number of seeds.
 const SEEDS: u64 = 60;
-/// A fault in the nodes themselves is found within so many days.
+/// An injected bug must be found within this many seeds.
 const MUTANT_SEEDS: u64 = 300;
 
 fn number(variable: &str, otherwise: u64) -> u64 {
@@ -27,13 +27,13 @@ fn kept(seed: u64, report: &RunReport) -> PathBuf {
         std::env::var("CARGO_TARGET_TMPDIR").unwrap_or_else(|_| std::env::temp_dir().display().to_string()),
     );
     let path = folder.join(format!("reeve-sim-{seed}.txt"));
-    // The failure itself is told either way.
+    // The test reports the failure even if its history cannot be saved.
     let _ = std::fs::write(&path, report.history.text());
     path
 }
 
 #[test]
-fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_again() {
+fn random_faults_lose_no_acknowledged_write_and_the_cluster_recovers() {
     let (first, count) = (number("SIM_SEED", 1), number("SIM_SEEDS", SEEDS));
     let began = std::time::Instant::now();
     let next = AtomicU64::new(first);
@@ -60,7 +60,7 @@ fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_ag
         let acknowledged: usize = played.iter().map(|(_, acknowledged)| acknowledged).sum();
         let took = began.elapsed();
         eprintln!(
-            "{count} days from seed {first}: {acknowledged} writes acknowledged, {took:?}, {:.1} days a second",
+            "{count} runs from seed {first}: {acknowledged} writes acknowledged, {took:?}, {:.1} runs a second",
             count as f64 / took.as_secs_f64()
         );
         played.into_iter().flat_map(|(failed, _)| failed).collect::<Vec<_>>()
@@ -69,18 +69,18 @@ fn whatever_happens_in_a_day_nothing_acknowledged_is_lost_and_all_comes_right_ag
 }
 
 #[test]
-fn a_seed_is_always_the_same_day() {
+fn a_seed_always_gives_the_same_run() {
     for seed in [1, 2, 3, 4, 5] {
         let (one, two) = (play(seed, None, &ALL), play(seed, None, &ALL));
         let (first, second) = (one.history.text(), two.history.text());
         let differs = first.lines().zip(second.lines()).find(|(one, two)| one != two);
-        assert_eq!(differs, None, "seed {seed} went another way");
-        assert_eq!(one.hash, two.hash, "seed {seed} went another way");
+        assert_eq!(differs, None, "two runs of seed {seed} differ");
+        assert_eq!(one.hash, two.hash, "two runs of seed {seed} differ");
     }
     assert_ne!(play(1, None, &ALL).hash, play(2, None, &ALL).hash);
 }
 
-/// Plays days until one goes wrong; says which, and how.
+/// Runs seeds until one fails. Returns that seed and its failure.
 fn found_by(planted: InjectedBug, faults: &[Fault], seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
     let next = AtomicU64::new(seeds.start);
     let found = parking_lot::Mutex::new(None);
@@ -104,13 +104,13 @@ fn found_by(planted: InjectedBug, faults: &[Fault], seeds: std::ops::Range<u64>)
     found.into_inner()
 }
 
-/// A node that is wrong itself is found out; nobody is right by chance.
+/// Requires that the simulation detects an injected bug within `MUTANT_SEEDS` seeds.
 fn is_found(mutant: Mutant, node: Option<u64>, faults: &[Fault]) {
     let first = number("SIM_SEED", 1);
     let (seed, wrong) = found_by(Some((mutant, node)), faults, first..first + MUTANT_SEEDS)
-        .unwrap_or_else(|| panic!("{mutant:?} was not found in {MUTANT_SEEDS} days from seed {first}"));
+        .unwrap_or_else(|| panic!("{mutant:?} was not found in {MUTANT_SEEDS} runs from seed {first}"));
     let days = seed - first + 1;
-    eprintln!("{mutant:?} was found after about {days} days: {wrong}");
+    eprintln!("{mutant:?} was found after about {days} runs: {wrong}");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn an_answer_before_its_flush_is_found() {
 }
 
 #[test]
-fn a_vote_that_a_crash_takes_back_is_found() {
+fn a_vote_lost_in_a_crash_is_found() {
     is_found(Mutant::ForgetVote, None, &[CrashAll, CrashOne, CrashLeader, Isolate, DiskStall]);
 }
 
@@ -129,37 +129,37 @@ fn a_request_that_is_carried_out_twice_is_found() {
 }
 
 #[test]
-fn a_linearizable_read_that_asks_nobody_is_found() {
+fn a_linearizable_read_without_a_read_index_is_found() {
     is_found(Mutant::ReadWithoutIndex, None, &[SlowLinks, Isolate]);
 }
 
 #[test]
-fn a_read_before_what_it_must_see_is_applied_is_found() {
+fn a_read_before_its_index_is_applied_is_found() {
     is_found(Mutant::ReadBeforeApplied, None, &[SlowLinks, OneWay]);
 }
 
 #[test]
-fn a_snapshot_that_lacks_its_end_is_found() {
+fn an_incomplete_snapshot_is_found() {
     is_found(Mutant::ShortSnapshot, None, &[Behind, CrashOne]);
 }
 
 #[test]
-fn a_change_of_the_group_that_nobody_ends_is_found() {
+fn an_unfinished_joint_configuration_is_found() {
     is_found(Mutant::LeaveJoint, None, &[CrashInChange]);
 }
 
 #[test]
-fn a_learner_that_waits_for_an_archive_that_nobody_has_is_found() {
+fn a_learner_that_waits_forever_for_a_complete_archive_is_found() {
     is_found(Mutant::WaitForWhole, None, &[LoseArchives, Snapshot, Join]);
 }
 
 #[test]
-fn a_state_that_strays_is_found() {
+fn a_diverging_state_is_found() {
     is_found(Mutant::StrayState, Some(2), &[CrashOne]);
 }
 
 #[test]
-fn a_leader_that_goes_by_its_own_clock_alone_is_found() {
+fn a_leader_that_uses_only_its_own_clock_is_found() {
     is_found(Mutant::OwnClock, None, &[ClockFarAhead]);
 }
 

@@ -58,7 +58,7 @@ fn flip(path: &Path, at: usize, bit: usize) {
 }
 
 #[tokio::test]
-async fn each_byte_of_each_file_of_the_log_is_missed_by_name() {
+async fn each_byte_flipped_in_a_log_file_is_reported_with_its_position() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
     let whole = read(folder.path()).await.unwrap();
@@ -71,8 +71,8 @@ async fn each_byte_of_each_file_of_the_log_is_missed_by_name() {
             let odd = copy(folder.path());
             flip(&odd.path().join(name), at, at % 8);
             match read(odd.path()).await {
-                // A file that holds nothing yet but what the one before it says, too.
-                Ok(read) => assert!(read == whole, "{} byte {at}: it was believed", name.display()),
+                // Harmless only in a new file that so far just repeats the state of the previous file.
+                Ok(read) => assert!(read == whole, "{} byte {at}: corrupt data was accepted", name.display()),
                 Err(error) => {
                     let message = error.to_string();
                     let named = message.contains(&name.display().to_string()) && message.contains("at byte");
@@ -117,9 +117,9 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
     }
 }
 
-/// A record whose sum is right is not what was written when it does not open.
+/// A record can have a valid checksum and still fail to decrypt.
 #[tokio::test]
-async fn a_scrub_opens_every_entry() {
+async fn a_scrub_decrypts_every_entry() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
     let (wal, mut locations) = (folder.path().join("wal"), Vec::new());
@@ -133,9 +133,9 @@ async fn a_scrub_opens_every_entry() {
     assert_eq!(ended.unwrap_err().to_string(), "enough");
 }
 
-/// Old log loses its name first, then what is in it.
+/// A purged log file is first unlinked and then shrunk.
 #[tokio::test]
-async fn a_file_that_is_thrown_away_while_a_scrub_reads_it_is_no_damage() {
+async fn a_file_purged_during_a_scrub_is_not_reported_as_damaged() {
     let folder = tempfile::tempdir().unwrap();
     written(folder.path()).await;
     let (wal, oldest) = (folder.path().join("wal"), wal_files(folder.path()).remove(0));
@@ -152,10 +152,10 @@ async fn a_file_that_is_thrown_away_while_a_scrub_reads_it_is_no_damage() {
     assert_eq!(locations.len(), 1, "{locations:?}");
 }
 
-/// What a crash tears off and a flip in the length of the last record look alike where no mark says which it was. It
-/// costs that record alone.
+/// Without a watermark, a flip in the last record's length looks like a write torn by a crash. Only that record is
+/// lost.
 #[tokio::test]
-async fn a_flip_that_no_mark_tells_from_a_crash_costs_the_last_record_alone() {
+async fn a_flip_that_looks_like_a_torn_write_loses_only_the_last_record() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), sealer(), panicking()).unwrap();
     append_all(&mut log, vec![entry(1), entry(2)]).await;
@@ -176,10 +176,10 @@ async fn a_flip_that_no_mark_tells_from_a_crash_costs_the_last_record_alone() {
             Err(error) => assert!(error.to_string().contains("at byte"), "byte {at}: {error}"),
         }
     }
-    assert!(torn > 0, "each was found: docs/contributing/decisions/0008 says less");
+    assert!(torn > 0, "every flip was detected; update docs/contributing/decisions/0008");
 }
 
-/// Every bit of a small file. `open` says whether what it reads is what was written.
+/// Flips each bit of a small file in turn. `open` returns whether it read the original content.
 fn each_bit(path: &Path, open: impl Fn() -> std::io::Result<bool>) {
     let whole = fs::read(path).unwrap();
     assert!(open().unwrap(), "{}", path.display());
@@ -187,7 +187,7 @@ fn each_bit(path: &Path, open: impl Fn() -> std::io::Result<bool>) {
     for (at, bit) in (0..whole.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         flip(path, at, bit);
         match open() {
-            Ok(same) => assert!(same, "{name} byte {at} bit {bit}: it was believed"),
+            Ok(same) => assert!(same, "{name} byte {at} bit {bit}: corrupt data was accepted"),
             Err(error) => {
                 let message = error.to_string();
                 assert!(message.contains(name.as_ref()), "{name} byte {at} bit {bit}: {message}");
@@ -198,7 +198,7 @@ fn each_bit(path: &Path, open: impl Fn() -> std::io::Result<bool>) {
 }
 
 #[test]
-fn each_bit_of_the_small_files_is_missed_by_name() {
+fn each_bit_flipped_in_a_small_file_is_harmless_or_reported() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path();
     let mark = DurableWatermark::open(path).unwrap();
@@ -239,7 +239,7 @@ fn each_bit_of_the_small_files_is_missed_by_name() {
 }
 
 #[test]
-fn each_byte_of_a_snapshot_is_missed_with_its_place_and_a_scrub_sets_it_aside() {
+fn each_byte_flipped_in_a_snapshot_is_located_and_set_aside_by_a_scrub() {
     let folder = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(folder.path().to_owned(), "test", sealer()).unwrap();
     snapshot_at(&open(), 10);
@@ -255,13 +255,16 @@ fn each_byte_of_a_snapshot_is_missed_with_its_place_and_a_scrub_sets_it_aside() 
         });
         assert_eq!(found.unwrap(), std::slice::from_ref(&newest), "byte {at}");
         let aside = newest.with_extension("damaged");
-        assert!(read > 0 && newest.exists() && aside.exists(), "it keeps its place");
+        assert!(
+            read > 0 && newest.exists() && aside.exists(),
+            "the damaged snapshot stays until it is replaced"
+        );
         store.let_go(&newest).unwrap();
         assert!(!newest.exists() && aside.exists(), "byte {at}");
         let message = store.damages().locations().join("\n");
         assert!(message.contains("snapshot-00000000000000000020") && message.contains("byte"), "{message}");
         assert!(store.damages().last(DataDirPart::Snapshots).is_some());
-        assert!(store.check(|_| Ok(())).unwrap().is_empty(), "the other one is whole");
+        assert!(store.check(|_| Ok(())).unwrap().is_empty(), "the other snapshot is intact");
         fs::write(&newest, &whole).unwrap();
     }
     assert!(open().check(|_| Ok(())).unwrap().is_empty());

@@ -74,7 +74,7 @@ fn meta() -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership()) }
 }
 
-/// The payloads as they are sealed.
+/// Checks the payloads' bytes before encryption.
 #[test]
 fn every_log_payload_is_read_as_it_was_written() {
     for entry in entries() {
@@ -122,13 +122,13 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The log, the vote, the durable mark and a snapshot, sealed under a key of the test's.
+/// Covers the log, the vote, the durable watermark and a snapshot, encrypted with a test key.
 #[tokio::test]
 async fn a_data_folder_is_read_as_it_was_written() {
     if gold::updates() && !folder().exists() {
         write(&folder()).await;
     }
-    // Opening writes: it is a copy that is opened.
+    // Opening writes to the directory, so open a copy.
     let here = tempfile::tempdir().unwrap();
     copy(&folder(), here.path());
     let mut log = open(here.path());
@@ -143,8 +143,8 @@ async fn a_data_folder_is_read_as_it_was_written() {
     let fresh = tempfile::tempdir().unwrap();
     write(fresh.path()).await;
     let mark = |folder: &Path| fs::read_to_string(folder.join("durable.json")).unwrap();
-    assert_eq!(mark(fresh.path()), mark(&folder()), "the mark is written in another way now");
-    // Each seal has its own nonce and tests cut smaller blocks, so what lies under them is compared.
+    assert_eq!(mark(fresh.path()), mark(&folder()), "the watermark's format has changed");
+    // Compare the plaintext, because each encryption has its own nonce and tests use smaller blocks.
     let blocks = |folder: &Path| {
         let store = SnapshotStore::open(folder.join("snapshots"), "hospital", sealer()).unwrap();
         let (_, file) = store.newest().unwrap().unwrap();

@@ -24,7 +24,7 @@ fn store(folder: &TempDir) -> SnapshotStore {
     SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap()
 }
 
-/// A machine, and its last words.
+/// Opens a state machine. Also returns the slot that receives its fatal error message.
 fn open(folder: &TempDir) -> (std::io::Result<StateMachine>, FatalMessage) {
     let message = FatalMessage::default();
     let captured = message.clone();
@@ -74,13 +74,13 @@ async fn fatal_message(payload: Vec<u8>) -> String {
     let mut machine = machine.unwrap();
     let entry = Entry { log_id: log_id(1, 1, 41), payload: EntryPayload::Normal(Payload(payload.into())) };
     let applied = machine.apply(futures::stream::iter([Ok((entry, None))])).await;
-    assert!(applied.is_err(), "it went on");
-    assert_eq!(machine.applied_state().await.unwrap().0, None, "it was passed over");
+    assert!(applied.is_err(), "the entry was applied");
+    assert_eq!(machine.applied_state().await.unwrap().0, None, "the entry was skipped");
     message.lock().clone()
 }
 
 #[tokio::test]
-async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over() {
+async fn an_unknown_entry_is_reported_and_never_skipped() {
     let migrate = LaterCommand::Migrate { tenant: "t".into() };
     let region =
         LaterCommand::CreateRegion { name: "vn".into(), display_name: String::new(), law: "vn".into() };
@@ -105,7 +105,7 @@ async fn an_entry_that_this_program_does_not_know_is_named_and_never_passed_over
 }
 
 #[tokio::test]
-async fn a_raise_beyond_what_this_program_knows_ends_it() {
+async fn a_raise_to_an_unsupported_cluster_version_stops_the_node() {
     let to = Versions::KNOWN.max + 1;
     let folder = tempfile::tempdir().unwrap();
     let state = founded(Versions::KNOWN.min);
@@ -147,7 +147,7 @@ fn with_a_later_field(state: &State) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
+async fn a_snapshot_of_a_later_release_is_refused_but_not_treated_as_damage() {
     let plain = |state: &State| reeve_codec::state::encode(state).unwrap();
     let next = Versions::KNOWN.max + 1;
     let cases = [
@@ -155,7 +155,7 @@ async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
         (with_a_later_field(&founded(next)), format!("a state of cluster version {next}, which")),
     ];
     for (bytes, what) in &cases {
-        // Its own, as it starts.
+        // The node's own snapshot, at startup.
         let folder = tempfile::tempdir().unwrap();
         let make = |folder: &TempDir| {
             let mut writer = store(folder).writer(&at(7)).unwrap();
@@ -167,14 +167,14 @@ async fn a_snapshot_of_a_later_release_is_no_damage_and_is_not_taken_in() {
         assert!(machine.is_err());
         assert!(message.lock().contains(what), "{}", message.lock());
         let kept = store(&folder).newest().unwrap();
-        assert!(kept.is_some(), "it was set aside");
+        assert!(kept.is_some(), "the snapshot was set aside as damaged");
 
-        // The leader's, as it comes.
+        // A snapshot received from the leader.
         let folder = tempfile::tempdir().unwrap();
         let (machine, message) = open(&folder);
         let mut machine = machine.unwrap();
         assert!(machine.install_snapshot(&at(7), make(&folder)).await.is_err());
         assert!(message.lock().contains(what), "{}", message.lock());
-        assert!(store(&folder).newest().unwrap().is_none(), "it was taken in");
+        assert!(store(&folder).newest().unwrap().is_none(), "the snapshot was installed");
     }
 }

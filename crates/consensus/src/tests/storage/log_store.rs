@@ -78,7 +78,7 @@ pub(crate) async fn append_all(log: &mut LogStore, entries: Vec<Entry>) {
     begin_to_append(log, entries).await.await;
 }
 
-/// Gives entries to the log; what comes back waits until they are flushed.
+/// Appends entries, and returns a future that waits for their flush.
 pub(crate) async fn begin_to_append(
     log: &mut LogStore,
     entries: Vec<Entry>,
@@ -88,7 +88,7 @@ pub(crate) async fn begin_to_append(
     async move { receiver.await.unwrap().unwrap() }
 }
 
-/// openraft's oneshot of our runtime.
+/// Creates a oneshot channel of openraft's async runtime.
 trait OneshotPair {
     fn oneshot_pair<T: Send>() -> (
         <<Self as openraft::AsyncRuntime>::Oneshot as openraft::async_runtime::Oneshot>::Sender<T>,
@@ -108,7 +108,7 @@ impl<R: openraft::AsyncRuntime> OneshotPair for R {
 }
 
 #[tokio::test]
-async fn what_was_flushed_is_there_after_a_restart_and_nothing_is_in_clear() {
+async fn flushed_data_survives_a_restart_and_is_encrypted() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);
@@ -128,12 +128,12 @@ async fn what_was_flushed_is_there_after_a_restart_and_nothing_is_in_clear() {
     assert_eq!(entries[43], entry(44));
     for file in walk(folder.path()) {
         let bytes = std::fs::read(&file).unwrap();
-        assert!(!bytes.windows(8).any(|w| w == b"hospital"), "{} is in clear", file.display());
+        assert!(!bytes.windows(8).any(|w| w == b"hospital"), "{} contains plaintext", file.display());
     }
 }
 
 #[tokio::test]
-async fn what_is_read_for_another_node_never_begins_behind_a_gap() {
+async fn a_read_for_replication_never_begins_after_a_gap() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(&folder);
     append(&mut log, 1..50).await;
@@ -158,7 +158,7 @@ async fn a_log_that_ends_before_its_durable_mark_is_refused() {
     assert!(error.contains("rolled back"), "{error}");
 }
 
-/// What a log that was opened again holds: its entries, and its vote.
+/// Reopens a log, and returns its entries and its vote.
 async fn reopened(folder: &std::path::Path) -> std::io::Result<(Vec<Entry>, Option<(u64, u64)>)> {
     let quiet = Fatal::new(|_| {});
     let mut log = LogStore::open(&folder.join("log"), EnvelopeKey::new(&[1; 32]), quiet)?;
@@ -183,7 +183,7 @@ fn wal_file(folder: &std::path::Path) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_durable_vote_that_is_gone_is_missed() {
+async fn a_lost_durable_vote_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);
@@ -236,7 +236,7 @@ async fn a_command_of_a_later_format_stops_the_node() {
 }
 
 #[tokio::test]
-async fn what_a_crash_cut_off_is_let_go_and_what_lies_before_damage_is_not() {
+async fn a_torn_tail_is_truncated_and_damage_before_an_intact_record_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);
@@ -254,7 +254,7 @@ async fn what_a_crash_cut_off_is_let_go_and_what_lies_before_damage_is_not() {
         assert!(!entries.is_empty() && entries.len() < 29, "{}", entries.len());
         assert_eq!(entries.last().unwrap().log_id.index, entries.len() as u64);
     }
-    // The length of some payload: read as it is, the record ends behind the file.
+    // Corrupt a payload's length, so that its record seems to extend past the end of the file.
     let mut damaged = 0;
     for at in 0..whole.len() - 200 {
         let mut bytes = whole.clone();
@@ -268,7 +268,7 @@ async fn what_a_crash_cut_off_is_let_go_and_what_lies_before_damage_is_not() {
             break;
         }
     }
-    assert_eq!(damaged, 8, "nothing was tried");
+    assert_eq!(damaged, 8, "too few corruptions looked like a torn tail");
 }
 
 /// Whether the first record that cannot be read looks as if it were cut off.
@@ -284,7 +284,7 @@ fn raft_log_would_cut(bytes: &[u8]) -> bool {
 }
 
 #[tokio::test]
-async fn random_appends_cuts_and_restarts_leave_what_a_list_would_hold() {
+async fn random_appends_truncations_and_restarts_match_a_model() {
     let folder = tempfile::tempdir().unwrap();
     let mut model: Vec<Entry> = Vec::new();
     let mut chance = 7u64;
@@ -313,7 +313,7 @@ async fn random_appends_cuts_and_restarts_leave_what_a_list_would_hold() {
 }
 
 #[tokio::test]
-async fn what_is_read_for_another_node_is_bounded_by_its_bytes() {
+async fn a_read_for_replication_is_limited_in_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = open(&folder);
     let large = |index| Entry {
@@ -332,7 +332,7 @@ async fn what_is_read_for_another_node_is_bounded_by_its_bytes() {
 }
 
 #[tokio::test]
-async fn another_key_opens_no_entry() {
+async fn another_key_decrypts_no_entry() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);

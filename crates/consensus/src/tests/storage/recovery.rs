@@ -48,7 +48,7 @@ fn logged(index: u64, actor: Actor, rev: u64, command: Command) -> types::Entry 
     types::Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(Payload(payload.into())) }
 }
 
-/// What begins a log: the cluster is founded.
+/// The first entry of a log, which bootstraps the cluster.
 fn founded() -> types::Entry {
     let found = Command::Found(BootstrapCluster {
         cluster: Name::parse("test").unwrap(),
@@ -68,7 +68,7 @@ fn founded() -> types::Entry {
     logged(0, Actor::Founder, 0, found)
 }
 
-/// Each makes a region.
+/// Entries that each create a region.
 fn regions(indexes: RangeInclusive<u64>) -> Vec<types::Entry> {
     let make = |index| {
         let command = Command::CreateRegion(region(&format!("r{index}")));
@@ -82,7 +82,7 @@ fn lacks(indexes: RangeInclusive<u64>) -> Option<MissingEntries> {
 }
 
 #[tokio::test]
-async fn everything_in_the_log_counts() {
+async fn recovery_applies_uncommitted_entries() {
     let folder = tempfile::tempdir().unwrap();
     Consensus::make_folder(folder.path(), "test", 3).unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
@@ -95,7 +95,7 @@ async fn everything_in_the_log_counts() {
 
     let taken = SurvivingNode::take(folder.path()).unwrap();
     assert_eq!((taken.cluster.as_str(), taken.node_id), ("test", 3));
-    assert!(SurvivingNode::take(folder.path()).is_err(), "two read one folder");
+    assert!(SurvivingNode::take(folder.path()).is_err(), "the directory was locked twice");
     let mut received = 0;
     let (state, missing) = read_survivor(folder.path(), "test", sealer, |applied| {
         received += u64::from(applied.record.is_some());
@@ -109,9 +109,9 @@ async fn everything_in_the_log_counts() {
     assert!(refused.contains("is not a node's data folder"), "{refused}");
 }
 
-/// No node may run on such a folder, and it may be all that is left.
+/// No node may run on such a directory, but it may be the only copy left.
 #[tokio::test]
-async fn a_log_that_ends_before_its_durable_mark_is_read_and_what_it_lacks_is_named() {
+async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_reported() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
@@ -130,13 +130,13 @@ async fn a_log_that_ends_before_its_durable_mark_is_read_and_what_it_lacks_is_na
     let wal = folder.path().join("wal");
     std::fs::remove_dir_all(&wal).unwrap();
     std::fs::rename(older.path(), &wal).unwrap();
-    let refused = open().err().expect("a node runs on it").to_string();
+    let refused = open().err().expect("a node could start on this log").to_string();
     assert!(refused.contains("cluster recover"), "{refused}");
     let (state, missing) = read();
     assert_eq!(state.regions.len(), 10);
     assert_eq!(missing, lacks(11..=30));
 
-    // What a snapshot holds is there, whatever became of the log.
+    // Entries that a snapshot covers are not missing, even if the log lacks them.
     let snapshots = SnapshotStore::open(folder.path().join("snapshots"), "test", sealer.clone()).unwrap();
     snapshot_at(&snapshots, 20);
     let (state, missing) = read();
@@ -146,7 +146,7 @@ async fn a_log_that_ends_before_its_durable_mark_is_read_and_what_it_lacks_is_na
     assert_eq!(read().1, None);
 }
 
-/// Nobody can say then whether it lacks anything, and it may be all that is left.
+/// It is then unknown whether entries are missing, but the directory may be the only copy left.
 #[tokio::test]
 async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();
@@ -161,16 +161,16 @@ async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let damaged = std::fs::read_to_string(&mark).unwrap().replace("\"index\":10", "\"index\":90");
     std::fs::write(&mark, damaged).unwrap();
 
-    let refused = open().err().expect("a node runs on it").to_string();
+    let refused = open().err().expect("a node could start on this log").to_string();
     assert!(refused.contains("durable.json is damaged"), "{refused}");
     let (state, missing) = read_survivor(folder.path(), "test", sealer.clone(), |_| Ok(())).unwrap();
     assert_eq!(state.regions.len(), 10);
     assert_eq!(missing, Some(MissingEntries { from: 11, to: None }));
 }
 
-/// A log that lost its end may end with what was cut off before.
+/// A rolled-back log may end with entries that were truncated later.
 #[tokio::test]
-async fn what_a_later_leader_overwrote_is_not_brought_back() {
+async fn entries_that_a_later_leader_overwrote_are_not_recovered() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {})).unwrap();
@@ -198,7 +198,7 @@ async fn what_a_later_leader_overwrote_is_not_brought_back() {
 
 /// The last resort of docs/guides/disaster-recovery.md.
 #[tokio::test]
-async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
+async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let read = || read_survivor(folder.path(), "test", sealer.clone(), |_| Ok(()));
@@ -230,9 +230,9 @@ async fn a_damaged_log_that_was_cut_off_by_hand_is_read_up_to_there() {
     assert_eq!(missing, lacks(from..=200));
 }
 
-/// Nodes whose folders were all rolled back condemn each other: the way out leads through one of these folders.
+/// If all directories were rolled back, the nodes stop each other, and recovery must use one of those directories.
 #[test]
-fn a_folder_that_was_rolled_back_is_taken_and_one_that_strayed_is_not() {
+fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     let folder = tempfile::tempdir().unwrap();
     Consensus::make_folder(folder.path(), "test", 3).unwrap();
     let taken = || SurvivingNode::take(folder.path()).map(|taken| taken.rolled_back_from);
@@ -241,12 +241,12 @@ fn a_folder_that_was_rolled_back_is_taken_and_one_that_strayed_is_not() {
     let fatal = Fatal::new(|_| {});
     others.begin(folder.path(), fatal.clone(), 40);
     assert!(others.remind(50).is_err());
-    assert!(Consensus::check_folder(folder.path(), "test", 3).is_err(), "it votes no more");
+    assert!(Consensus::check_folder(folder.path(), "test", 3).is_err(), "the node must not start again");
     assert_eq!(taken().unwrap(), Some(50));
 
-    divergence::condemn(folder.path(), &fatal, DataDirFault::Strayed(50), "it strayed");
+    divergence::condemn(folder.path(), &fatal, DataDirFault::Strayed(50), "it diverged");
     let refused = taken().unwrap_err().to_string();
-    assert!(refused.contains("it strayed"), "{refused}");
+    assert!(refused.contains("it diverged"), "{refused}");
     let by_a_program_of_before = r#"{"index":7,"hash":"00","why":"its State differs"}"#;
     std::fs::write(folder.path().join("diverged.json"), by_a_program_of_before).unwrap();
     let refused = taken().unwrap_err().to_string();

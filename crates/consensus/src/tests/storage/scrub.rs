@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::tests::cluster::{BlockingSink, Cluster};
 
-/// Snapshots of a node that count, the oldest first.
+/// A node's snapshot files without drafts and evidence, oldest first.
 fn snapshots(cluster: &Cluster, id: u64) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(cluster.folder(id).join("snapshots")).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -24,7 +24,7 @@ async fn with_a_snapshot(gate: Arc<BlockingSink>) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
+async fn a_damaged_snapshot_stays_until_it_is_replaced() {
     let gate = Arc::new(BlockingSink::default());
     let cluster = with_a_snapshot(gate.clone()).await;
     let damaged = snapshots(&cluster, 1).pop().unwrap();
@@ -37,7 +37,11 @@ async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
     let node = cluster.nodes[&1].consensus.clone();
     let scrub = tokio::spawn(async move { node.check_snapshots(1 << 30).await });
     gate.is_waited_at().await;
-    assert_eq!(std::fs::read(&damaged).unwrap(), bytes, "nothing stands in its place");
+    assert_eq!(
+        std::fs::read(&damaged).unwrap(),
+        bytes,
+        "the damaged file stays while its replacement is written"
+    );
     gate.open();
     scrub.await.unwrap().unwrap();
 
@@ -48,11 +52,11 @@ async fn a_damaged_snapshot_keeps_its_place_until_another_one_is_there() {
     let node = &cluster.nodes[&1].consensus;
     assert_eq!(node.damages().locations().len(), 1);
     node.check_snapshots(1 << 30).await.unwrap();
-    assert_eq!(node.damages().locations().len(), 1, "all is well again");
+    assert_eq!(node.damages().locations().len(), 1, "no further damage is found");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_does_not_wait_for_what_it_reads() {
+async fn a_scrub_does_not_delay_shutdown() {
     let mut cluster = with_a_snapshot(Arc::default()).await;
     // At a byte a second these take hours.
     let (log, files) = (cluster.nodes[&1].consensus.clone(), cluster.nodes[&1].consensus.clone());
@@ -63,7 +67,7 @@ async fn a_node_that_stops_does_not_wait_for_what_it_reads() {
     cluster.stop(1).await;
     for scrub in scrubs {
         let ended = tokio::time::timeout(Duration::from_secs(60), scrub).await;
-        let ended = ended.expect("it reads on").unwrap().unwrap_err();
+        let ended = ended.expect("the scrub did not stop").unwrap().unwrap_err();
         assert_eq!(ended.kind(), std::io::ErrorKind::Interrupted, "{ended}");
     }
 }

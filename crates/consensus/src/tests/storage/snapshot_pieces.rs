@@ -15,10 +15,10 @@ use crate::snapshot::SnapshotStore;
 use crate::tests::cluster::name;
 use crate::types::SnapshotMeta;
 
-/// The last piece, behind its length.
+/// The last piece, with its length prefix.
 const END: &[u8] = b"\0\0\0\0\0\0\0\x04\xa3End";
 
-/// A State with every noun in it, and a tenant of which no two columns are alike and none is empty.
+/// A State with every kind of object, and a tenant whose fields are all distinct and non-empty.
 fn busy() -> State {
     let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
     let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
@@ -42,7 +42,7 @@ fn with_store<T>(work: impl FnOnce(SnapshotStore) -> T) -> T {
     work(SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap())
 }
 
-/// What lies under the blocks of its snapshot.
+/// The decrypted payload of a State's snapshot.
 fn written(state: &State) -> Vec<u8> {
     with_store(|store| {
         let file = store.write(&SnapshotMeta::default(), state, || Ok(())).unwrap();
@@ -52,7 +52,7 @@ fn written(state: &State) -> Vec<u8> {
     })
 }
 
-/// Loads a whole file with these bytes under its blocks.
+/// Writes a valid snapshot file with this payload, and loads it.
 fn load(bytes: &[u8]) -> io::Result<State> {
     with_store(|store| {
         let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
@@ -70,20 +70,20 @@ fn replaced(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
 fn golden_pieces_are_read_as_they_were_written() {
     let golden = gold::kept("pieces.v1/busy", &ByteBuf::from(written(&busy())));
     assert_eq!(load(&golden).unwrap(), busy());
-    assert!(written(&busy()) == *golden, "they are written in another way now");
+    assert!(written(&busy()) == *golden, "the format of pieces has changed");
 }
 
 #[test]
-fn a_state_without_a_cluster_version_is_written_whole() {
+fn a_state_without_a_cluster_version_is_not_split_into_pieces() {
     let mut state = busy();
     state.cluster.version = 0;
     assert!(written(&state) == reeve_codec::state::encode(&state).unwrap());
     assert_eq!(load(&written(&state)).unwrap(), state);
 }
 
-/// That is how a program of before tells a later release from damage.
+/// This is how an older release distinguishes a later format from damage.
 #[test]
-fn who_knows_no_pieces_reads_no_state_and_sees_the_version() {
+fn a_decoder_without_pieces_fails_but_can_read_the_version() {
     let bytes = written(&busy());
     let error = reeve_codec::state::decode(&bytes).unwrap_err();
     assert!(error.to_string().contains("unknown field `pieces`"), "{error}");
@@ -94,7 +94,7 @@ fn who_knows_no_pieces_reads_no_state_and_sees_the_version() {
 #[test]
 fn pieces_of_a_later_release_are_no_damage() {
     let bytes = written(&busy());
-    // Its last piece, right behind its head.
+    // A head that is directly followed by the last piece.
     let head = |version: u8| [b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version", &[version][..], END].concat();
     assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
     let cases = [

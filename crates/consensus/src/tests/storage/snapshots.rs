@@ -19,11 +19,11 @@ use crate::types::{SnapshotMeta, log_id};
 use reeve_storage::envelope::EnvelopeKey;
 
 #[test]
-fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
+fn a_payload_with_extra_or_missing_bytes_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let state = reeve_codec::state::encode(&State::default()).unwrap();
-    // Another whole value, a byte that begins none, one that begins a text which is not there.
+    // The extra bytes: a complete value, an invalid marker, and two truncated strings.
     for more in [&[0xc0][..], &[0xc1], &[0xd9], &[0xd9, 9, b'x']] {
         let mut writer = store.writer(&SnapshotMeta::default()).unwrap();
         writer.write_all(&[&state, more].concat()).unwrap();
@@ -40,7 +40,7 @@ fn a_snapshot_holds_a_state_and_not_a_byte_more_or_less() {
 }
 
 #[test]
-fn a_state_with_every_noun_in_it_comes_back_as_it_was() {
+fn a_state_with_every_kind_of_object_round_trips() {
     let golden = include_str!("../../../../domain/tests/golden/state.v4/busy.hex");
     let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();
     let state: State = reeve_codec::state::decode(&bytes).unwrap();
@@ -72,9 +72,9 @@ fn any_flipped_byte_of_a_snapshot_is_found() {
     assert!(store.load(&file).is_err());
 }
 
-/// What a leader is asked for when it has to send a snapshot.
+/// Tests `get_current_snapshot`, which openraft calls on a leader that must send a snapshot.
 #[tokio::test]
-async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
+async fn a_damaged_snapshot_does_not_stop_the_node() {
     let folder = tempfile::tempdir().unwrap();
     let snapshots = folder.path().join("snapshots");
     let store = SnapshotStore::open(snapshots.clone(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
@@ -84,14 +84,14 @@ async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
     let mut machine =
         StateMachine::begin(best, store.clone(), board, Arc::new(NoopSink), panicking()).unwrap();
     let size = std::fs::metadata(&newest).unwrap().len() as usize;
-    // Where it says what it holds, and in its last block.
+    // Damage the magic bytes, the header, and the last block.
     for (damage, is_seen_at_once) in [(1, true), (40, true), (size - 40, false)] {
         let mut bytes = std::fs::read(&newest).unwrap();
         bytes[damage] ^= 4;
         std::fs::write(&newest, &bytes).unwrap();
         let odd = machine.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(odd.meta.last_log_id.is_none(), is_seen_at_once, "byte {damage}");
-        assert!(store.blocks(&odd.snapshot).is_err(), "it would be sent");
+        assert!(store.blocks(&odd.snapshot).is_err(), "a damaged snapshot would be sent");
         let nothing = machine.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(nothing.meta.last_log_id, None, "it is known to be damaged");
         let aside = newest.with_extension("damaged");
@@ -102,14 +102,14 @@ async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
         builder.build_snapshot().await.unwrap();
         assert!(!store.is_owed());
         let sent = machine.get_current_snapshot().await.unwrap().unwrap();
-        assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)), "it is in memory");
+        assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)), "the snapshot was rebuilt from memory");
         let (_, state) = store.load(&sent.snapshot).unwrap();
         assert_eq!(state.revision, Revision(20));
         assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the evidence is kept");
     }
-    assert_eq!(store.damages().locations().len(), 3, "each is told once");
+    assert_eq!(store.damages().locations().len(), 3, "each damage is reported once");
 
-    // Where nothing can be read nothing is sent, and the node lives.
+    // If the directory is unreadable, nothing is sent, and the node keeps running.
     let elsewhere = folder.path().join("elsewhere");
     std::fs::rename(&snapshots, &elsewhere).unwrap();
     std::fs::write(&snapshots, b"no folder").unwrap();
@@ -122,9 +122,9 @@ async fn a_damaged_snapshot_is_no_reason_for_a_node_to_end() {
     assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)));
 }
 
-/// It keeps its place until then, and takes none from a whole one.
+/// A damaged snapshot stays until the next one is written, and does not count towards the two that are kept.
 #[test]
-fn a_damaged_snapshot_loses_its_place_to_the_next_one() {
+fn a_damaged_snapshot_is_removed_when_the_next_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let [older, damaged] = [10, 20].map(|index| snapshot_at(&store, index));
@@ -137,7 +137,7 @@ fn a_damaged_snapshot_loses_its_place_to_the_next_one() {
 }
 
 #[test]
-fn of_damaged_snapshots_the_newest_are_kept() {
+fn only_the_newest_damaged_snapshots_are_kept() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     for index in 1..6 {
@@ -155,14 +155,14 @@ fn of_damaged_snapshots_the_newest_are_kept() {
     kept.sort();
     let name = |index| format!("snapshot-{index:020}.damaged");
     assert_eq!(kept, [name(4), name(5)]);
-    // What took the place of a damaged one stays.
+    // A new file under a damaged snapshot's name is not removed.
     let path = snapshot_at(&store, 5);
     store.let_go(&path).unwrap();
     assert!(path.exists());
 }
 
 #[test]
-fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
+fn two_snapshots_are_kept_and_drafts_are_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let store = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     for index in 1..5 {
@@ -180,9 +180,9 @@ fn two_snapshots_are_kept_and_a_draft_is_not_believed() {
     assert_eq!(store().newest().unwrap().unwrap().0.last_log_id, Some(log_id(1, 1, 4)));
 }
 
-/// The log's flushes wait while a file system frees what a file held: it is given little at a time to free.
+/// The log's flushes wait while the file system frees blocks, so a large file is freed in small steps.
 #[test]
-fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
+fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let make_two = |index| [index, index + 1].map(|index| snapshot_at(&store, index));
@@ -194,11 +194,11 @@ fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
     assert!(!sent.path.exists());
     let mut plain = Vec::new();
     reader.read_to_end(&mut plain).unwrap();
-    assert!(plain.len() > LARGE, "whoever is sent it gets all of it");
+    assert!(plain.len() > LARGE, "an open reader still gets the whole snapshot");
     drop(reader);
-    assert!(goes_piece_by_piece(&left), "it went with its last reader");
+    assert!(goes_piece_by_piece(&left), "the file is freed after its last reader");
 
-    // One of which only a part came, too.
+    // An abandoned draft is freed gradually too.
     let mut half = store.writer(&SnapshotMeta::default()).unwrap();
     half.write_all("x".repeat(LARGE).as_bytes()).unwrap();
     let is_draft = |path: &PathBuf| path.extension().is_some_and(|end| end == "tmp");
@@ -220,9 +220,9 @@ fn a_large_snapshot_goes_piece_by_piece_unless_somebody_needs_all_of_it() {
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
 }
 
-/// What a file system has to note of a file that grows keeps the log's flushes waiting.
+/// A growing file causes metadata updates, which delay the log's flushes.
 #[test]
-fn the_next_snapshot_is_written_over_an_old_one_that_nobody_needs() {
+fn the_next_snapshot_overwrites_an_old_file_without_other_links() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let inode = |path: &Path| std::fs::metadata(path).unwrap().ino();
@@ -239,10 +239,10 @@ fn the_next_snapshot_is_written_over_an_old_one_that_nobody_needs() {
     assert_eq!(state.revision, Revision(4), "the rest of the old one is cut off");
     snapshot_at(&store, 5);
     assert!(!copied.exists());
-    assert!(std::fs::read(&copy).unwrap() == bytes, "somebody's copy was written over");
+    assert!(std::fs::read(&copy).unwrap() == bytes, "a hard-linked copy was overwritten");
 }
 
-/// Too much to be freed at once.
+/// Too large to be freed in one step.
 const LARGE: usize = 3 << 20;
 
 fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
@@ -252,7 +252,7 @@ fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
     store.write(&meta, &state, || Ok(())).unwrap()
 }
 
-/// Whether a file without a name gets shorter. One that goes as a whole is as long as it was, for whoever has it open.
+/// Whether an unlinked file shrinks. A file that is only unlinked keeps its length for an open handle.
 fn goes_piece_by_piece(file: &File) -> bool {
     let end = Instant::now() + Duration::from_secs(20);
     while file.metadata().unwrap().len() > 1 << 20 && Instant::now() < end {
@@ -262,7 +262,7 @@ fn goes_piece_by_piece(file: &File) -> bool {
 }
 
 #[test]
-fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
+fn an_abandoned_draft_is_deleted_and_concurrent_drafts_are_separate() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1, 9)), ..Default::default() };
@@ -270,14 +270,14 @@ fn a_draft_that_is_given_up_leaves_nothing_and_two_do_not_meet() {
     half.write_all(b"half of a state").unwrap();
     let file = store.write(&meta, &State::default(), || Ok(())).unwrap();
     let unread = half.finish().unwrap();
-    assert!(store.load(&unread).is_err(), "it is no state");
+    assert!(store.load(&unread).is_err(), "the payload is not a State");
     drop(unread);
     assert!(store.load(&file).is_ok());
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_no_state_takes_no_place() {
+async fn a_snapshot_with_an_invalid_payload_is_not_installed() {
     let folder = tempfile::tempdir().unwrap();
     let (_, mut machine) = open(&folder);
     let store =

@@ -9,7 +9,7 @@ use reeve_domain::Revision;
 use super::runtime::time::sleep;
 use crate::tests::sim::cluster::{SimCluster, drawn};
 
-/// What survives its node, as an archive does.
+/// A node's archive, which survives the node's crashes.
 #[derive(Clone, Default)]
 pub struct SimArchive(Arc<Mutex<ArchiveState>>);
 
@@ -25,7 +25,7 @@ impl SimArchive {
         kept.last = kept.last.max(revision);
     }
 
-    /// A snapshot took the place of what was not heard: that is missing.
+    /// Installing a snapshot skips changes, which leaves a gap.
     pub fn installed(&self, revision: Revision) {
         let mut kept = self.0.lock();
         kept.has_hole |= revision > kept.last;
@@ -45,7 +45,7 @@ impl SimArchive {
     }
 }
 
-/// Fetches what is missing from whoever has all of it, now and then.
+/// Periodically fills a node's gap if another running node has a complete archive.
 pub async fn keep_whole(world: SimCluster, node: u64) {
     loop {
         sleep(Duration::from_millis(drawn(200..2_500))).await;

@@ -1,10 +1,10 @@
 //! A simulated disk: a log and a vote that lose unflushed writes in a crash.
 //!
 //! ```text
-//! append, vote, cut ─► what is read ─┐                      crash: what is durable, and perhaps the first few of
-//!                                    └─► flush ─► durable           what waited (none, some, all)
+//! append, vote, truncate ─► visible to reads ─► flush ─► durable
+//! crash ─► keeps what is durable, and a random prefix of the unflushed writes
 //! ```
-//! It orders flushes as the real log does: one is under way, and what comes meanwhile goes with the next.
+//! Like the real log, it runs one flush at a time, and writes that arrive meanwhile go into the next.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -74,7 +74,7 @@ struct State {
     waiters: Vec<Waiter>,
     in_flight: bool,
     life: u64,
-    /// Until then nothing reaches the disk.
+    /// No flush completes before this time.
     stalled_until: u64,
     slow_ms: u64,
 }
@@ -86,12 +86,12 @@ impl State {
     }
 }
 
-/// What survives its node.
+/// A node's disk, which survives the node's crashes.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<State>>);
 
 impl Disk {
-    /// The log of a node that begins a life.
+    /// Opens the log for a node that starts.
     pub fn open(&self, owner: TaskOwner) -> MemoryLog {
         let mut state = self.0.lock();
         state.life = owner.life;
@@ -102,11 +102,11 @@ impl Disk {
         self.0.lock().view.purged.map(|id| id.index)
     }
 
-    /// The last entry that a crash cannot take.
+    /// The index of the last entry that a crash cannot lose.
     pub fn durable_end(&self) -> u64 {
         let state = self.0.lock();
         let flushed = state.durable.last().map_or(0, |id| id.index);
-        // What is about to be cut off is there, and not what it was.
+        // Entries that a pending truncation will remove are still on disk, but do not count.
         let cuts = state.waiting_ops.iter().filter_map(|op| match op {
             Op::Cut(from) => Some(from.saturating_sub(1)),
             _ => None,
@@ -114,7 +114,7 @@ impl Disk {
         cuts.fold(flushed, u64::min)
     }
 
-    /// Forgets what was not flushed, or part of it; says how much was forgotten.
+    /// Loses some or all unflushed writes. Returns how many were kept, and how many there were.
     pub fn crash(&self) -> (usize, usize) {
         let mut state = self.0.lock();
         state.life = u64::MAX;
@@ -194,7 +194,7 @@ impl Disk {
         let Some(core) = here() else { return };
         let micros = {
             let mut chance = core.chance.lock();
-            // As a disk is: quick, and now and then not.
+            // Like a real disk: usually fast, with an occasional slow flush.
             let rare = if chance.percent(3) { 20_000 } else { 0 };
             chance.between(100..1_500) + rare + chance.between(0..slow * 1_000 + 1)
         };
@@ -210,7 +210,7 @@ impl Disk {
     }
 }
 
-/// The log of one life of a node.
+/// A node's log, from one start until the next crash.
 #[derive(Clone)]
 pub struct MemoryLog {
     disk: Disk,

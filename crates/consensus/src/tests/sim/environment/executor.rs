@@ -1,10 +1,10 @@
 //! A single-threaded executor that runs every task of every node on a virtual clock.
 //!
 //! ```text
-//! all who were woken ─► shuffled by the seed ─► each polled once ─► … ─► nobody left ─► the clock jumps to the next timer
+//! woken tasks ─► shuffled by the seed ─► each polled once ─► … ─► none ready ─► the clock jumps to the next timer
 //! ```
-//! Who runs next depends on the set of those who were woken, never on the order in which they were: so tokio's
-//! channels, which wake by chance, cannot make two runs of a seed differ.
+//! The polling order depends only on which tasks were woken, not on the order of the wakeups. So tokio's channels,
+//! which wake their waiters in random order, cannot make two runs of a seed differ.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,19 +23,19 @@ use crate::mutant::simulated::PLANTED;
 use crate::tests::sim::history::History;
 use crate::tests::sim::rng::SimRng;
 
-/// A run that polls so often does not end.
+/// A run that polls this often is assumed to be endless.
 const POLLS_MAX: u64 = 20_000_000;
 
-/// Whose task it is: a node in one of its lives, its disk, or the world around the nodes.
+/// The owner of a task: a node, its disk, or the simulation itself. `life` counts the node's starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskOwner {
     pub node: u64,
     pub life: u64,
-    /// The disk of a stopped process works on.
+    /// A disk's tasks keep running while its node is paused.
     pub is_disk: bool,
 }
 
-/// The network, the clients and the faults.
+/// The owner of the tasks for the network, the clients and the faults.
 pub const WORLD: TaskOwner = TaskOwner { node: 0, life: 0, is_disk: false };
 
 thread_local! {
@@ -51,15 +51,15 @@ pub fn now_ns() -> u64 {
     here().map_or(0, |core| core.inner.lock().now)
 }
 
-/// Everything of one simulation that tasks share.
+/// The state that all tasks of one simulation share.
 pub struct Executor {
     inner: Mutex<Inner>,
     ready: Arc<Mutex<Vec<u64>>>,
     pub chance: Mutex<SimRng>,
     pub history: Mutex<History>,
-    /// A fault planted in all nodes, or in one of them.
+    /// A bug that is injected into all nodes, or into one.
     pub mutant: Option<(Mutant, Option<u64>)>,
-    /// How wrong each node's clock is.
+    /// The offset of each node's wall clock.
     pub skew_ms: Mutex<BTreeMap<u64, i64>>,
     base: Instant,
 }
@@ -71,7 +71,7 @@ struct Inner {
     current: TaskOwner,
     tasks: BTreeMap<u64, Task>,
     timers: BTreeMap<(u64, u64), Waker>,
-    /// Nodes that are stopped, and which of their tasks were woken meanwhile.
+    /// The paused nodes, and their tasks that were woken meanwhile.
     stopped: BTreeSet<u64>,
     held: BTreeSet<u64>,
 }
@@ -124,7 +124,7 @@ impl Executor {
         self.inner.lock().polls
     }
 
-    /// Whose task is being polled.
+    /// The owner of the task that is being polled.
     pub fn current(&self) -> TaskOwner {
         self.inner.lock().current
     }
@@ -141,7 +141,7 @@ impl Executor {
         self.ready.lock().push(task);
     }
 
-    /// Takes every task of a node away, wherever it stands.
+    /// Drops all tasks of a node.
     pub fn kill(&self, node: u64) {
         let mut inner = self.inner.lock();
         let doomed: Vec<u64> =
@@ -149,11 +149,11 @@ impl Executor {
         let tasks: Vec<Task> = doomed.iter().filter_map(|id| inner.tasks.remove(id)).collect();
         inner.stopped.remove(&node);
         drop(inner);
-        // What they held is let go without the lock: it may wake others.
+        // Drop the tasks outside the lock, because that may wake other tasks.
         drop(tasks);
     }
 
-    /// Holds a node still: time goes by, and nothing of it runs.
+    /// Pauses a node: time passes, but its tasks are not polled.
     pub fn stop(&self, node: u64) {
         self.inner.lock().stopped.insert(node);
     }
@@ -165,7 +165,7 @@ impl Executor {
         self.ready.lock().extend(held);
     }
 
-    /// Polls everyone who was woken once; false when nobody was.
+    /// Polls each woken task once. Returns false if there was none.
     fn run_next(&self) -> bool {
         let mut batch = std::mem::take(&mut *self.ready.lock());
         batch.sort_unstable();
@@ -212,7 +212,7 @@ impl Executor {
         }
     }
 
-    /// The fault that whoever runs now carries; what no single node carries, the world does, too.
+    /// The bug to inject into the current task. A bug without a node applies to all tasks, including `WORLD`'s.
     fn planted(&self) -> Option<Mutant> {
         let (mutant, node) = self.mutant?;
         let is_here = node.is_none_or(|node| node == self.current().node);
@@ -234,7 +234,7 @@ impl Executor {
     }
 }
 
-/// Runs a future, and all that it begins, to its end; says what panicked when something did.
+/// Runs a future and the tasks that it spawns, until the future completes. A panic is returned as its message.
 pub fn run<T: Send + 'static>(
     seed: u64,
     mutant: Option<(Mutant, Option<u64>)>,
@@ -254,7 +254,7 @@ pub fn run<T: Send + 'static>(
 fn run_here<T: Send + 'static>(core: &Arc<Executor>, main: impl Future<Output = T> + Send + 'static) -> T {
     let (sender, mut receiver) = tokio::sync::oneshot::channel();
     core.spawn(WORLD, async move {
-        // Nobody else can be waiting for it.
+        // The receiver is gone only if the run has ended.
         let _ = sender.send(main.await);
     });
     loop {
@@ -262,11 +262,11 @@ fn run_here<T: Send + 'static>(core: &Arc<Executor>, main: impl Future<Output = 
         if let Ok(done) = receiver.try_recv() {
             return done;
         }
-        assert!(core.jump(), "everyone waits, and nobody for the clock");
+        assert!(core.jump(), "deadlock: no task is ready and no timer is set");
     }
 }
 
-/// Takes the simulation off this thread, however it ended.
+/// Removes the simulation from this thread when dropped, also after a panic.
 struct ExecutorGuard(Arc<Executor>);
 
 impl Drop for ExecutorGuard {

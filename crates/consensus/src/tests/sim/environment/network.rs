@@ -12,19 +12,19 @@ use super::runtime::time::sleep;
 use crate::PeerServer;
 use crate::tests::sim::history::{Event, note};
 
-/// What TCP waits before it sends again.
+/// TCP's retransmission delay.
 const RESEND_MS: std::ops::Range<u64> = 200..700;
-/// How often a message looks whether its way is open again.
+/// How often a blocked message checks whether its link has been restored.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// A node's door, in one of its lives.
+/// A running node's peer service.
 #[derive(Clone)]
 pub struct Listener {
     pub owner: TaskOwner,
     pub service: PeerServiceServer<PeerServer>,
 }
 
-/// All links; each way of a link has faults of its own.
+/// All links. Each direction of a link has its own faults.
 #[derive(Clone, Default)]
 pub struct Net(Arc<Mutex<Links>>);
 
@@ -34,21 +34,21 @@ struct Links {
     cut: BTreeSet<(u64, u64)>,
     slow_ms: BTreeMap<(u64, u64), u64>,
     lossy_percent: BTreeMap<(u64, u64), u64>,
-    /// Streams of an older number are dead, and nobody was told.
+    /// Each link's epoch. Streams from an earlier epoch are dead, and neither side is notified.
     broken: BTreeMap<(u64, u64), u64>,
     doubles_percent: u64,
 }
 
-/// Whoever pings its connection notices after so long that it is dead.
+/// The time after which keepalive pings detect a dead connection.
 pub const PINGS: Duration = Duration::from_secs(10);
 
 /// What becomes of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     Arrives,
-    /// Nobody will ever hear of it.
+    /// The message is dropped silently.
     Lost,
-    /// The sender is told at once.
+    /// The sender gets an error at once.
     Refused,
 }
 
@@ -89,12 +89,12 @@ impl Net {
         self.0.lock().doubles_percent = percent;
     }
 
-    /// The streams on this way are dead from now on; new ones are not.
+    /// Silently kills the existing streams in this direction. New streams work.
     pub fn break_streams(&self, from: u64, to: u64) {
         *self.0.lock().broken.entry((from, to)).or_default() += 1;
     }
 
-    /// The number that a stream which begins now gets.
+    /// The epoch of a stream that is opened now.
     pub fn epoch(&self, from: u64, to: u64) -> u64 {
         self.0.lock().broken.get(&(from, to)).copied().unwrap_or_default()
     }
@@ -108,25 +108,25 @@ impl Net {
         links.doubles_percent = 0;
     }
 
-    /// Whether a message comes twice.
+    /// Draws whether a message is duplicated.
     pub fn doubles(&self) -> bool {
         let percent = self.0.lock().doubles_percent;
         here().is_some_and(|core| core.chance.lock().percent(percent))
     }
 
-    /// How long a message is on its way when nothing goes wrong.
+    /// Draws the latency of a message that is not lost.
     pub fn delay(&self, from: u64, to: u64) -> Duration {
         let slow = self.0.lock().slow_ms.get(&(from, to)).copied();
         let Some(core) = here() else { return Duration::ZERO };
         let mut chance = core.chance.lock();
         let micros = chance.between(80..1_500);
-        // Now and then one is overtaken by many.
+        // Occasionally a message is so late that many others overtake it.
         let late = if chance.percent(2) { chance.between(1..40) } else { 0 };
         let slow = slow.map_or(0, |ms| chance.between(ms / 2..ms + 1));
         Duration::from_micros(micros + 1_000 * (late + slow))
     }
 
-    /// Carries a message, however long that takes.
+    /// Waits for a message's transit time, and returns whether it arrived.
     pub async fn carry(&self, from: u64, to: u64, call: &'static str) -> Delivery {
         let fate = self.carry_quietly(from, to).await;
         let fate_name = match fate {
@@ -156,7 +156,7 @@ impl Net {
             match drawn {
                 0..2 => return Delivery::Refused,
                 2..7 => return Delivery::Lost,
-                // TCP tries until the way is open again: what is old arrives late.
+                // TCP retransmits until the link is restored, so an old message arrives late.
                 _ => {
                     while self.is_cut(from, to) {
                         sleep(POLL_INTERVAL).await;
@@ -171,7 +171,7 @@ impl Net {
         }
     }
 
-    /// When a message of a stream arrives that is sent now, behind the one before it.
+    /// The arrival time of a stream message that is sent now. It is never earlier than `before`, its predecessor's.
     pub fn arrival(&self, from: u64, to: u64, before: u64) -> u64 {
         let Some(core) = here() else { return 0 };
         let lossy = self.0.lock().lossy_percent.get(&(from, to)).copied();
@@ -184,7 +184,7 @@ impl Net {
         at.max(before)
     }
 
-    /// Whether a stream can go on: not while the way is cut.
+    /// Whether the link is up in this direction.
     pub fn is_open(&self, from: u64, to: u64) -> bool {
         !self.is_cut(from, to)
     }

@@ -15,7 +15,7 @@ use super::executor::{self, here};
 pub use super::transport::PeerTransport;
 use crate::Dialer;
 
-/// The day on which every simulation begins.
+/// The wall-clock time at which every simulation begins.
 const FIRST_DAY_MS: u64 = 1_800_000_000_000;
 
 pub mod time {
@@ -96,7 +96,7 @@ pub mod time {
     }
 
     impl Interval {
-        /// Every beat of this room's is late when the one before was.
+        /// Only `Delay` is simulated, since this crate sets no other behaviour.
         pub fn set_missed_tick_behavior(&mut self, behaviour: MissedTickBehavior) {
             assert_eq!(behaviour, MissedTickBehavior::Delay);
         }
@@ -113,7 +113,7 @@ pub enum Handle<T> {
     Simulated(tokio::sync::oneshot::Receiver<T>),
 }
 
-/// A task that was taken away, or panicked.
+/// The task was cancelled, or panicked.
 #[derive(Debug)]
 pub struct TaskError(bool);
 
@@ -146,13 +146,13 @@ where
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     core.spawn(core.current(), async move {
-        // Most tasks are waited for by nobody.
+        // Most tasks are detached.
         let _ = sender.send(future.await);
     });
     Handle::Simulated(receiver)
 }
 
-/// On another thread; in a simulation here, after a while.
+/// Runs `work` on a blocking thread. A simulation runs it on this thread, after a random delay.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Handle<T> {
     let Some(core) = here() else {
         return Handle::Real(tokio::task::spawn_blocking(work));
@@ -164,7 +164,7 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     })
 }
 
-/// On a thread that yields to others; in a simulation there are none.
+/// The same as `spawn_blocking`, since tests need no low-priority threads.
 pub async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
@@ -178,7 +178,7 @@ pub fn dial(dialer: &dyn Dialer, node: u64, address: &str) -> PeerTransport {
     }
 }
 
-/// The time of day in the simulation, whatever the nodes' clocks say.
+/// The simulation's true wall-clock time, without any node's skew.
 pub fn true_ms() -> u64 {
     FIRST_DAY_MS + executor::now_ns() / 1_000_000
 }
@@ -194,7 +194,7 @@ pub fn wall_ms() -> u64 {
 
 type SeededRuntime = DeterministicRng<TokioRuntime>;
 
-/// What openraft runs on.
+/// The async runtime that openraft uses in tests.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

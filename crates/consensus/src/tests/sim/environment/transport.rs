@@ -1,7 +1,7 @@
 //! In-memory gRPC transport: the real client and the real peer service over the simulated network.
 //!
-//! A call with one message each way can be late, lost, overtaken or doubled. A stream keeps its order, as TCP does: it
-//! can be late, stand still, break, or die without a word.
+//! A unary call can be delayed, lost, reordered or duplicated. A stream keeps its order, as TCP does, but it can be
+//! delayed, stall, be reset, or die silently.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,14 +26,14 @@ use super::runtime::time::{Sleep, now, sleep, sleep_until};
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
-/// What a client of another node sends its calls through.
+/// The transport for calls to peers.
 #[derive(Clone)]
 pub enum PeerTransport {
     Real(Channel),
     Memory(MemoryChannel),
 }
 
-/// One node's calls to another.
+/// A channel from one simulated node to another.
 #[derive(Clone)]
 pub struct MemoryChannel {
     pub net: Net,
@@ -110,13 +110,13 @@ impl MemoryChannel {
         }
         let calls = life.given_up.clone().drop_guard();
         async move {
-            // Whoever drops this has given the call up.
+            // Dropping this future cancels the call.
             let calls = calls;
-            // A call that nobody answers waits until its caller gives up.
+            // A call without a response hangs until its caller gives up.
             match answered.await {
                 Ok(answer) => {
                     if streams {
-                        // From now on the answer's body says whether anybody still listens.
+                        // From now on, dropping the response body cancels the call.
                         calls.disarm();
                     }
                     answer
@@ -162,7 +162,7 @@ impl MemoryChannel {
         }
     }
 
-    /// The other side is gone: sometimes the caller hears of it.
+    /// Handles a call to a dead node. The caller sometimes gets a reset, and otherwise nothing.
     fn hang_up(&self, answer: oneshot::Sender<Result<Response, StdError>>) {
         let hears = here().is_some_and(|core| core.chance.lock().percent(60));
         if hears && self.net.is_open(self.to, self.from) {
@@ -170,7 +170,7 @@ impl MemoryChannel {
         }
     }
 
-    /// Lets the other node answer, as long as it lives.
+    /// Runs the call on the target node. `None` if the node is down or dies meanwhile.
     async fn deliver(&self, request: Request) -> Option<(http::response::Parts, VecDeque<Frame<Bytes>>)> {
         let listener = self.net.listener(self.to)?;
         let (sender, receiver) = oneshot::channel();
@@ -223,7 +223,7 @@ impl MemoryChannel {
     }
 }
 
-/// A stream that leads nowhere is noticed by its pings, mostly: what stands between two nodes may answer them.
+/// Usually fails a dead stream after the ping timeout. Sometimes it hangs, as when a proxy answers the pings.
 async fn notice(answer: oneshot::Sender<Result<Response, StdError>>) {
     let is_noticed = here().is_some_and(|core| core.chance.lock().percent(90));
     if is_noticed {
@@ -249,7 +249,7 @@ fn replay(data: Vec<Bytes>) -> Body {
     Body::new(Frames(data.into_iter().map(Frame::data).collect()))
 }
 
-/// A body that is all there.
+/// A fully buffered body.
 struct Frames(VecDeque<Frame<Bytes>>);
 
 impl http_body::Body for Frames {
@@ -270,28 +270,28 @@ enum Item {
     End,
 }
 
-/// The sending end of one way of a stream.
+/// The sending end of one direction of a stream.
 struct StreamSender {
     net: Net,
     from: u64,
     to: u64,
-    /// Back to the caller.
+    /// Whether this is the direction back to the caller.
     is_back: bool,
     last: u64,
     queue: mpsc::UnboundedSender<(u64, Item)>,
     life: StreamState,
 }
 
-/// What both ways of a stream share.
+/// The state that both directions of a stream share.
 #[derive(Clone)]
 struct StreamState {
-    /// Its caller does not listen any more.
+    /// Cancelled when the caller has dropped the call.
     given_up: CancellationToken,
-    /// When the other node dies, nobody hears of it: as a machine without power, not as a process that is killed.
+    /// If set, a node's death sends no reset, as after a power cut and unlike a killed process.
     ends_in_silence: bool,
 }
 
-/// One way of a stream; the way back holds a guard, with which its caller gives up.
+/// Creates one direction of a stream. The response direction holds `back`, a guard that cancels the call on drop.
 fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (StreamSender, Body) {
     let is_back = back.is_some();
     let (from, to) = match is_back {
@@ -315,8 +315,8 @@ fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (S
     (there, Body::new(here))
 }
 
-/// Sends a body's frames as they come. It ends with its node, or when the other side has hung up; but what a caller
-/// sends goes on when it has given the answers up, as it does over HTTP/2 until the caller ends it.
+/// Forwards a body's frames until its node dies or the other side hangs up. As with HTTP/2, the request direction
+/// continues after the caller has dropped the responses, until the caller ends it.
 async fn pump(mut body: Body, mut there: StreamSender) {
     loop {
         let item = tokio::select! {
@@ -331,7 +331,7 @@ async fn pump(mut body: Body, mut there: StreamSender) {
         };
         let is_last = !matches!(item, Item::Frame(_));
         there.last = there.net.arrival(there.from, there.to, there.last);
-        // Into a silence one can talk for long.
+        // Without a reset, the sender does not notice that the receiver is gone.
         let is_delivered = there.queue.send((there.last, item)).is_ok() || there.life.ends_in_silence;
         if is_last || !is_delivered {
             return;
@@ -339,7 +339,7 @@ async fn pump(mut body: Body, mut there: StreamSender) {
     }
 }
 
-/// The receiving end of one way of a stream.
+/// The receiving end of one direction of a stream.
 struct StreamReceiver {
     net: Net,
     from: u64,
@@ -366,7 +366,7 @@ impl http_body::Body for StreamReceiver {
         }
         loop {
             if self.net.is_dead(self.from, self.to, self.epoch) {
-                // Half open: nothing comes any more, and nobody says so.
+                // The stream is half open: neither data nor an error ever arrives.
                 return Poll::Pending;
             }
             if self.head.is_none() {
@@ -415,7 +415,7 @@ impl http_body::Body for StreamReceiver {
     }
 }
 
-/// Runs something as another.
+/// Spawns a task that belongs to `owner`.
 pub fn spawn_as(owner: TaskOwner, future: impl Future<Output = ()> + Send + 'static) {
     here().inspect(|core| core.spawn(owner, future));
 }

@@ -1,13 +1,13 @@
 //! Scenario: delayed append responses reach a leader that has since been partitioned.
 //!
 //! ```text
-//! leader ── entry ──► both ── answers ──┤ held back
-//! leader ──┤ nobody hears it from here on; a read begins
-//!              first answer ─► committed ─► "committed", with no entry, is sent and never arrives
-//!              second answer ─► names the same entry as an answer to that would
+//! leader ── entry ──► both followers ── responses ──┤ delayed
+//! leader ──┤ from now on its messages are blocked; a read begins
+//!              first response ─► committed ─► an empty append with the new commit index is sent, and never arrives
+//!              second response ─► names the same entry as a response to that empty append would
 //! ```
-//! Who takes the second for an answer to what was sent last believes that a quorum follows it now. A leader that was
-//! frozen finds just such answers when it wakes, and another may have acknowledged much meanwhile.
+//! A leader that mistakes the second response for one to its latest request believes that it still has a quorum. A
+//! leader that was frozen finds such responses when it resumes, after another leader may have acknowledged many writes.
 
 use std::time::Duration;
 
@@ -25,13 +25,13 @@ use crate::{Consensus, ReadConsistency};
 
 const THREE: ClusterSize =
     ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 100 };
-/// A message on an open way has arrived after so long, and what it causes has happened.
+/// Long enough for a message on a working link to arrive and be processed.
 const STEP: Duration = Duration::from_millis(90);
-const NOT_RECEIVED: &str = "an answer that came in time was not heard";
+const NOT_RECEIVED: &str = "a response that arrived in time was not processed";
 
 async fn answers_come_late(world: SimCluster, idle: Duration) {
     let (net, oracle) = (world.net(), world.oracle());
-    assert!(membership::found(&world).await, "the cluster is founded");
+    assert!(membership::found(&world).await, "the cluster is bootstrapped");
     say(&world, region("first"), "first").await.expect("an answer");
     sleep(idle).await;
     let id = world.leader().expect("a leader");
@@ -69,11 +69,11 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
     }
     if !wrong.is_empty() {
         let wrong = wrong.join(" and ");
-        oracle.fail(format!("a leader that nobody has heard for {unheard:?} {wrong}"));
+        oracle.fail(format!("a leader that has been cut off for {unheard:?} {wrong}"));
     }
 }
 
-/// Begins something at a node.
+/// Starts work on a node without waiting for it.
 fn at<F>(
     world: &SimCluster,
     id: u64,
@@ -84,13 +84,13 @@ where
 {
     let (world, (done, receiver)) = (world.clone(), oneshot::channel());
     aside(async move {
-        // The scene may be over.
+        // The scenario may have ended.
         let _ = done.send(world.at(id, work).await == Some(true));
     });
     receiver
 }
 
-/// What went wrong, after each time in which nobody wrote.
+/// Runs the scenario after idle periods of several lengths, and returns the failures.
 fn wrong(planted: Option<Mutant>) -> Vec<String> {
     let planted = planted.map(|mutant| (mutant, None));
     let play = |seed| {
@@ -101,12 +101,12 @@ fn wrong(planted: Option<Mutant>) -> Vec<String> {
 }
 
 #[test]
-fn a_late_answer_does_not_show_that_a_quorum_follows_now() {
+fn a_late_response_does_not_confirm_the_current_quorum() {
     assert_eq!(wrong(None), [""; 0]);
 }
 
 #[test]
-fn a_stream_that_is_cut_for_a_silence_in_which_it_owed_nothing_is_found() {
+fn a_stream_timeout_that_counts_idle_time_is_found() {
     let wrong = wrong(Some(Mutant::SilenceFromAnswer));
     assert!(wrong.iter().any(|wrong| wrong == NOT_RECEIVED), "{wrong:?}");
 }

@@ -24,9 +24,9 @@ async fn committed(world: &SimCluster, id: u64) -> LogId {
     response.await.flatten().expect("an entry")
 }
 
-/// One follower plays a leader by hand, and sends the other two entries.
+/// One follower imitates a leader, and sends two entries to the other follower.
 async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
-    assert!(membership::found(&world).await, "the cluster is founded");
+    assert!(membership::found(&world).await, "the cluster is bootstrapped");
     sleep(Duration::from_millis(200)).await;
     let leader = world.leader().expect("a leader");
     let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != leader).collect();
@@ -45,15 +45,15 @@ async fn a_leader_speaks_of_a_later_one(world: SimCluster) {
         let sent = world.at(from, move |node| async move {
             let address = node.address_of(to).expect("an address");
             let mut client = node.links().client(to, &address, ChannelKind::Append);
-            let envelope = node.links().envelope(to, &request).expect("it is packed");
+            let envelope = node.links().envelope(to, &request).expect("the request is encoded");
             client.append(wire::AppendRequest { envelope }).await.is_ok()
         });
         assert_eq!(sent.await, Some(true));
-        assert_eq!(committed(&world, to).await, own, "what it takes for committed");
+        assert_eq!(committed(&world, to).await, own, "the follower's commit index");
     }
 }
 
 #[test]
-fn a_follower_takes_the_entry_and_not_the_commit() {
+fn a_follower_accepts_the_entry_but_not_the_later_commit_index() {
     assert_eq!(scene(1, None, || THREE, a_leader_speaks_of_a_later_one).wrong, None);
 }

@@ -14,7 +14,7 @@ const FIVE: ClusterSize =
 const SERVED: &str = "a minority served a linearizable read";
 
 async fn a_minority_reads(world: SimCluster) {
-    assert!(membership::found(&world).await, "the cluster is founded");
+    assert!(membership::found(&world).await, "the cluster is bootstrapped");
     sleep(Duration::from_millis(200)).await;
     let leader = world.leader().expect("a leader");
     let mut majority: Vec<u64> = world.nodes().into_iter().filter(|id| *id != leader).collect();
@@ -40,7 +40,7 @@ fn a_leader_and_one_follower_of_five_serve_no_linearizable_read() {
 }
 
 #[test]
-fn a_leader_that_takes_any_witness_for_a_quorum_is_found() {
+fn a_leader_that_treats_any_follower_as_a_quorum_is_found() {
     let planted = Some((Mutant::BelieveWitness, None));
     let wrong = scene(1, planted, || FIVE, a_minority_reads).wrong.unwrap_or_default();
     assert!(wrong.contains(SERVED), "{wrong:?}");

@@ -30,7 +30,7 @@ const STEP: Duration = Duration::from_millis(90);
 
 /// The leader's vote, and a snapshot of what it has applied.
 async fn snapshot_of(leader: Consensus) -> (Vote, SnapshotOf<C, SnapshotFile>) {
-    leader.snapshot_now().await.expect("it is begun");
+    leader.snapshot_now().await.expect("the snapshot is triggered");
     sleep(STEP).await;
     let snapshot = leader.raft().get_snapshot().await.expect("it runs");
     (leader.vote().await.expect("a vote"), snapshot.expect("it is made"))
@@ -40,13 +40,13 @@ async fn write_three(leader: &Consensus) {
     for name in ["one", "two", "three"] {
         let entry = entry(Actor::Pilot, None, client::region(name));
         let written = leader.propose(entry, now() + STALL).await;
-        written.expect("two are enough");
+        written.expect("two nodes are a quorum");
     }
 }
 
-/// A follower that has heard nothing of three entries, and a snapshot of them.
+/// Makes a follower miss three entries. Returns its id, the leader's vote, and a snapshot that covers the entries.
 async fn left_behind(world: &SimCluster) -> (u64, Vote, SnapshotOf<C, SnapshotFile>) {
-    assert!(membership::found(world).await, "the cluster is founded");
+    assert!(membership::found(world).await, "the cluster is bootstrapped");
     sleep(STEP).await;
     let id = world.leader().expect("a leader");
     let behind = world.nodes().into_iter().find(|other| *other != id);
@@ -57,9 +57,9 @@ async fn left_behind(world: &SimCluster) -> (u64, Vote, SnapshotOf<C, SnapshotFi
         snapshot_of(leader).await
     });
     let (vote, mut sent) = made.await.expect("it runs");
-    // Each node has a key of its own.
+    // Each node has its own key, so encrypt the snapshot again for the follower.
     let store = |node| world.consensus(node).expect("it runs").snapshots().clone();
-    let (meta, state) = store(id).load(&sent.snapshot).expect("it is whole");
+    let (meta, state) = store(id).load(&sent.snapshot).expect("the snapshot is intact");
     let mut writer = store(behind).writer(&meta).expect("a draft");
     writer.write_state(&state).expect("it is written");
     sent.snapshot = writer.finish().expect("it is written");
@@ -71,15 +71,15 @@ async fn entries_overtake_a_snapshot(world: SimCluster) {
     let last = snapshot.meta.last_log_id.expect("an entry").index;
     let (inside, disk) = (world.clone(), world.disk(id).expect("a disk"));
     let durable = world.at(id, move |follower| async move {
-        // It begins, finds that the entries are lacking, and stands still.
+        // Start the installation, which finds the entries missing, and leave it suspended.
         let mut install = pin!(workarounds::install(follower.raft(), vote, snapshot));
         assert!(futures::poll!(&mut install).is_pending());
         sleep(STEP).await;
         disk.stall(STALL);
         inside.net().heal();
         let has_all = || follower.published().applied_index >= last;
-        assert!(inside.until(STALL / 2, has_all).await, "the entries come");
-        assert!(disk.durable_end() < last, "they wait for their flush");
+        assert!(inside.until(STALL / 2, has_all).await, "the entries arrive");
+        assert!(disk.durable_end() < last, "the entries are not flushed yet");
         install.await.expect("it runs");
         disk.durable_end()
     });
@@ -90,7 +90,7 @@ async fn entries_overtake_a_snapshot(world: SimCluster) {
     }
 }
 
-/// Has a node append an empty entry for a leader of this term; whether it did.
+/// Makes a node append a blank entry from the leader with `vote`. Returns whether it succeeded.
 async fn append(follower: &Consensus, vote: Vote, previous: LogId) -> bool {
     let leader = vote.leader_id;
     let request = AppendEntriesRequest {
@@ -106,7 +106,7 @@ async fn append(follower: &Consensus, vote: Vote, previous: LogId) -> bool {
     answer.is_ok_and(|answer| answer.is_ok())
 }
 
-/// The two leaders that follow are played by hand: one writes an entry to this node alone, the next sends the snapshot.
+/// Imitates two later leaders: the first appends an entry on this node only, and the second sends the snapshot.
 async fn a_log_ends_with_a_later_leader(world: SimCluster) {
     let (id, vote, snapshot) = left_behind(&world).await;
     let last = snapshot.meta.last_log_id.expect("an entry");
@@ -120,12 +120,12 @@ async fn a_log_ends_with_a_later_leader(world: SimCluster) {
         installed.is_ok() && append(&follower, later(2), last).await
     });
     if goes_on.await != Some(true) {
-        world.oracle().fail(format!("node {id} takes nothing behind its snapshot"));
+        world.oracle().fail(format!("node {id} cannot append after its snapshot"));
     }
 }
 
 async fn a_snapshot_brings_nothing_new(world: SimCluster) {
-    assert!(membership::found(&world).await, "the cluster is founded");
+    assert!(membership::found(&world).await, "the cluster is bootstrapped");
     let id = world.leader().expect("a leader");
     let slow = world.nodes().into_iter().find(|other| *other != id);
     let slow = slow.expect("a follower");
@@ -134,7 +134,7 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
     disk.stall(STALL);
     let written = world.at(id, |leader| async move {
         write_three(&leader).await;
-        // The follower hears what is committed.
+        // Let the follower learn the commit index.
         sleep(Duration::from_millis(100)).await;
         leader.snapshot_now().await.expect("a snapshot");
         leader.status().last_index
@@ -151,13 +151,13 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
 }
 
 async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
-    assert!(membership::found(&world).await, "the cluster is founded");
+    assert!(membership::found(&world).await, "the cluster is bootstrapped");
     sleep(STEP).await;
     let (net, id) = (world.net(), world.leader().expect("a leader"));
     let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != id).collect();
     let (unheard, other) = (others[0], others[1]);
 
-    // Both take the first entry, and one the second, too. That one does not hear that the first is committed.
+    // Both followers get the first entry, and `unheard` also the second. It never learns that the first is committed.
     others.iter().for_each(|from| net.cut(*from, id));
     for (name, last_to_take_it) in [("one", other), ("two", unheard)] {
         let world = world.clone();
@@ -172,7 +172,7 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     net.mend(other, id);
     sleep(STEP).await;
     let (vote, snapshot) = world.at(id, snapshot_of).await.expect("it runs");
-    // It overtakes every heartbeat.
+    // The snapshot arrives before any heartbeat.
     let taken = world.at(unheard, |follower| async move {
         workarounds::install(follower.raft(), vote, snapshot).await.is_ok()
     });
@@ -193,13 +193,13 @@ where
 }
 
 #[test]
-fn a_snapshot_of_what_a_node_has_is_answered_when_that_is_flushed() {
+fn a_snapshot_of_entries_a_node_has_is_acknowledged_only_after_their_flush() {
     assert_eq!(wrong(None, || THREE, a_snapshot_brings_nothing_new), None);
     assert_eq!(wrong(None, || WITH_LOG, entries_overtake_a_snapshot), None);
 }
 
 #[test]
-fn a_follower_goes_on_behind_a_snapshot_whoever_wrote_the_end_of_its_log() {
+fn a_follower_can_append_after_a_snapshot_that_replaces_a_later_tail() {
     assert_eq!(wrong(None, || WITH_LOG, a_log_ends_with_a_later_leader), None);
 }
 
@@ -211,6 +211,6 @@ fn a_later_tail_that_outlives_a_snapshot_is_found() {
 }
 
 #[test]
-fn a_follower_that_has_more_than_a_snapshot_goes_on_with_its_log() {
+fn a_follower_whose_log_extends_past_a_snapshot_catches_up() {
     assert_eq!(wrong(None, || THREE, a_snapshot_ends_inside_the_log), None);
 }

@@ -20,7 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 const IS_READ_ONLY: &str = "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only')::boolean";
-/// The sessions that hold the lock `$1`, `$2` or wait for it. A tenant can do both, under any name.
+/// The sessions that hold or wait for the advisory lock (`$1`, `$2`). A tenant can take the lock too and choose any
+/// `application_name`, so the name is returned only for Reeve's accounts.
 const RIVALS: &str = "SELECT l.pid, coalesce(CASE WHEN a.usename = session_user \
         OR pg_has_role(a.usesysid, to_regrole($3)::oid, 'MEMBER') THEN a.application_name END, '') \
     FROM pg_locks l LEFT JOIN pg_stat_activity a USING (pid) \
@@ -34,7 +35,7 @@ const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_p
 const TAKE_TOKEN: &str = "SELECT pg_backend_pid() FROM pg_advisory_lock($1, 0)";
 const END: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1)";
 
-/// The group's lock. Dropping it releases it, and the server's handles then open no admin session.
+/// The group's lock. Dropping it releases the lock, after which the [`Server`] opens no more admin sessions.
 pub struct Lock {
     server: Server,
     session: Mutex<PgConnection>,
@@ -42,7 +43,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock, also from an agent whose epoch is not higher, and ends the sessions of former agents.
+    /// Takes the lock, and ends the sessions of former agents. A holder whose epoch is not higher loses the lock.
     pub async fn take(server: &Server, epoch: u64) -> Result<Lock, Error> {
         let sharing = server.require_sharing()?;
         let name = format!("{} {epoch}", sharing.session_name("lock"));
@@ -56,14 +57,14 @@ impl Lock {
             let pid = sqlx::query_scalar(TAKE_TOKEN).bind(token);
             Ok::<i32, Error>(pid.fetch_one(&mut session).await?)
         };
-        // Each part gives up earlier, unless the server stops answering.
+        // Each step has a shorter timeout of its own. This one fires only if the server stops responding.
         let pid = within(TIMEOUT * 3, taking).await?;
         let holder = Holder::Session { pid, token };
         server.set_holder(holder);
         Ok(Lock { server: server.clone(), session: Mutex::new(session), holder })
     }
 
-    /// Fails if the lock's session has ended or does not answer, or the server accepts no writes.
+    /// Fails if the lock's session has ended or does not respond, or if the server accepts no writes.
     pub async fn check(&self) -> Result<(), Error> {
         let mut session = self.session.lock().await;
         match within(TIMEOUT, refuse_read_only(&mut session)).await {
@@ -75,7 +76,7 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // The process may have taken the lock again.
+        // This process may have taken the lock again since, and must not lose the newer one.
         if self.server.holder() == self.holder {
             self.server.set_holder(Holder::Lost);
         }
@@ -124,7 +125,7 @@ fn epoch_of(name: &str, prefix: &str) -> Option<u64> {
     name.strip_prefix(prefix)?.trim().parse().ok()
 }
 
-/// A session that begins later finds that its agent has lost the lock.
+/// Ends the sessions of former agents. Any session that they open later detects that they have lost the lock.
 async fn end_former_sessions(
     server: &Server,
     sharing: &Sharing,

@@ -1,7 +1,7 @@
 //! Admits a tenant to its database on a shared server, with the privilege `CONNECT`.
 //!
-//! The tenant's group role and reader role have it only while the tenant is admitted. The logins of migrations, loads
-//! and dumps have their own. Sessions that are open stay open.
+//! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. The logins of migrations,
+//! loads and dumps have their own grant. Revoking it does not end open sessions.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
     }
 }
 
-/// Whether each tenant that has a database is admitted. The shadow is left out.
+/// Whether each tenant that has a database is admitted. The shadow database is left out.
 pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ALL)).fetch_all(server).await?;
     let shadow = server.shadow_id();
@@ -56,8 +56,8 @@ pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     Ok(tenants.filter(|(id, _)| *id != shadow).collect())
 }
 
-/// Statements that give database `to` the admission of database `from`, and close `from`. The names are those of this
-/// moment, and the statements may run before or after the renames of their transaction. None on a server that is not
+/// Statements that copy the admission of database `from` to database `to`, and close `from`. The names are resolved to
+/// OIDs now, so the statements may run before or after any renames in their transaction. Empty on a server that is not
 /// shared.
 pub async fn copy_statements(
     server: &Server,
@@ -79,13 +79,14 @@ pub async fn copy_statements(
     Ok(vec![lock(tenant), change(tenant, to, &is_admitted(tenant, from)), change(tenant, from, "false")])
 }
 
-/// Gives a new reader role the tenant's present admission. Run [`lock`] first.
+/// Grants `CONNECT` to a new reader role if the tenant is currently admitted. Run [`lock`] first.
 pub(crate) fn follow(tenant: &TenantId) -> Statement {
     let database = format!("(SELECT oid FROM pg_database WHERE datname = '{tenant}')");
     change(tenant, &database, &is_admitted(tenant, &database))
 }
 
-/// Of two concurrent changes of one database's privileges or one role, one would fail. For the database `postgres`.
+/// Serialises changes to a tenant's database privileges and roles, because one of two concurrent changes would fail.
+/// Run it in the database `postgres`.
 pub(crate) fn lock(tenant: &TenantId) -> Statement {
     format!("SELECT pg_advisory_xact_lock(hashtextextended('{tenant}', 0))")
 }
@@ -99,12 +100,13 @@ async fn is_so(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bool
     })
 }
 
-/// An expression. So is `database`, an OID.
+/// An SQL expression for whether the tenant can connect. `database` is an SQL expression for an OID.
 fn is_admitted(tenant: &TenantId, database: &str) -> String {
     format!("coalesce(has_database_privilege(to_regrole('{tenant}')::oid, {database}, 'CONNECT'), false)")
 }
 
-/// `database` and `is_open` are expressions. Does nothing if there is no such database.
+/// A statement that grants or revokes `CONNECT`. `database` and `is_open` are SQL expressions. It does nothing if there
+/// is no such database.
 pub(crate) fn change(tenant: &TenantId, database: &str, is_open: &str) -> Statement {
     format!(
         "DO $reeve$ DECLARE

@@ -66,8 +66,8 @@ pub(crate) fn remove(prefix: &str) -> String {
 
 /// SQL that makes each of the tenant's relations of these `kinds` call `function` before these `events`.
 ///
-/// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or take its name.
-/// So triggers are recognized by their function, which the owner cannot name, and repeating this repairs them.
+/// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or reuse its name.
+/// So triggers are recognized by their function, which the owner cannot reference. Running this SQL again repairs them.
 pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String {
     format!(
         "DO $reeve$ DECLARE one record; free text; BEGIN

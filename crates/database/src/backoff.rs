@@ -54,7 +54,7 @@ mod tests {
     fn pauses_double_up_to_the_longest() {
         let mut backoff = Backoff::of(Duration::from_secs(60));
         let mut now = Instant::now();
-        assert!(backoff.is_due(now), "the first time is now");
+        assert!(backoff.is_due(now), "the first attempt is due at once");
         for pause_s in [60, 120, 240, 480, 960, 1_920, 3_600, 3_600] {
             backoff.note(now);
             assert!(!backoff.is_due(now + Duration::from_secs(pause_s - 1)));

@@ -148,13 +148,13 @@ impl From<sqlx::Error> for Error {
             return without_sqlstate(&error);
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
-        // RAISE can put any text into that field.
+        // RAISE can put any text into the error's table field.
         let is_raised = db_error.try_downcast_ref().is_some_and(redact::is_raised);
         refused(code, db_error.table().filter(|_| !is_raised))
     }
 }
 
-/// For the places where sqlx fixes the type of the error. The conversion back loses nothing.
+/// For callbacks whose error type sqlx dictates. Converting back is lossless.
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> sqlx::Error {
         sqlx::Error::Configuration(Box::new(error))

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_from_ids_alone_and_texts_cannot_end_their_literal() {
+    fn names_derive_only_from_ids_and_literals_are_escaped() {
         let tenant = TenantId::from_random(1);
         assert_eq!(Ident::of(&tenant).quoted(), "\"t_000000000001\"");
         assert_eq!(Ident::role(&tenant, RoleSuffix::Mig).as_str(), "t_000000000001_mig");

@@ -1,6 +1,7 @@
 //! Everything that Reeve does in PostgreSQL through a connection.
 //!
-//! A [`Server`] says how to connect and what its account can do. Features are functions or small types that borrow it.
+//! A [`Server`] describes how to connect and what its account can do. Features are functions or small types that borrow
+//! it.
 //! Nothing here reads the data directory or looks at the server's processes; `reeve-host` does that.
 
 pub mod acting;

@@ -1,8 +1,8 @@
 //! Lets the reader of the log recognise the agent's own sessions, and the operation that each acts for.
 //!
-//! A person on the socket has the agent's role, and a tenant has the role of its probes. So the agent ends its
-//! `application_name` with a mark: a serial number and its MAC. Other sessions can see a mark only after its login was
-//! logged, and each counts once.
+//! A person on the Unix socket uses the same role as the agent, and a tenant uses the same role as the agent's probes.
+//! So the agent appends a mark to its `application_name`: a serial number and its MAC. Other sessions can see a mark
+//! only after its login was logged, and each mark is accepted only once.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -18,7 +18,7 @@ use crate::sql::command::Kind;
 
 /// The agent's role on a server that it runs itself.
 pub const SUPERUSER: &str = "ctl_agent";
-/// Begins the line that stands in for a script with a password.
+/// The prefix of the log line that is written instead of a script that contains a password.
 pub const ANNOUNCED: &str = "reeve-agent runs: ";
 /// Begins the `application_name` of a person's session from `reeve-agent psql`. The percent-encoded OS user follows.
 pub const EMERGENCY_SESSION: &str = "reeve-psql:";
@@ -29,7 +29,7 @@ pub(crate) const MARKED: &str = " [0-9a-f]+[.][0-9a-f]{16} ";
 
 /// PostgreSQL keeps 63 bytes of an `application_name`.
 const NAME_CHARS_MAX: usize = 12;
-/// How many later logins may overtake one.
+/// How many serial numbers are remembered. A mark is refused if this many later ones were logged before it.
 const SEEN_MAX: usize = 256;
 
 static KEY: OnceLock<hmac::Key> = OnceLock::new();
@@ -90,7 +90,7 @@ fn mac(serial: u64, operation: &str) -> String {
 pub struct Seen(BTreeSet<u64>);
 
 impl Seen {
-    /// If the name has a mark that is genuine and unused: its operation, which may be empty.
+    /// Returns the operation, which may be empty, if the name has a genuine and unused mark.
     pub fn accept(&mut self, application_name: &str) -> Option<String> {
         let mut words = application_name.split(' ').skip(1);
         let (serial, tag) = words.next()?.split_once('.')?;

@@ -1,4 +1,4 @@
-//! The progress of long steps, which heartbeats carry and which extends a step's deadline.
+//! The progress of long steps. Heartbeats report it, and each advance extends the step's deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl Progress {
         self.0.lock().moved = Some(Instant::now());
     }
 
-    /// Says what the step is doing or waiting for. Never tenant data.
+    /// Sets a note on what the step is doing or waiting for. It must not contain tenant data.
     pub fn note(&self, note: &str) {
         note.clone_into(&mut self.0.lock().reported.note);
     }
@@ -75,7 +75,7 @@ impl Progress {
         self.0.lock().reported.transfer_port = port.into();
     }
 
-    /// Returns once nothing has moved for `limit`, counted from `since` at the earliest.
+    /// Returns once there has been no progress for `limit`, counted from `since` at the earliest.
     pub async fn stalled(&self, since: Instant, limit: Duration) {
         loop {
             let deadline = self.0.lock().moved.map_or(since, |moved| moved.max(since)) + limit;

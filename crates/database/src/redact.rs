@@ -1,4 +1,4 @@
-//! Gathers the names that [`Allowlist`] may show of an error: those in the catalog, and in the SQL that failed.
+//! Collects the names that [`Allowlist`] may show in an error: those in the catalog, and those in the SQL that failed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use reeve_domain::redact::Allowlist;
 use sqlx::postgres::PgDatabaseError;
 use sqlx::{PgConnection, Row};
 
-/// All are forgotten at this count, and are then read again as statements need them.
+/// At this many names the cache is cleared. Names are then read again as statements need them.
 const NAMES_MAX: usize = 500_000;
 
-/// Enum labels are not among them: they are values.
+/// The names in the catalog. Enum labels are excluded, because they are values.
 const NAMES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
     UNION SELECT attname FROM pg_catalog.pg_attribute UNION SELECT proname FROM pg_catalog.pg_proc \
     UNION SELECT typname FROM pg_catalog.pg_type UNION SELECT nspname FROM pg_catalog.pg_namespace \
@@ -41,7 +41,7 @@ pub(crate) fn is_raised(error: &PgDatabaseError) -> bool {
     matches!(error.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"))
 }
 
-/// The words of `sql`, which must hold no customer's rows, as far as they may be shown of this error.
+/// The words of `sql` that may be shown in this error. `sql` must not contain a customer's rows.
 pub(crate) fn names_of(error: &PgDatabaseError, sql: &str) -> Allowlist {
     let mut known = Allowlist::default();
     if !error.code().starts_with(DATA_EXCEPTION) {
@@ -50,7 +50,7 @@ pub(crate) fn names_of(error: &PgDatabaseError, sql: &str) -> Allowlist {
     known
 }
 
-/// The names of one server. Its tenants mostly have the same.
+/// The cached names of one server. Its tenants mostly use the same names.
 #[derive(Clone, Default)]
 pub struct Names(Arc<Mutex<Known>>);
 

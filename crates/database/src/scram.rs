@@ -13,8 +13,8 @@ pub fn verifier(password: &str) -> String {
 
 /// A verifier with one iteration instead of 4096, only for a [`random_password`] that the agent itself logs in with.
 ///
-/// Iterations slow down guessing, which 256 random bits rule out anyway. They would be paid three times for each login:
-/// here, in the client, and in `ALTER ROLE`, which tests the verifier against the empty password.
+/// Iterations slow down guessing, which 256 random bits rule out anyway. They would be computed three times for each
+/// login: here, in the client, and in `ALTER ROLE`, which tests the verifier against the empty password.
 pub fn quick_verifier(password: &str) -> String {
     let sign = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
     let salt: [u8; 16] = rand::random();
@@ -29,7 +29,8 @@ pub fn quick_verifier(password: &str) -> String {
     )
 }
 
-/// Whether PostgreSQL takes this text for a verifier, and not for a password. It runs the iterations in `ALTER ROLE`.
+/// Whether PostgreSQL treats this text as a verifier rather than a password. `ALTER ROLE` runs the verifier's
+/// iterations.
 pub fn is_verifier(text: &str) -> bool {
     let bytes = |part: &str| STANDARD.decode(part).map_or(0, |decoded| decoded.len());
     let parts: Vec<&str> = text.split('$').collect();

@@ -63,7 +63,7 @@ pub async fn has_claim(server: &Server) -> Result<bool, Error> {
     is_claimed(&server.observer(), server.require_sharing()?).await
 }
 
-/// The tenants of which this cluster has a database or a group role on the server, without the shadow.
+/// The tenants for which this cluster has a database or a group role on the server, excluding the shadow database.
 pub async fn tenants(server: &Server) -> Result<BTreeSet<TenantId>, Error> {
     let names: Vec<String> = sqlx::query_scalar(server.fill(TENANTS)).fetch_all(server).await?;
     let shadow = server.shadow_id();
@@ -105,7 +105,8 @@ fn comment_start(sharing: &Sharing) -> String {
     format!("reeve cluster {}, group ", sharing.cluster_id)
 }
 
-/// A provider may restrict who sets passwords, or insist on seeing them in plain text. Every tenant would fail then.
+/// Checks that the account can set a password. A provider may restrict that, or require plain-text passwords, and every
+/// tenant would then fail.
 async fn try_password(server: &Server) -> Result<(), Error> {
     let trial = format!(
         "CREATE ROLE ctl_trial_{:08x} PASSWORD {}",

@@ -11,11 +11,12 @@ use crate::identifiers::Ident;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Of each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
-/// oldest row. Sessions of the agent's own do not count.
+/// For each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
+/// oldest row. The agent's own sessions do not count.
 ///
-/// The last column changes whenever something changes that a login depends on: the database, its roles (`xmin` is new
-/// after each `ALTER` or `GRANT`), memberships, role settings, the loaded configuration, or a connection limit is reached.
+/// The last column is a fingerprint of what a login depends on. It changes with the database, its roles (`xmin` is new
+/// after each `ALTER` or `GRANT`), memberships, role settings and the loaded configuration, and when a connection limit
+/// is reached.
 const ALL: &str = "
     SELECT d.datname::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
         coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint,
@@ -73,7 +74,7 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    // `pg_roles` does not show a change of password. The server's count of changed roles does, though not whose it was.
+    // `pg_roles` does not show a password change. The server's count of role updates does, but not for which role.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",

@@ -50,7 +50,7 @@ impl Slot {
     }
 }
 
-/// The id of the shadow database and its roles. The caller holds its lock during the step.
+/// The id of the shadow database and its roles. The caller holds the shadow's lock during the step.
 pub fn shadow_id() -> TenantId {
     TenantId::from_random(0)
 }

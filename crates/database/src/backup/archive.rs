@@ -1,7 +1,7 @@
 //! Reads an archive in `pg_dump`'s custom format from a stream: the table of contents, then the blocks of data.
 //!
-//! `pg_restore` would hide what a load needs: it fixes the `search_path`, reads a stream only once and in one job, and
-//! loses a whole table to one bad row.
+//! `pg_restore` is not flexible enough for a load: it forces its own `search_path`, reads a stream only once and in one
+//! job, and skips an entire table because of one bad row.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -28,7 +28,7 @@ pub type Chunks<'a> = BoxStream<'a, Result<Bytes, Error>>;
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     pub id: i64,
-    /// In the database that was dumped.
+    /// The object's OID in the database that was dumped.
     pub oid: i64,
     /// Such as `TABLE` or `FK CONSTRAINT`.
     pub kind: String,
@@ -45,7 +45,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether it is a trigger of a freeze or a quota. No dump has their functions, so it could not be restored.
+    /// Whether it is a trigger of a freeze or a quota. Dumps omit their functions, so such a trigger cannot be
+    /// restored.
     pub(super) fn is_agent_trigger(&self) -> bool {
         self.kind == "TRIGGER" && agent_schema::is_own_trigger(&self.create)
     }
@@ -53,7 +54,7 @@ impl Entry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Block {
-    /// With the id of its entry.
+    /// A table's rows, with the id of their entry.
     Rows(i64),
     LargeObjects,
 }
@@ -61,7 +62,8 @@ pub enum Block {
 /// An archive that is being read from a stream.
 pub struct Archive<'a> {
     pub entries: Vec<Entry>,
-    /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`], each character of an entry is a byte.
+    /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`] is called, each character in an entry's
+    /// texts represents one undecoded byte.
     pub encoding: Option<String>,
     chunks: futures::stream::Fuse<Chunks<'a>>,
     current: Bytes,
@@ -92,7 +94,7 @@ impl<'a> Archive<'a> {
         for _ in 0..header.entry_count {
             let entry = archive.read_entry(header).await?;
             if entry.kind == "ENCODING" {
-                // SQL_ASCII says nothing about the bytes. Those that are not UTF-8 are refused.
+                // SQL_ASCII does not specify an encoding. Bytes that are not valid UTF-8 are refused.
                 let name = entry.create.split('\'').nth(1);
                 let other = name.filter(|name| !["UTF8", "SQL_ASCII"].contains(name));
                 archive.encoding = other.map(str::to_owned);
@@ -102,7 +104,7 @@ impl<'a> Archive<'a> {
         Ok(archive)
     }
 
-    /// Has PostgreSQL convert the entries of a dump in another encoding.
+    /// Converts the entries of a dump in another encoding to UTF-8, using PostgreSQL.
     pub async fn convert(&mut self, server: &Server) -> Result<(), Error> {
         let Some(encoding) = &self.encoding else {
             return Ok(());
@@ -155,7 +157,8 @@ impl<'a> Archive<'a> {
         Ok(Some(self.decode(Blocks::int).await? as u32).filter(|oid| *oid != 0))
     }
 
-    /// Appends rows or a large object to `out`, until that has at least `wanted` bytes. Returns false at their end.
+    /// Appends rows or a large object to `out`, until `out` has at least `wanted` bytes. Returns false at the end of
+    /// the data.
     pub async fn read(&mut self, out: &mut Vec<u8>, wanted: usize) -> Result<bool, Error> {
         self.decode(|blocks, input| blocks.read(input, out, wanted)).await
     }
@@ -274,16 +277,17 @@ fn refusal(error: pg_dump::Error) -> Error {
     }
 }
 
-/// Changes the bytes before the first entry of an uncompressed archive, to announce gzip and this many entries.
+/// Rewrites the header of an uncompressed archive to declare gzip compression and this many entries.
 pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     let mut header = [&header[..header.len() - 5], &int_bytes(entries.into())[..]].concat();
-    // The method is a byte of its own, or in earlier versions the level, after its sign.
+    // Since format 1.15 the compression method has its own byte. Earlier formats store a level, after a sign byte.
     let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
     header[at] = 1;
     header
 }
 
-/// Takes entries that have no block out of `start`, the first bytes of an archive. `entries` are all that it lists.
+/// Removes entries that have no data block from `start`, the first bytes of an archive. `entries` is the archive's
+/// complete table of contents.
 ///
 /// An archive that was written to a pipe holds no offsets, so the rest of it stays valid.
 pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -> bool) -> Vec<u8> {
@@ -317,7 +321,7 @@ pub fn strip_end_of_rows(rows: &mut Vec<u8>) {
     }
 }
 
-/// The length of the whole rows at the start of a block's data that has more to come.
+/// The length of the complete rows at the start of a partially read block.
 pub fn whole_rows(data: &[u8]) -> usize {
     let before_marker = &data[..data.len().saturating_sub(END_OF_ROWS.len())];
     memchr::memrchr(b'\n', before_marker).map_or(0, |at| at + 1)
@@ -394,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_version_and_compression_is_read_and_any_cut_is_an_error() {
+    async fn each_version_and_compression_is_read_and_truncation_is_an_error() {
         for (minor, method) in [(13, 1), (14, 0), (15, 3), (16, 1)] {
             let bytes = archive(minor, method);
             for chunk_bytes in [1, 1_000] {
@@ -427,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_marker_is_never_taken_for_a_row() {
+    fn the_end_marker_is_never_read_as_a_row() {
         for (data, rows) in [("\\.\n\n\n", ""), ("\n\n\\.\n\n\n", "\n\n"), ("a\\\\.\n", "a\\\\.\n")] {
             let mut stripped = data.as_bytes().to_vec();
             strip_end_of_rows(&mut stripped);
@@ -437,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_names_in_a_copy_statement_stay_whole() {
+    fn quoted_names_in_a_copy_statement_are_not_split() {
         let statement = "COPY \"a b\".\"(t)\" (id, \"FROM\", \"x, \"\"y\"\"\") FROM stdin;\n";
         let (table, columns) = copy_target(statement).unwrap();
         assert_eq!(table, "\"a b\".\"(t)\"");

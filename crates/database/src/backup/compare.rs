@@ -24,7 +24,8 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// Set if the rows were masked, and so cannot be compared. The load itself names rows that it lost.
+    /// Set if the rows were masked, and so cannot be compared. The load itself reports any rows that it could not
+    /// insert.
     pub masked_rows: Option<u64>,
 }
 
@@ -78,7 +79,7 @@ impl Source<'_> {
         })
     }
 
-    /// Returns what was compared in all, in words for the case that nothing differs.
+    /// Compares the definitions. Returns a summary of everything that was compared, to be shown if nothing differs.
     pub async fn compare_definitions(
         &self,
         server: &Server,
@@ -163,7 +164,8 @@ async fn compare_hashes(
         }
         let mut found = hash_rows(snapshot, relation, set, progress).await?;
         if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
-            // A dump that quotes every name also quotes the values of types such as regclass. Older backups do not.
+            // `--quote-all-identifiers` also quotes the values of types such as regclass. Older backups were dumped
+            // without it, so try both forms.
             let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
             quote.execute(&mut snapshot.session).await?;
             found = hash_rows(snapshot, relation, set, progress).await?;
@@ -247,7 +249,8 @@ async fn hash_large_objects(snapshot: &mut Snapshot, progress: &Progress) -> Res
     }
 }
 
-/// Release 0.1 recorded each partition by itself. They are added up, because a row may have been routed to another one.
+/// Release 0.1 recorded a row count for each partition. They are summed per table, because a load may route a row to
+/// another partition.
 fn compare_counts(
     expected: &[Table],
     found: &[Table],

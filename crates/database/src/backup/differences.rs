@@ -1,4 +1,4 @@
-//! Collects what a load could not make the same as its source, and what it did not check.
+//! Collects the differences between a loaded database and its source, and the objects that were not checked.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,8 @@ pub struct Differences {
 }
 
 impl Differences {
-    /// `object` is a kind and a name, such as `table public.visit`. Only its first difference is kept: the cause.
+    /// Adds a difference. `object` is a kind and a name, such as `table public.visit`. Only an object's first
+    /// difference is kept, because it is the cause of the others.
     pub fn add(&mut self, object: &str, what: impl std::fmt::Display) {
         let line = format!("{object} {what}");
         self.push(key(object), line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
@@ -50,7 +51,7 @@ impl Differences {
         &self.lines
     }
 
-    /// Fails unless there is none or they are accepted. Returns those that an operation keeps.
+    /// Fails if there are differences and they are not accepted. Returns the lines to store in the operation.
     pub fn check(&self, are_accepted: bool) -> Result<Vec<String>, Error> {
         if are_accepted || self.lines.is_empty() {
             return Ok(self.lines.iter().take(KEPT_MAX).cloned().collect());
@@ -74,7 +75,7 @@ impl Differences {
     }
 }
 
-/// The first line, as many more as fit, and the number of the rest.
+/// Lists the first line and as many more as fit, followed by a count of the rest.
 pub fn list(lines: &[String], bytes_max: usize) -> String {
     let mut bytes = 0;
     let fitting = lines.iter().take_while(|line| {
@@ -88,7 +89,8 @@ pub fn list(lines: &[String], bytes_max: usize) -> String {
     }
 }
 
-/// Each version of PostgreSQL quotes other keywords, and `pg_dump` spaces a function's arguments differently.
+/// Normalises a name for comparison. PostgreSQL versions quote different keywords, and `pg_dump` spaces a function's
+/// arguments differently.
 pub(crate) fn key(name: &str) -> String {
     name.replace('"', "").replace(", ", ",")
 }

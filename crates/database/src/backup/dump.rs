@@ -93,7 +93,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
         .args([
             "--format=custom",
             "--encoding=UTF8",
-            // Only those of change streams and moves can exist.
+            // Any publications belong to change streams or moves.
             "--no-publications",
             "--lock-wait-timeout",
             BULK_LOCK_TIMEOUT,
@@ -138,8 +138,9 @@ pub fn dump_failed(failure: Failure) -> Error {
 /// The code of [`deadlock`]'s error. The dump can start over at once.
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
-/// Returns if `pg_dump` waits behind a statement, such as `TRUNCATE`, that waits for the snapshot's session `pid`.
-/// PostgreSQL cannot see that this session in turn waits for `pg_dump`, and the tenant's statements would queue meanwhile.
+/// Returns only on a deadlock: `pg_dump` waits for a statement, such as `TRUNCATE`, that waits for the snapshot's
+/// session `pid`. PostgreSQL cannot detect it, because it does not know that this session waits for `pg_dump`. The
+/// tenant's statements would queue up meanwhile.
 pub async fn deadlock(server: &Server, database: &str, pid: i32) -> Error {
     let query = "SELECT EXISTS (SELECT FROM pg_stat_activity a, unnest(pg_blocking_pids(a.pid)) AS ahead \
         WHERE datname = $1 AND usename = $2 AND wait_event_type = 'Lock' AND $3 = ANY (pg_blocking_pids(ahead)))";
@@ -173,7 +174,8 @@ impl Snapshot {
         check_row_security(server, &mut session).await?;
         check_readable(server, &mut session).await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
-        // Before the snapshot, which would see a table as empty that is truncated or rewritten after it.
+        // Lock before taking the snapshot. A table that is truncated or rewritten after the snapshot would look empty
+        // in it.
         let locks = names.iter().map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
         let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}", locks.collect::<String>());
         let locked = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await;
@@ -255,7 +257,7 @@ impl Snapshot {
             }
         }
         versions.sort();
-        // Versions beyond a missing one do not count.
+        // Ignore the versions after a gap.
         let unbroken = (1..).zip(&versions).take_while(|(place, (number, _))| place == number).count();
         versions.truncate(unbroken);
         let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));

@@ -17,9 +17,9 @@ use crate::mask::{Masker, Problems, TableMasker};
 /// An operation keeps 2,000 bytes of an error.
 const PROBLEMS_BYTES_MAX: usize = 1_600;
 
-/// What becomes of each block of a dump.
+/// How each block of a dump is masked.
 pub struct Plan {
-    /// By the id of the block. No other block may pass.
+    /// The maskers, by block id. A block without one is not allowed through.
     tables: BTreeMap<i64, Arc<TableMasker>>,
     pub unchecked: BTreeSet<String>,
     rows: AtomicU64,
@@ -35,7 +35,7 @@ pub fn is_left_out(entry: &Entry) -> bool {
         || (is_about_object && entry.name.starts_with("LARGE OBJECT"))
 }
 
-/// The session is in a database that has the dump's tables.
+/// Describes the dump's tables. `session` must be in a database that has them.
 pub async fn describe(session: &mut PgConnection, entries: &[Entry]) -> Result<Schema, Error> {
     let mut schema = Schema::read(session).await?;
     for entry in entries {
@@ -91,7 +91,7 @@ impl Plan {
         self.tables.contains_key(&block)
     }
 
-    /// Masks whole rows of a block, on a thread of its own.
+    /// Masks complete rows of a block, on a separate thread.
     pub async fn mask(&self, block: i64, rows: Vec<u8>) -> Result<Vec<u8>, Error> {
         let Some(table) = self.tables.get(&block).cloned() else {
             return Ok(Vec::new());
@@ -107,7 +107,7 @@ impl Plan {
         self.rows.fetch_sub(rows, Ordering::Relaxed);
     }
 
-    /// How many have been masked, and not rejected by a load.
+    /// The number of rows that were masked and not rejected by a load.
     pub fn rows(&self) -> u64 {
         self.rows.load(Ordering::Relaxed)
     }

@@ -29,7 +29,7 @@ pub struct Failure {
     is_rejection: bool,
 }
 
-/// One of PostgreSQL's programs, which the agent's environment does not configure.
+/// A command for one of PostgreSQL's programs. The agent's environment variables do not affect it.
 pub fn command(server: &Server, program: &str) -> Command {
     let mut command = server.connector().programs.command(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {

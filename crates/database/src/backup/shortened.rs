@@ -1,7 +1,8 @@
-//! Finds tables whose file has lost its end. A dump of one succeeds without those rows, and no checksum fails.
+//! Finds tables whose file was truncated. A dump of such a table succeeds without the lost rows, and no checksum fails.
 //!
-//! PostgreSQL's statistics give the suspects cheaply, but may be out of date. The proof is an index that points beyond
-//! the file's end. The dump role reads that index, because planning a query can call a tenant's function.
+//! PostgreSQL's statistics identify suspects cheaply, but may be out of date. A suspect is confirmed by an index entry
+//! that points beyond the file's end. The dump role reads that index, because planning a query can call a tenant's
+//! function.
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -21,7 +22,7 @@ const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 /// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.
 type Suspect = (i64, String, Option<String>, String);
 
-/// The names of such tables in a live database. A standby finds none until the database's first backup.
+/// The names of truncated tables in a live database. A standby finds none until the database's first backup.
 pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> Result<Vec<String>, Error> {
     let mut admin = server.control(database).await?;
     let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut admin).await?;
@@ -35,7 +36,7 @@ pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> R
     confirm(&mut session, &mut connect(&options).await?, suspects).await
 }
 
-/// The names of such tables in a backup's snapshot.
+/// The names of truncated tables in a backup's snapshot.
 pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> {
     let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut snapshot.session).await?;
     if suspects.is_empty() {
@@ -56,7 +57,7 @@ async fn confirm(
         sqlx::raw_sql(BEFORE_SCAN).execute(&mut *session).await?;
         let is_shortened = match points_beyond_end(session, current, oid, &name, &order).await {
             Err(error) if DROPPED.contains(&error.code()) => false,
-            // A damaged index costs a dump no rows.
+            // Count only errors about the table's own file. A damaged index does not remove rows from a dump.
             Err(error) if error.code().starts_with("XX") || error.code() == "58P01" => {
                 error.to_string().split(['"', '.']).any(|part| Some(part) == file.as_deref())
             }
@@ -70,7 +71,8 @@ async fn confirm(
     Ok(shortened)
 }
 
-/// It usually fails instead, unless the lost pages are still in memory.
+/// Whether an index entry points beyond the table's end. For a truncated table the query usually fails instead, unless
+/// the lost pages are still in memory.
 async fn points_beyond_end(
     session: &mut PgConnection,
     current: &mut PgConnection,

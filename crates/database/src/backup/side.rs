@@ -1,7 +1,8 @@
 //! Side databases: one that is being loaded (`TENANT_new_…`), and one that a restore replaced (`TENANT_old_…`).
 //!
-//! The tenant's logins can enter neither: no HBA rule lets them in, or on a shared server they lack `CONNECT`. While one
-//! is loaded it has a login of the same name, which has the privileges of the tenant's migration role.
+//! The tenant's logins cannot connect to either: no HBA rule admits them, or on a shared server they lack `CONNECT`.
+//! While a side database is being loaded it has a login of the same name, with the privileges of the tenant's migration
+//! role.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -39,8 +40,8 @@ impl<'a> SideDatabase<'a> {
         }
     }
 
-    /// Drops all side databases of a tenant, and their logins. With `keeps_retired`, those that an earlier move has left
-    /// stay: nothing in them depends on the tenant's roles.
+    /// Drops all side databases of a tenant, and their logins. With `keeps_retired`, it keeps those left by an earlier
+    /// move, since nothing in them depends on the tenant's roles.
     pub async fn drop_all(server: &Server, tenant: &TenantId, keeps_retired: bool) -> Result<(), Error> {
         let query = "SELECT datname::text FROM pg_database d WHERE starts_with(datname, $1) AND oid IN {our_databases} \
                 AND NOT ($2 AND datname ~ '_old_' AND NOT EXISTS (SELECT FROM pg_shdepend s JOIN pg_roles r ON r.oid = s.refobjid \
@@ -61,14 +62,15 @@ impl<'a> SideDatabase<'a> {
         self.name
     }
 
-    /// Drops it if it exists, also while sessions are connected.
+    /// Drops the database if it exists, even if sessions are connected.
     pub async fn remove(&self) -> Result<(), Error> {
         let name = quoted(self.name);
         provision::drop_by_name(self.server, self.name).await?;
         self.server.execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")]).await
     }
 
-    /// Creates it empty, with the privileges of a new tenant's database, in place of what an earlier attempt left.
+    /// Creates the database empty, with the privileges of a new tenant's database. It replaces one left by an earlier
+    /// attempt.
     pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());
@@ -150,7 +152,7 @@ impl Loader<'_> {
     /// A new session whose large objects all of the tenant's logins can use.
     pub(super) async fn session_for_large_objects(&self) -> Result<PgConnection, Error> {
         let mut session = self.session().await?;
-        // Otherwise the database has turned their privilege checks off.
+        // With this capability the database disables privilege checks on large objects, so their owner does not matter.
         if !self.side.server.capabilities().has(Capability::BuiltInPrivileges) {
             let become_group = format!("SET ROLE {}", Ident::of(self.side.tenant).quoted());
             sqlx::raw_sql(ours(become_group)).execute(&mut session).await?;

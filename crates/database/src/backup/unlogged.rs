@@ -5,7 +5,7 @@ use sqlx::PgConnection;
 use super::differences;
 use crate::error::Error;
 
-/// An operation cuts a line of proof at 400 bytes.
+/// An operation truncates each line of its proof at 400 bytes.
 const LIST_BYTES_MAX: usize = 280;
 
 /// A sequence that belongs to an unlogged table's column is left out.
@@ -16,7 +16,7 @@ const UNLOGGED: &str = "SELECT c.relkind = 'r', format('%I.%I', n.nspname, c.rel
         AND d.objid = c.oid AND d.refclassid = 'pg_class'::regclass AND t.relpersistence = 'u')) \
     ORDER BY 2";
 
-/// `session` is one of the dump role, which searches only `pg_catalog`.
+/// Warnings that list them. `session` belongs to the dump role, which searches only `pg_catalog`.
 pub async fn warnings(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     let found: Vec<(bool, String)> = sqlx::query_as(UNLOGGED).fetch_all(session).await?;
     let mut warnings = Vec::new();

@@ -22,11 +22,11 @@ pub struct Catalog {
     pub tables: HashMap<u32, Table>,
     /// Names of types, for columns that have changed since.
     pub types: HashMap<u32, String>,
-    /// Schema changes come as the markers of `polling`, and after the first rows that they affect.
+    /// Schema changes arrive as the markers that `polling` writes, and later than the first rows that they affect.
     pub is_polled: bool,
 }
 
-/// A message that only the journal of `polling` can explain, with its table.
+/// A message that cannot be decoded without the `polling` journal, with its table's OID.
 #[derive(Clone, Copy)]
 enum Question {
     Relation(u32),
@@ -37,34 +37,36 @@ pub struct Changes<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
     pub catalog: Catalog,
-    /// It decodes for a resend: only the rows of the catalog's tables.
+    /// This decoder serves a resend, and decodes only the rows of the catalog's tables.
     is_resend: bool,
-    /// The sink has the events up to here, so a large transaction does not begin again after an error.
+    /// The last event that the sink has stored. After an error, a large transaction resumes from here instead of from
+    /// its start.
     stored: EventId,
     relations: HashMap<u32, Relation>,
     targets: HashMap<u32, Target>,
     /// Tables whose changes were left out.
     ignored: HashSet<u32>,
-    /// Decoding waits until it is answered.
+    /// Decoding pauses until [`Changes::consult`] resolves this message.
     question: Option<Question>,
     /// The changes of these tables are left out up to an LSN; see [`Verdict::SkipUntil`].
     skipped: HashMap<u32, u64>,
-    /// Each table's former description, where the catalog's must be announced before its next row.
+    /// The former description of each table whose current one must be announced before its next row.
     unannounced: HashMap<u32, Table>,
-    /// The last description that was announced of each table, ahead of its marker or with it.
+    /// Each table's last announced description, whether it was announced before its marker or at it.
     announced: HashMap<u32, Table>,
     transaction: Option<Commit>,
     xid: u32,
-    /// Advances alike whatever is selected or sent, so that an event keeps its ID.
+    /// The event counter. It advances regardless of what is selected or sent, so that an event keeps its ID.
     number: u64,
     /// All transactions that committed before this LSN are decoded.
     position: u64,
-    /// The batch's last event is of the present transaction. It stays until the next message shows if it is the last.
+    /// The batch's last event belongs to the current transaction. It is held until the next message shows whether it
+    /// ends that transaction.
     has_open_event: bool,
     /// The outdated tables that the present transaction has changed.
     held_back: BTreeSet<Arc<str>>,
     pub outdated: Outdated<'a>,
-    /// The tables that are left out or outdated may be others than were reported.
+    /// The set of ignored or outdated tables may have changed since it was last reported.
     has_table_news: bool,
     batch: Batch,
 }
@@ -113,7 +115,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// For the changes of the catalog's tables since their new snapshot.
+    /// A decoder for the changes to the catalog's tables since their new snapshot.
     pub fn of_resend(origin: &'a Origin, selection: &'a Selection, catalog: Catalog) -> Changes<'a> {
         Changes { is_resend: true, ..Changes::new(origin, selection, catalog, EventId::default(), None) }
     }
@@ -153,7 +155,7 @@ impl<'a> Changes<'a> {
         self.question.map(|_| self.xid)
     }
 
-    /// Answers the question, or returns the table whose verdict is [`Verdict::Unknown`].
+    /// Resolves the pending message from the journal, or returns the table whose verdict is [`Verdict::Unknown`].
     pub(super) fn consult(&mut self, journal: &Journal) -> Result<Option<u32>, Stop> {
         match self.question {
             Some(Question::Marker(id)) => {
@@ -214,7 +216,7 @@ impl<'a> Changes<'a> {
         Some((self.selection.not_streamed(tables.values()), self.outdated.describe(tables)))
     }
 
-    /// Moves the position on while only other databases write.
+    /// Advances the position while only other databases write.
     pub fn keepalive(&mut self, lsn: u64) {
         if self.transaction.is_none() {
             self.position = self.position.max(lsn);
@@ -302,7 +304,7 @@ impl<'a> Changes<'a> {
         }
         let delete = event("d", Some(old), None);
         let insert = Change { old_key: Some(old), ..event("c", None, Some(&new)) };
-        // The consumer has unchanged values only in the old row, which must then outlive the insert.
+        // The consumer has the unchanged values only in the old row, so the insert must come before the delete.
         let (first, second) = match new.unchanged.is_empty() {
             true => (delete, insert),
             false => (insert, delete),
@@ -328,13 +330,13 @@ impl<'a> Changes<'a> {
         let before = change.before.as_ref().filter(is_announced);
         let after = change.after.as_ref().filter(is_announced);
         let [had_rows, has_rows] = [before, after].map(|it| it.filter(|table| table.problem.is_none()));
-        // The catalog showed the table as it is after this change, so its earlier rows were taken for another's.
+        // The catalog already showed the table as it is after this change, so its earlier rows were wrongly ignored.
         let has_missed =
             self.ignored.remove(&id) && had_rows.is_some_and(|table| self.selection.includes(table));
         let why = change.harm(had_rows, has_rows);
         let why = why.or(has_missed.then_some("it was changed while the stream was behind"));
 
-        // Any change of an empty table is easy to follow, so a consumer first discards the rows that are wrong.
+        // Make the consumer discard the wrong rows first, since any schema change is easy to apply to an empty table.
         let commit = self.transaction.as_ref().ok_or(Malformed)?;
         let events = self.batch.events.len();
         let discarded =
@@ -402,7 +404,8 @@ impl<'a> Changes<'a> {
         Ok(target)
     }
 
-    /// How many numbers each change has. With polling, one before its own is for [`Changes::announce_ahead`].
+    /// How many event numbers each change reserves. With polling, an extra one before the change is for
+    /// [`Changes::announce_ahead`].
     fn step(&self) -> u64 {
         if self.catalog.is_polled { 3 } else { 2 }
     }
@@ -439,7 +442,7 @@ impl<'a> Changes<'a> {
         }
         match RowWriter::new(&table, relation.is_full, self.selection) {
             Ok(writer) => Ok(Target::Rows(Arc::new(writer))),
-            // No rule can be found for a partition that is gone. The event of its drop says that rows were left out.
+            // A dropped partition has no masking rule. The event for its drop reports that rows were left out.
             Err(_) if known.is_none() => Ok(Target::Ignored),
             Err(error) => Err(error.into()),
         }
@@ -510,7 +513,7 @@ mod tests {
         let catalog = Catalog { types: [(23, "integer".to_owned())].into(), ..Catalog::default() };
         let selection = Selection::default();
         let mut changes = Changes::new(&origin, &selection, catalog, stored, None);
-        // A batch that leaves after each message keeps back the event that may be the last.
+        // When a batch is taken after each message, the event that may end the transaction is held back.
         let mut batches = Vec::new();
         for message in [begin, relation].into_iter().chain(messages) {
             changes.apply(message).unwrap();

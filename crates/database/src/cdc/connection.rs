@@ -37,11 +37,11 @@ const SASL_FINAL: u32 = 12;
 pub struct Connection {
     socket: Box<dyn Stream>,
     buffer: BytesMut,
-    /// The bytes of a message that is too large, which have yet to arrive.
+    /// How many bytes of an oversized message are still to be skipped.
     to_skip: usize,
     /// The server can copy slots to its standbys.
     has_failover_slots: bool,
-    /// Its options for `pgoutput`, after the version.
+    /// The options for `pgoutput` that follow the protocol version.
     publications: String,
     /// The LSN of the last [`Connection::confirm`].
     confirmed: u64,
@@ -57,7 +57,7 @@ pub enum Received {
     TooLarge(u32),
 }
 
-/// Who logs in, and where.
+/// The user, password and database of a connection.
 pub(crate) struct Login<'a> {
     pub user: &'a str,
     pub database: &'a str,
@@ -80,7 +80,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// It has no publication yet.
+    /// Connects as the admin account, without choosing a publication.
     pub(crate) async fn as_account(server: &Server, database: &str) -> Result<Connection, Error> {
         let connector = server.connector();
         server.capabilities().require(Capability::Replication, "logical decoding")?;
@@ -197,10 +197,10 @@ impl Connection {
         }
     }
 
-    /// Returns where the slot begins, and the name of a snapshot as of then. The name is valid while `self` is idle.
-    /// PostgreSQL first waits for all transactions that have written. A temporary slot ends with the connection.
+    /// Creates a slot. Returns its start LSN, and the name of a snapshot at that LSN. The name is valid while `self` is
+    /// idle. PostgreSQL first waits for all transactions that have written. A temporary slot ends with the connection.
     pub async fn create_slot(&mut self, slot: &str, is_temporary: bool) -> Result<(u64, String), Error> {
-        // Versions before 15 know no options in parentheses.
+        // Versions before 15 do not accept options in parentheses.
         let (kind, options) = match (is_temporary, self.has_failover_slots) {
             (true, _) => ("TEMPORARY", "EXPORT_SNAPSHOT"),
             (false, true) => ("", "(SNAPSHOT 'export', FAILOVER)"),
@@ -234,7 +234,7 @@ impl Connection {
         }
     }
 
-    /// The LSN up to which `timeline` has the WAL of an `earlier` one. `None`: it does not descend from that.
+    /// The LSN at which `timeline` diverged from the `earlier` timeline. `None` if it does not descend from that one.
     pub async fn fork(&mut self, timeline: u32, earlier: u32) -> Result<Option<u64>, Error> {
         let row = self.query(&format!("TIMELINE_HISTORY {timeline}"), b'Z').await?;
         let [_, Some(history)] = Input(&row).row()?[..] else {
@@ -312,7 +312,7 @@ impl Connection {
 
     async fn send_status(&mut self, wants_reply: bool) -> Result<(), Error> {
         let (lsn, reply) = (self.confirmed.to_be_bytes(), [u8::from(wants_reply)]);
-        // Written, flushed and applied, and no time.
+        // The written, flushed and applied LSNs, and a zero timestamp.
         let parts: [&[u8]; 6] = [b"d\0\0\0\x26r", &lsn, &lsn, &lsn, &[0; 8], &reply];
         self.send(&parts.concat()).await
     }
@@ -342,7 +342,7 @@ impl Connection {
         }
     }
 
-    /// Of the next message's body, which follows a tag and four bytes.
+    /// The length of the next message's body, which follows a tag and a four-byte length.
     fn next_length(&self) -> Option<usize> {
         let [_, length @ ..] = self.buffer.first_chunk::<5>()?;
         Some((u32::from_be_bytes(*length) as usize).saturating_sub(4))
@@ -370,7 +370,7 @@ pub fn row_too_large() -> Error {
     Error::permanent("ROW_TOO_LARGE", why)
 }
 
-/// Only the SQLSTATE: the message may quote a value.
+/// Converts a server error. It keeps only the SQLSTATE, because the message may quote a value.
 fn refusal(fields: &[u8]) -> Error {
     let mut fields = fields.split(|byte| *byte == 0);
     let code = fields.find_map(|field| field.strip_prefix(b"C"));

@@ -23,7 +23,7 @@ const UNAVAILABLE: &str = "__debezium_unavailable_value";
 /// How every event begins. Its ID follows.
 const ID_MEMBER: &str = r#"{"id":""#;
 
-/// An event's place in its generation. A change has the same one whenever it is decoded.
+/// An event's position in its generation. A change gets the same ID each time it is decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventId {
     pub lsn: u64,
@@ -34,7 +34,7 @@ pub struct EventId {
 #[derive(Clone, Debug)]
 pub struct Origin {
     id_prefix: String,
-    /// Members of the event, and then the first of `source`.
+    /// JSON text: the event's shared members, followed by the first members of `source`.
     fields: String,
 }
 
@@ -43,29 +43,29 @@ pub struct Commit {
     pub lsn: u64,
     /// Microseconds since 1970.
     time: i64,
-    /// The event up to its ID's number, and from there to the table in `source`.
+    /// JSON text. `head` runs up to the number in the event's ID, and `fields` from there to the table in `source`.
     head: String,
     fields: String,
 }
 
-/// Events that go to the sink together, and how far the stream is afterwards.
+/// Events that go to the sink together, and the stream's position after them.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// A JSON array without its last bracket.
     pub body: Vec<u8>,
     pub events: Vec<(EventId, Range<usize>)>,
-    /// All WAL before this LSN is accounted for, with this batch. 0: no news.
+    /// With this batch, all WAL before this LSN is processed. 0 if the position has not changed.
     pub position: u64,
     /// Its last event belongs to the transaction or snapshot with this LSN, whose end is not in the batch.
     pub unfinished: Option<u64>,
     /// When its first event was committed, in microseconds since 1970.
     pub oldest: Option<i64>,
-    /// The stream must start again from here, and not from `position`, because a table is not sent again yet.
+    /// The LSN to restart from instead of `position`, while an outdated table has not been resent yet.
     pub held_at: Option<u64>,
     pub edit: EditStage,
 }
 
-/// How far the sink follows the stream's last edit, once it has stored a batch.
+/// How much of the stream's last edit the sink has received, once it has stored a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EditStage {
     #[default]
@@ -91,7 +91,7 @@ pub struct Change<'a> {
 pub struct RowWriter {
     /// Each column's name as the start of a JSON member.
     columns: Vec<(String, Encoding)>,
-    /// Positions of columns.
+    /// The positions of the key's columns.
     pub key: Vec<usize>,
     /// Before-images have all columns, not only the key's.
     is_full: bool,
@@ -157,7 +157,7 @@ impl Batch {
         self.body.len() >= BATCH_BYTES / 2
     }
 
-    /// It must have an event.
+    /// The batch must have at least one event.
     pub fn into_payload(mut self) -> Payload {
         self.body.push(b']');
         Payload { body: Bytes::from(self.body), events: self.events }
@@ -202,7 +202,7 @@ impl Batch {
         self.close(commit, number, start);
     }
 
-    /// Adds an event that is no row's. `details` is an object, whose members become the event's.
+    /// Adds an event that is not a row change. The members of the object `details` are added to the event.
     pub fn announce(&mut self, commit: &Commit, number: u64, event: &str, details: &Value) {
         let start = self.open(commit, number, r#""schema":"","table":"""#, "m");
         let _ = write!(self.body, r#","event":"{event}""#);
@@ -212,7 +212,7 @@ impl Batch {
         self.close(commit, number, start);
     }
 
-    /// After an error the batch is as it was.
+    /// Adds a row change. On an error, the batch is left unchanged.
     pub fn add(
         &mut self,
         commit: &Commit,
@@ -338,7 +338,7 @@ impl RowWriter {
     }
 }
 
-/// A JSON array of at least one event, and where in it each is.
+/// A JSON array of at least one event, with the byte range of each.
 pub struct Payload {
     pub body: Bytes,
     pub events: Vec<(EventId, Range<usize>)>,

@@ -3,8 +3,8 @@
 //! ```text
 //! slot ─► connection ─► pgoutput ─► changes (table, selection, outdated) ─► envelope (value) ─► batches
 //! ```
-//! `objects` installs what that needs in the database, and `polling` stands in for its event triggers where there can
-//! be none. Nothing here knows where the events are sent.
+//! `objects` installs the publications and event triggers that decoding needs. `polling` replaces the event triggers on
+//! servers that cannot have them. Nothing here depends on where the events are sent.
 
 pub mod changes;
 pub mod connection;
@@ -22,7 +22,7 @@ use crate::error::Error;
 
 /// The `application_name` of a stream's sessions.
 pub const APPLICATION_NAME: &str = "reeve-cdc";
-/// After the name of a stream's slot, that of the temporary slot with which it sends tables again.
+/// Appended to a stream's slot name, to name the temporary slot that the stream uses to resend tables.
 pub const RESEND_SUFFIX: &str = "_resend";
 
 /// Why a stream has stopped reading.

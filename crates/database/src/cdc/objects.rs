@@ -18,7 +18,7 @@ use crate::server::Server;
 pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
 pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
-/// Release 0.2 had it in `pg_catalog`. A stream that is behind still finds its rows in the WAL.
+/// Release 0.2 kept that table in `pg_catalog`. A lagging stream still finds its rows in the WAL.
 pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
 
 /// How the names in the agent's schema begin.
@@ -31,19 +31,20 @@ const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Release 0.2 announced deferrable keys. The sinks learn of the correction as of any changed key.
+/// Release 0.2 announced deferrable keys. The correction reaches the sinks like any other key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
     FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
 
-/// Two streams of a tenant may start at once. Tenants cannot lock a catalog that they may not write.
+/// Takes a lock, because two streams of a tenant may start at once. Tenants cannot block it: they cannot lock a catalog
+/// that they may not write.
 const BEGIN: &str =
     "BEGIN; SET LOCAL lock_timeout = '3s'; LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE";
 /// Gives up before a waiting migration would check for a deadlock.
 const LOCK_OUT_MIGRATIONS: &str =
     "SET LOCAL lock_timeout = '200ms'; LOCK TABLE _reeve_agent.cdc_schema_changes";
-/// Whether there are the objects of this release, and of 0.2.
+/// Whether this release's objects exist, and whether those of release 0.2 do.
 const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
 /// `pg_shdepend` is shared, so no tenant's database has to be opened.
@@ -93,7 +94,7 @@ pub async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The same as the schema changes that are in the WAL have left them. Call after [`install`].
+/// The tables as the schema changes in the WAL last described them. Call after [`install`].
 pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     match polling::is_used(server) {
         true => polling::recorded(session).await,
@@ -101,8 +102,8 @@ pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The selected tables that the event triggers have not published or described as they are. A table is among them until
-/// a stream selects it, or if a transaction that began before the triggers existed has changed it.
+/// The selected tables that the event triggers have not published, or whose recorded description is stale. That is the
+/// case until a stream selects the table, and after a change by a transaction that began before the triggers existed.
 pub async fn unfollowed(
     server: &Server,
     session: &mut PgConnection,

@@ -5,9 +5,9 @@
 //! stream   ── other tables' changes go on; those of the outdated tables are held back ──┬─► all tables
 //! resend        snapshot at S ─► their changes since S, from a temporary slot ──────────┘
 //! ```
-//! A resend never passes the stream: an event is merged once the stream has decoded its transaction too. So the stream
-//! sees a further schema change first, and cancels the resend. The resend ends when it has sent all that the stream held
-//! back. Its events get IDs just below the stream's position, so that IDs keep rising.
+//! A resend never overtakes the stream: an event is merged only once the stream has decoded its transaction too. So the
+//! stream sees any further schema change first, and cancels the resend. The resend ends when it has sent everything
+//! that the stream held back. Its events get IDs just below the stream's position, so that IDs keep rising.
 //!
 //! Nothing of this is stored. The stream's position stays before the schema change, and the registry keeps an edit's
 //! earlier rules, until the resend is complete. After a crash the stream therefore finds the same tables outdated.
@@ -21,12 +21,12 @@ use super::selection::{self, Selection};
 use super::table::Table;
 use crate::error::Error;
 
-/// The stream waits for a resend that is at most this much WAL behind. Otherwise they might never meet.
+/// The stream waits for a resend that lags by at most this much WAL. Otherwise the resend might never catch up.
 const CLOSE_BYTES: u64 = 16 << 20;
 
-/// An edit of the tables or the masking rules that the sink does not follow yet.
+/// An edit of the tables or the masking rules that has not reached the sink yet.
 pub struct Edit<'a> {
-    /// What the sink's rows may follow instead.
+    /// The earlier selections, which the sink's rows may still reflect.
     pub earlier: &'a [Selection],
     /// It takes effect at this LSN, which is after all that an earlier session has sent.
     pub lsn: u64,
@@ -37,11 +37,11 @@ pub struct Edit<'a> {
 pub struct Outdated<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
-    /// Until the stream reaches its LSN.
+    /// The pending edit, until the stream reaches its LSN.
     edit: Option<Edit<'a>>,
     /// The edit's schema changes that did not fit into a batch yet.
     announcements: VecDeque<Value>,
-    /// Why each is outdated.
+    /// The outdated tables, each with the reason.
     tables: BTreeMap<u32, String>,
     /// The position before the first schema change that made a table outdated.
     held_at: Option<u64>,
@@ -53,9 +53,9 @@ pub struct Outdated<'a> {
 #[derive(Default)]
 struct Resend {
     tables: BTreeMap<u32, Table>,
-    /// The batch that is being merged, and how many of its events are.
+    /// The batch that is being merged, and how many of its events are already merged.
     piece: Option<(Batch, usize)>,
-    /// All rows are merged, and all changes before this LSN. 0: some rows are not.
+    /// All snapshot rows, and all changes before this LSN, are merged. 0 while snapshot rows remain.
     merged_to: u64,
     /// The last commit of which the stream held back a change.
     last_held: u64,
@@ -95,7 +95,7 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Follows a schema change after `position`. `why` says how it made the sink's rows wrong, if it did.
+    /// Records a schema change after `position`. `why` describes how it made the sink's rows wrong, if it did.
     pub(super) fn note_change(&mut self, table: u32, is_streamed: bool, why: Option<&str>, position: u64) {
         self.resend.take_if(|resend| resend.tables.contains_key(&table));
         if !is_streamed {
@@ -106,7 +106,7 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// The first few, each with the reason.
+    /// Lists the first few outdated tables, each with the reason.
     pub fn describe(&self, catalog: &HashMap<u32, Table>) -> String {
         let name = |id: &u32| catalog.get(id).map(|table| table.name.to_string());
         let tables = self.tables.iter();
@@ -114,7 +114,7 @@ impl<'a> Outdated<'a> {
         selection::first_few(tables).unwrap_or_default()
     }
 
-    /// Says in a batch that leaves how far the stream is with it.
+    /// Records the restart position and the edit's stage in an outgoing batch.
     pub(super) fn stamp(&self, batch: &mut Batch) {
         batch.held_at = self.held_at;
         batch.edit = match (self.is_edit_announced(), self.tables.is_empty()) {
@@ -132,7 +132,7 @@ impl<'a> Outdated<'a> {
         self.resend.is_some()
     }
 
-    /// Returns the tables to read, with the reasons. A table that its masking rules do not fit keeps no other waiting.
+    /// Returns the tables to read, with the reasons. A table whose masking rules do not fit does not delay the others.
     pub fn begin_resend(&mut self, catalog: &HashMap<u32, Table>) -> Result<BTreeMap<u32, String>, Error> {
         let (mut resend, mut unfit) = (Resend::default(), None);
         for table in self.tables.keys().filter_map(|id| catalog.get(id)) {
@@ -171,7 +171,8 @@ impl<'a> Outdated<'a> {
         merged_to > 0 && position.saturating_sub(merged_to) <= CLOSE_BYTES
     }
 
-    /// Adds what is due to the batch, between two transactions. Returns whether other tables are outdated than before.
+    /// Adds pending events to the batch, between two transactions. Returns whether the set of outdated tables has
+    /// changed.
     pub fn advance(&mut self, batch: &mut Batch, position: u64, catalog: &HashMap<u32, Table>) -> bool {
         let edit = self.edit.take_if(|edit| position >= edit.lsn);
         if let Some(edit) = &edit {
@@ -224,7 +225,8 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Returns whether the resend is complete. It fills only half of a batch, so that the other tables go on.
+    /// Returns whether the resend is complete. It fills only half of a batch, leaving space for the other tables'
+    /// changes.
     fn merge(&mut self, batch: &mut Batch, position: u64) -> bool {
         let Some(resend) = &mut self.resend else {
             return false;
@@ -251,7 +253,7 @@ impl<'a> Outdated<'a> {
 
     fn announce(&mut self, batch: &mut Batch, position: u64, event: &str, details: &Value) {
         self.number += 1;
-        // No commit is at an odd LSN.
+        // No commit has an odd LSN, so these IDs cannot collide with those of a transaction.
         let commit = self.origin.commit(position - 1, envelope::now(), None);
         batch.announce(&commit, self.number, event, details);
         (batch.position, batch.unfinished) = (position, None);

@@ -39,7 +39,7 @@ pub(crate) enum Message<'a> {
         old: Tuple<'a>,
     },
     Truncate(Vec<u32>),
-    /// It claims that the journal of `polling` has a change of this table.
+    /// A marker, which claims that the `polling` journal has a change of this table.
     Marker(u32),
     /// An origin, a type's name, or another logical decoding message.
     Other,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_decoded_and_no_part_of_one_is_accepted() {
+    fn messages_are_decoded_and_truncated_ones_are_refused() {
         let relation = Relation {
             id: 7,
             schema: "s".into(),

@@ -38,7 +38,7 @@ impl Selection {
             && !masker().is_some_and(|masker| masker.is_left_empty())
     }
 
-    /// Whether the rows that `earlier` has sent of an included table are those that this selection would send.
+    /// Whether `earlier` sent the same rows of an included table as this selection would.
     pub fn continues(&self, earlier: &Selection, table: &Table) -> bool {
         earlier.includes(table)
             && match (&self.masker, &earlier.masker) {
@@ -81,14 +81,14 @@ impl Selection {
         }
     }
 
-    /// Rules go by name. Fails if a schema change has given a column a name whose rule shows what the rule of any of
-    /// its former names hides.
+    /// Fails if a rename would unmask a column. Rules match by name, so the rule for the new name must not show more
+    /// than the rule for any former name.
     pub(super) fn check_new_names(&self, change: &SchemaChange) -> Result<(), Error> {
         let (Some(masker), Some(before), Some(after)) = (&self.masker, &change.before, &change.after) else {
             return Ok(());
         };
         let (old_table, new_table) = (before.root().to_string(), after.root().to_string());
-        // A table that joins the stream is checked also if its columns keep their names.
+        // A table that is new to the stream is checked even if its columns keep their names.
         let was_sent = self.includes(before);
         for new in after.columns.iter().filter(|_| self.includes(after)) {
             let old = before.columns.iter().find(|old| old.number == new.number);
@@ -126,7 +126,8 @@ impl Selection {
         first_few(self.problems(tables).into_iter())
     }
 
-    /// Whether a stream can send all that it is asked for. An edit may keep the tables that `current` leaves out.
+    /// Checks that the stream can send every requested table. For an edit, problems that `current` already has are
+    /// ignored.
     pub fn check(&self, tables: &[Table], current: Option<&Selection>) -> Result<(), Error> {
         let known = current.map(|current| current.problems(tables.iter()));
         let mut problems = self.problems(tables.iter());
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_first_few_tables_and_an_edit_answers_only_for_new_ones() {
+    fn a_refusal_names_the_first_few_tables_and_an_edit_checks_only_new_ones() {
         let error = named(1..=7).check(&[], None).unwrap_err().to_string();
         assert!(error.contains("public.t5 (there is no such table), and 2 more;"), "{error}");
         let error = named(1..=7).check(&[], Some(&named(1..=6))).unwrap_err();

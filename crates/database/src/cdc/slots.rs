@@ -19,7 +19,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 const IN_USE: &str = "55006";
 
-/// The most WAL that a stream's slot may hold. On an own server, PostgreSQL enforces the same limit.
+/// The most WAL that a stream's slot may hold. On a server that the agent runs, PostgreSQL enforces the same limit.
 const WAL_BYTES_MAX: i64 = 4 << 30;
 
 /// A slot in another database belongs to another program or cluster, whatever its name.

@@ -24,7 +24,7 @@ pub struct Table {
     pub inherits: Vec<Name>,
     /// Empty: rows are identified by all their columns.
     pub key: Vec<String>,
-    /// Without the generated ones, which are never sent.
+    /// The columns, excluding generated ones, which are never sent.
     pub columns: Vec<Column>,
     pub generated: Vec<String>,
     /// Why its changes cannot be streamed.
@@ -42,10 +42,10 @@ pub struct Column {
     pub number: u16,
     pub name: String,
     pub type_id: u32,
-    /// For a domain, that of its base type.
+    /// The type's name. For a domain, the name of its base type.
     #[serde(rename = "type")]
     pub type_name: String,
-    /// It was added with a default, which the rows from before have without having been written.
+    /// The column was added with a default, so existing rows got a value without being rewritten.
     pub is_filled: bool,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct SchemaChange {
     pub is_incomplete: bool,
     /// It has no rows afterwards.
     pub is_empty: bool,
-    /// The number of a column, and a `schema.table` and a name that it has had. Release 0.2 sent none.
+    /// The columns' former names, each as the column's number, `schema.table` and name. Release 0.2 sent none.
     #[serde(default)]
     pub former_names: Vec<(u16, String, String)>,
 }
@@ -71,9 +71,9 @@ pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, E
     describe_where(session, "true").await
 }
 
-/// Those for which a condition on the row `described` of `tables.sql` holds.
+/// The tables that match a condition on the row `described` of `tables.sql`.
 pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) -> Result<Vec<Table>, Error> {
-    // Without the offset, PostgreSQL would build a description again for each mention of it.
+    // Without `OFFSET`, PostgreSQL would rebuild the description for each reference to it.
     let query = format!(
         "SELECT description::text FROM ({TABLES} OFFSET 0) AS described WHERE has_rows AND {condition} ORDER BY id"
     );
@@ -124,8 +124,8 @@ impl Table {
 }
 
 impl SchemaChange {
-    /// How the consumer's rows have become wrong, if they have. `before` and `after` are set if the table's rows are
-    /// streamed then.
+    /// How the change made the consumer's rows wrong, if it did. `before` and `after` are set if the table is streamed
+    /// before and after the change, respectively.
     pub(super) fn harm(&self, before: Option<&Table>, after: Option<&Table>) -> Option<&'static str> {
         match (before, after) {
             (None, None) => None,
@@ -138,7 +138,7 @@ impl SchemaChange {
         }
     }
 
-    /// Whether each stream that has the table afterwards sends it again.
+    /// Whether every stream that includes the table after the change must resend it.
     pub(super) fn is_harmful(&self) -> bool {
         match [&self.before, &self.after].map(|it| it.as_ref().filter(|table| table.problem.is_none())) {
             [Some(before), Some(after)] => self.harm(Some(before), Some(after)).is_some(),

@@ -1,4 +1,4 @@
-//! Writes a value that PostgreSQL printed as JSON, with Debezium's mapping of types. No digit is lost.
+//! Converts a value from PostgreSQL's text format to JSON, with Debezium's mapping of types. No digit is lost.
 
 use std::io::Write;
 
@@ -83,7 +83,7 @@ pub(super) fn string(text: &str, out: &mut Vec<u8>) {
     let _ = serde_json::to_writer(out, text);
 }
 
-/// `None`: it wrote nothing.
+/// Returns `None` if it wrote nothing.
 fn scalar(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
     match kind {
         Kind::Text => string(text, out),
@@ -114,7 +114,7 @@ fn scalar(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// By JSON's grammar. A masking rule's constant can be any text.
+/// Whether the text is a valid JSON number. A masking rule's constant can be any text.
 fn is_number(text: &str) -> bool {
     text.ends_with(|c: char| c.is_ascii_digit())
         && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
@@ -147,7 +147,7 @@ fn micros(time: &str) -> Option<i128> {
 }
 
 fn array(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
-    // Bounds come first if they do not begin at 1.
+    // The text starts with the array's bounds if they do not begin at 1.
     let mut rest = &text[text.find('{')?..];
     let (element, start) = (Encoding { kind, is_array: false }, out.len());
     while let Some(first) = rest.bytes().next() {

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
-/// The comment on a frozen login. With it, the isolation check accepts the read-only default.
+/// The comment on a frozen login. It makes the isolation check accept the login's read-only default.
 pub const FROZEN: &str = "reeve: read-only for a move";
 
 /// How the names in the agent's schema begin.
@@ -19,8 +19,8 @@ const INSTALL: &str = include_str!("install.sql");
 const RECORD: &str = include_str!("record.sql");
 const REMOVE_0_2: &str = include_str!("remove_0_2.sql");
 
-/// Only for the moment before the switch. With it, an `INSERT` into a table with a serial column fails with SQLSTATE
-/// 42501 before its trigger fires, if the transaction has asked for `READ WRITE`.
+/// Blocks sequence changes. It is used only just before the switch, because it makes an `INSERT` into a table with a
+/// serial column fail with SQLSTATE 42501 before the freeze's trigger fires, if the transaction asked for `READ WRITE`.
 pub const REFUSE_SEQUENCES: &str = "REVOKE EXECUTE ON FUNCTION \
     nextval(regclass), setval(regclass, bigint), setval(regclass, bigint, boolean) FROM PUBLIC";
 const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
@@ -30,7 +30,8 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
 END $reeve$";
 
 const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// Release 0.2 listed the relations in a comment. It refused changes of sequences, so their values are still the dump's.
+/// Release 0.2 listed the relations in a comment. It refused changes of sequences, so their values still match the
+/// dump.
 const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
     AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \
@@ -38,7 +39,7 @@ const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a fu
     FROM (SELECT * FROM _reeve_agent.freeze_state() EXCEPT TABLE _reeve_agent.freeze_recorded) AS changed \
     ORDER BY 1 LIMIT 10";
 
-/// The first half of a freeze, for a database that has none.
+/// The first half of a freeze, for a database that is not frozen yet.
 pub fn refuse_ddl(server: &Server) -> Result<Statement, Error> {
     for needed in [Capability::EventTriggers, Capability::BuiltInPrivileges] {
         server.capabilities().require(needed, "freezing a database")?;
@@ -46,7 +47,8 @@ pub fn refuse_ddl(server: &Server) -> Result<Statement, Error> {
     Ok(agent_schema::create(PREFIX, &server.fill(INSTALL).0))
 }
 
-/// The second half, once no earlier transaction can add a table. It waits for the writers of each table and sequence.
+/// The second half of a freeze. Run it once no earlier transaction can still add a table. It waits for the writers of
+/// each table and sequence.
 pub fn refuse_writes() -> Statement {
     let events = "INSERT OR UPDATE OR DELETE OR TRUNCATE";
     let triggers = agent_schema::add_triggers(agent_schema::FREEZE_TRIGGER, events, "'r', 'p'");
@@ -64,13 +66,13 @@ pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
     Ok(sqlx::query_scalar(IS_OF_0_2).fetch_one(session).await?)
 }
 
-/// Replaces a freeze of release 0.2, and keeps what it recorded. The caller has the same duty as for [`remove`].
+/// Replaces a freeze of release 0.2, and keeps what it recorded. The caller must restore `pg_proc` as for [`remove`].
 pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
     let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
     Ok(format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"))
 }
 
-/// The first few changes since the freeze, in words.
+/// Describes the first few changes since the freeze.
 pub async fn changes(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     Ok(sqlx::query_scalar(CHANGES).fetch_all(session).await?)
 }

@@ -18,7 +18,7 @@ use crate::server::capabilities::Capability;
 
 /// One statement checks this much of a table. An index cannot be checked in parts.
 const RANGE_PAGES: i64 = 4_096;
-/// A transaction ends after this much work, and the pause for it follows.
+/// A transaction ends after checking this many bytes, and the check then pauses.
 const BATCH_BYTES: u64 = 128 << 20;
 const BATCH_TIME: Duration = Duration::from_secs(10);
 const WAITERS_POLL: Duration = Duration::from_millis(200);
@@ -32,8 +32,8 @@ const BEGIN: &str = "BEGIN READ WRITE; SET LOCAL statement_timeout = 0; SET LOCA
     CREATE FUNCTION pg_temp.verify_heapam(regclass, boolean, boolean, text, bigint, bigint,
         OUT blkno bigint, OUT offnum integer, OUT attnum integer, OUT msg text) RETURNS SETOF record
         AS '$libdir/amcheck', 'verify_heapam' LANGUAGE C";
-/// Of each table and valid B-tree index: whether it is an index, whether it is checked against its table, and the bytes
-/// that the check reads.
+/// For each table and valid B-tree index: whether it is an index, whether it is checked against its table, and the
+/// bytes that the check reads.
 const TARGETS: &str = "
     SELECT c.oid::bigint, c.relkind = 'i', plain, coalesce(pg_relation_size(c.oid), 0)
         + CASE WHEN plain THEN coalesce(pg_relation_size(i.indrelid), 0) ELSE 0 END
@@ -63,7 +63,7 @@ enum Kind {
     Index {
         against_table: bool,
     },
-    /// `None`: from its start, or to its end.
+    /// A range of pages. A bound of `None` means the start or the end of the table.
     Table {
         first: Option<i64>,
         last: Option<i64>,
@@ -98,7 +98,7 @@ pub async fn run(
         attempts = if parts.len() < before { 0 } else { attempts + 1 };
         match result {
             Ok(()) => {}
-            // It has waited for a lock, or given way.
+            // The statement timed out on a lock, or was cancelled because it blocked another session.
             Err(error) if ["55P03", "57014", "40P01"].contains(&error.code()) => {
                 if attempts >= LOCK_ATTEMPTS {
                     return Err(Error::retry("INTEGRITY_CHECK", "other sessions keep locking a table"));
@@ -209,7 +209,8 @@ async fn is_caused_by_damage(
     }
 }
 
-/// Behind a migration that waits for the check's lock, all of the tenant's queries would wait too.
+/// Cancels the check whenever it blocks another session. If a migration waited for the check's lock, all of the
+/// tenant's queries would queue after it.
 async fn give_way(server: &Server, pid: i32) -> Infallible {
     loop {
         sleep(WAITERS_POLL).await;

@@ -45,7 +45,7 @@ pub async fn list(server: &Server, database: &str) -> Result<Vec<Relation>, Erro
     Ok(relations.collect())
 }
 
-/// Pauses for as long as reading so many bytes may take.
+/// Pauses for the time that `bytes` take at the rate `bytes_per_s`.
 pub async fn throttle(bytes: u64, bytes_per_s: u64) {
     sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)).await;
 }

@@ -13,8 +13,9 @@ use crate::server::{Server, Statement};
 /// `$1`: allowed extensions. `$2`: the prefix of streams' publications. `$3`: the server is shared. Objects with an OID
 /// below 16384 are built in.
 ///
-/// On a shared server, an object is the provider's if the account cannot change it, or if it is older than the database
-/// and so came from `template0`. An extension that was added later counts in any case: some providers own them all.
+/// On a shared server, an object belongs to the provider if the account cannot change it, or if it is older than the
+/// database and so came from `template0`. An extension that was added later is always checked, because some providers
+/// own every extension.
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
@@ -66,8 +67,9 @@ const CHECK_QUERY: &str = "
         OR pg_has_role(owner, 'USAGE') AND objects.id NOT BETWEEN 16384 AND this.id
     LIMIT 200";
 
-/// Privileges on PostgreSQL's own catalogs and functions beyond the defaults. A single one can expose every password.
-/// Each is formatted from `$text` and these parts. `$1`: the server is shared, so only those of Reeve's roles count.
+/// A query for privileges on PostgreSQL's own catalogs and functions beyond the defaults. A single one can expose every
+/// password. Each row is formatted from `$text` and the `$part` expressions. If `$1` is true the server is shared, and
+/// only the privileges of Reeve's roles count.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(

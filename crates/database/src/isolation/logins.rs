@@ -30,7 +30,7 @@ struct Role {
     tenant: TenantId,
     name: String,
     can_log_in: bool,
-    /// If not, the fields about the password mean nothing.
+    /// If false, the password fields are meaningless.
     is_password_known: bool,
     has_password: bool,
     is_scram: bool,
@@ -38,8 +38,8 @@ struct Role {
     sum: String,
 }
 
-/// `wanted` has the checksum of each login's verifier. Read it before this call: a later change is a step's, and the
-/// findings of that step's tenant are discarded.
+/// `wanted` has the checksum of each login's verifier. Read it before this call. Only a step can change it afterwards,
+/// and the findings for that step's tenant are discarded.
 pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,
@@ -67,8 +67,8 @@ pub async fn check(
     Ok(Checked { findings: findings.collect(), not_checked: (!is_password_known).then(not_checked) })
 }
 
-/// The findings of a role whose verifier should have the checksum `wanted`. `None`: the role should not log in. Empty: it
-/// should, and the checksum is not known.
+/// The findings for a role whose verifier should have the checksum `wanted`. `None` means that the role should not log
+/// in. An empty string means that it should, but the checksum is unknown.
 fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
     let odd =
         |rule, why: &str| found(rule, Some(role.tenant.clone()), format!("role {}: {why}", role.name), "");

@@ -1,4 +1,4 @@
-//! The isolation rules that the catalogs can answer, from an admin session.
+//! Checks the isolation rules that can be verified from the catalogs, in an admin session.
 //!
 //! The checks never run a view, function or operator that a tenant wrote.
 
@@ -84,8 +84,8 @@ impl CheckTarget<'_> {
     }
 }
 
-/// The statistics of shared catalogs are often out of date. If the planner takes them for empty, it scans all roles for
-/// each membership, which takes seconds with a thousand tenants.
+/// The statistics of shared catalogs are often out of date. If the planner assumes that they are empty, it scans all
+/// roles for each membership, which takes seconds with a thousand tenants.
 const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
 /// Opens a new session, because an older one keeps some settings after they have changed (F12).

@@ -249,7 +249,8 @@ const UNKNOWN: &str = concat!(
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
 
-/// An account that joins the roles which it creates is no finding. A role that is a member of that account is one.
+/// Fills in a query's placeholders. The admin account's membership in roles that it created is not a finding, but
+/// another role's membership in that account is.
 fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     let unless_joined = match server.capabilities().has(Capability::ActAsAnyRole) {
         true => "",
@@ -272,8 +273,8 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     server.fill(&sql)
 }
 
-/// On a shared server, the queries about one tenant's own roles and database are limited to this cluster's tenants. The
-/// others are replaced.
+/// The queries for this server. A shared server keeps those about a tenant's own roles and database, limited to this
+/// cluster's tenants, and replaces the rest with those of `shared_server`.
 fn queries(server: &Server) -> Vec<(Rule, &'static str)> {
     if !server.is_shared() {
         return CHECK_QUERIES.into();

@@ -1,7 +1,7 @@
 //! The queries that differ on a shared server, where most roles and databases are not Reeve's.
 //!
-//! They find what gives one of this cluster's tenants more, and what lets an unprivileged foreign role into one of its
-//! databases. A foreign object with a tenant's name is foreign too.
+//! They find extra privileges of this cluster's tenants, and privileges that let an unprivileged foreign role into a
+//! tenant's database. An object that this cluster did not create is foreign even if it has a tenant's name.
 
 use reeve_domain::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
@@ -11,15 +11,16 @@ use super::{AllowedObjects, found};
 use crate::error::Error;
 use crate::server::Server;
 
-/// Whether a row of `pg_roles` is an administrator, who could reach any database whatever Reeve revokes. Two providers'
-/// administrator roles have no attribute that shows it.
+/// Whether a row of `pg_roles` is an administrator, which can reach any database whatever Reeve revokes. Two providers'
+/// administrator roles cannot be recognised by their attributes.
 macro_rules! is_administrator {
     () => {
         "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin'))"
     };
 }
 
-/// With the parameters and the order of `shared_catalogs`' queries. Only Reeve's roles and databases have a `tenant`.
+/// Builds a query with the same parameters and row order as those of `shared_catalogs`. Only Reeve's roles and
+/// databases have a `tenant`.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
@@ -63,7 +64,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
     (
         Rule::Membership,
         check_query!(
-            // Every way across a tenant's boundary has a direct membership that crosses it.
+            // Any chain of memberships that crosses a tenant's boundary includes a direct membership that crosses it.
             "SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM pg_auth_members c JOIN roles m ON m.oid = c.member JOIN roles g ON g.oid = c.roleid
              WHERE CASE
@@ -146,7 +147,7 @@ const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg
     WHERE datallowconn AND oid NOT IN {our_databases} AND datname <> ALL ($1) \
     AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1 LIMIT 2000";
 
-/// The roles whose privileges and sessions are no findings: the allowed ones, and a shared server's administrators.
+/// The roles whose privileges and sessions are not findings: the allowed ones, and a shared server's administrators.
 pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<Vec<String>, Error> {
     let mut roles = allowed.all_roles(server);
     if server.is_shared() {
@@ -157,7 +158,7 @@ pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<
     Ok(roles)
 }
 
-/// F14: the foreign databases to which every login, and so every tenant's, has the privilege to connect.
+/// F14: the foreign databases that every login, including the tenants' logins, may connect to.
 pub(super) async fn open_databases(
     server: &Server,
     session: &mut PgConnection,

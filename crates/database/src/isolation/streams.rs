@@ -1,6 +1,7 @@
 //! F13: distinguishes the slots and other objects of registered change streams and of moves from all others.
 //!
-//! Those of a move are accepted by name: only the account can create them, and the agent removes those of ended moves.
+//! A move's objects are accepted by name: only the admin account can create them, and the agent removes them when the
+//! move ends.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use crate::cdc::slots::PREFIX;
 use crate::identifiers::tenant_of;
 use crate::online::source;
 
-/// What the check reports of the objects that a tenant's streams share. Only the account can create these: the subject of
-/// a tenant's publication goes on after its name, and its function runs as another role.
+/// The subjects of findings about the objects that a tenant's streams share. A tenant cannot imitate them: the subject
+/// for a tenant's publication has extra text after the name, and a tenant's function runs as another role.
 const OBJECTS: [&str; 7] = [
     "publication reeve_cdc_tables",
     "publication reeve_cdc_inserts",
@@ -20,7 +21,7 @@ const OBJECTS: [&str; 7] = [
     "event trigger reeve_cdc_rewrite",
     "event trigger reeve_cdc_drop",
 ];
-/// The same of their function. The account's name follows.
+/// The start of the subject for the streams' function. The admin account's name follows.
 const FUNCTIONS: [&str; 2] = [
     "function _reeve_agent.cdc_follow_ddl() runs as ",
     // Of release 0.2, until a stream starts again.
@@ -31,7 +32,8 @@ const FUNCTIONS: [&str; 2] = [
 pub struct Registered(pub Option<BTreeMap<String, String>>);
 
 impl Registered {
-    /// Joins the lists from before and after the catalogs were read, so that a stream that was created or removed meanwhile is no finding.
+    /// Merges the lists from before and after the catalogs were read, so that a stream that was created or removed
+    /// meanwhile is not a finding.
     pub fn or_since(self, later: Registered) -> Registered {
         let both = self.0.zip(later.0);
         Registered(both.map(|(before, after)| before.into_iter().chain(after).collect()))
@@ -74,7 +76,7 @@ mod tests {
     #[test]
     fn only_a_registered_stream_in_its_own_database_is_accepted() {
         let known = Registered(Some([("reeve_cdc_a".to_owned(), "t_1".to_owned())].into()));
-        // Whether it is accepted with the registry's list, and before that has arrived.
+        // `expected` is whether the subject is accepted with the registry's list, and before that list has arrived.
         for (subject, database, expected) in [
             ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
             ("replication slot reeve_cdc_a_resend: in database t_1", "", [true, true]),

@@ -21,10 +21,10 @@ const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtna
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
-/// Whether the role `$1` exists, and can connect just when the tenant's group role can.
+/// Whether the role `$1` exists, and can connect if and only if the tenant's group role can.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
     = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
-/// On a server where the account can neither create event triggers nor revoke PostgreSQL's own functions.
+/// The warning for a server where the account can neither create event triggers nor revoke PostgreSQL's own functions.
 const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
     default privileges; it cannot change the tenant's tables";
 
@@ -33,14 +33,14 @@ const UNGUARDED: &str = "this server cannot keep a read-only login from creating
 pub enum Readiness {
     /// With a warning, which may be empty.
     Ready(String),
-    /// It lacks privileges, which cannot be granted while a step changes the database.
+    /// The reader role lacks privileges, which cannot be granted while a step changes the database.
     Waiting,
-    /// It has this privilege, which could change data.
+    /// The reader role has this privilege, which could change data.
     CanWrite(String),
 }
 
-/// The statements that create the role and grant what it lacks; none while the tenant `is_busy`. `None`: the role cannot
-/// be used without them. `session` is an admin session in the tenant's database.
+/// The statements that create the role and grant what it lacks. While the tenant `is_busy`, the list is empty if the
+/// role is already usable, and the result is `None` otherwise. `session` is an admin session in the tenant's database.
 pub async fn setup(
     server: &Server,
     session: &mut PgConnection,
@@ -70,7 +70,7 @@ pub async fn setup(
                 ),
             ]);
         } else if !has_role {
-            // Not among the statements: it must not overlap with a change of the tenant's admission.
+            // Run this separately from the statements: it must not overlap with a change of the tenant's admission.
             create_reader(server, tenant).await?;
         }
         statements.push(grant_statement());

@@ -30,7 +30,8 @@ pub struct Role {
 }
 
 impl Role {
-    /// A session can change its own role's password, so that is compared too, unless [`warning`] says otherwise.
+    /// Whether the role is as wanted. A session can change its own role's password, so the password is compared too if
+    /// the account can read it; see [`warning`].
     pub fn matches(&self, wanted: &Wanted) -> bool {
         self.can_log_in
             && self.verifier.as_ref().is_none_or(|verifier| *verifier == wanted.verifier)
@@ -117,7 +118,7 @@ pub async fn remove(server: &Server, role: &Role) -> Result<(), Error> {
     let inherit = disown(server, &names, &Ident::of(&role.tenant).quoted());
     server.in_one_transaction(role.tenant.as_str(), &inherit).await?;
     if server.is_shared() {
-        // It could log in to every database that is open to PUBLIC.
+        // The role may own objects in any database that is open to PUBLIC.
         for database in grants::databases(server, &names).await? {
             if tenant_of(&database).as_ref() == Some(&role.tenant) {
                 server.in_one_transaction(&database, &inherit).await?;

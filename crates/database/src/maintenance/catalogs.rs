@@ -9,14 +9,15 @@ use super::{Maintenance, Summary, explained};
 use crate::error::Error;
 use crate::identifiers::ours;
 
-/// Each with whether the account may vacuum it.
+/// The tables, each with whether the account may vacuum it.
 const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname), \
         pg_has_role(c.relowner, 'USAGE') OR NOT c.relisshared AND pg_has_role(d.datdba, 'USAGE') \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_database d ON d.datname = current_database() \
     WHERE c.relkind IN ('r', 'm') AND c.relpersistence <> 't' \
         AND NOT starts_with(pg_get_userbyid(c.relowner), current_database())";
 const AGE: &str = "SELECT age(datfrozenxid) FROM pg_database WHERE datname = current_database()";
-/// PostgreSQL's default `vacuum_freeze_min_age`. A database that is older after a freeze is being held back.
+/// PostgreSQL's default `vacuum_freeze_min_age`. If a database is older than this after a freeze, something is holding
+/// back its oldest transaction ID.
 const AGE_EXPECTED_MAX: i32 = 50_000_000;
 /// The table, or its schema, has been dropped meanwhile.
 const DROPPED: [&str; 2] = ["42P01", "3F000"];

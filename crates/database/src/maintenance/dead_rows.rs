@@ -7,9 +7,9 @@ use super::statement::{PROCESS, Statements};
 use crate::error::Error;
 use crate::identifiers::ours;
 
-/// Fewer are normal in a table that is being written to.
+/// Fewer dead rows than this are normal in a table that is being written to.
 const DEAD_ROWS_MIN: i64 = 1_000;
-/// By how much a transaction must be older than the vacuum.
+/// A transaction counts as old if it began at least this long before the vacuum.
 const OLDER_BY: Duration = Duration::from_secs(1);
 
 /// Call after the vacuum of `table`, which `took` that long.

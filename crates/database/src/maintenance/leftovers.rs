@@ -1,7 +1,8 @@
 //! Drops the copies of indexes that an interrupted concurrent reindex has left.
 //!
-//! A drop waits for every open transaction on the table, and a restore or a move may be waiting for the cleanup. So a
-//! copy first gets a comment, which waits for no reader or writer. Any later reindex drops the copies with that comment.
+//! A drop waits for every open transaction on the table, and a restore or a move may be waiting for the cleanup. So
+//! each copy is first marked with a comment, which does not wait for readers or writers. Any later reindex drops the
+//! marked copies.
 
 use std::time::Duration;
 
@@ -14,16 +15,16 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::schema::lock_retry::LockLimits;
 
-/// Also in `schema/objects.sql`, so that such a copy is not drift.
+/// The comment on a leftover copy. `schema/objects.sql` has it too, so that such a copy is not reported as drift.
 const MARK: &str = "reeve: left by an interrupted reindex";
 /// How long a cleanup waits for transactions.
 const CLEANUP_WAIT: Duration = Duration::from_secs(2);
-/// What each statement may still wait after that.
+/// The minimum lock wait of each statement, once `CLEANUP_WAIT` has passed.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
-/// The indexes with the name of a reindex's new or old copy that have the comment `$2`, or have become invalid and are
-/// not among `$1`. A `TRUNCATE` can make a copy valid.
+/// The indexes that are named like a reindex's new or old copy, and either have the comment `$2` or are invalid and not
+/// among `$1`. A `TRUNCATE` can make a copy valid.
 const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
     FROM pg_catalog.pg_index i \
     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
@@ -34,7 +35,7 @@ const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname)
 /// A copy that a cleanup could not drop.
 pub(super) struct Left {
     pub name: String,
-    /// Names it, the cause, and the statement that drops it.
+    /// Names the copy, the cause, and the statement that drops it.
     pub warning: String,
 }
 
@@ -90,7 +91,7 @@ impl Maintenance<'_> {
         Ok(())
     }
 
-    /// Each with the OID of its table.
+    /// The leftover copies, each with the OID of its table.
     async fn leftovers(&self, session: &mut PgConnection) -> Result<Vec<(String, i64)>, Error> {
         let before = self.job.invalid_before.as_ref();
         let before: Option<Vec<i64>> =

@@ -27,7 +27,7 @@ use crate::server::Server;
 
 /// The code of an operation that left some relations out.
 const INCOMPLETE: &str = "MAINTENANCE_INCOMPLETE";
-/// Relations that a message names.
+/// The maximum number of relations that a message names.
 const NAMED_MAX: usize = 5;
 
 /// What was done.
@@ -51,7 +51,7 @@ impl Maintenance<'_> {
         self.job.kind() == Kind::Reindex && !self.job.full
     }
 
-    /// Works through the relations. One that fails fails the result, after the others have run.
+    /// Processes the relations. If one fails, the rest still run, and the result is an error.
     pub async fn run(&self, session: &mut PgConnection) -> Result<Summary, Error> {
         let mut statements = self.statements(session).await?;
         let left = match self.job.kind() {
@@ -135,7 +135,7 @@ impl Maintenance<'_> {
         if relations.is_empty() && !exclusions.is_empty() {
             return Err(Error::permanent(INCOMPLETE, format!("{needs_full}: {}", some_of(&exclusions))));
         }
-        // A freeze of the whole tenant covers them as the admin account.
+        // A freeze of the entire tenant vacuums other owners' tables as the admin account, so it needs no warning.
         let of_others = match self.job.tables.is_empty() && !self.job.freeze {
             true => relations::of_other_owners(session).await?,
             false => Vec::new(),
@@ -215,7 +215,7 @@ impl Maintenance<'_> {
     }
 }
 
-/// Says what the SQLSTATEs mean that maintenance commonly meets.
+/// Adds an explanation to the SQLSTATEs that are common during maintenance.
 fn explained(error: Error) -> Error {
     let meaning = match error.code() {
         "XX001" | "XX002" => "the table or one of its indexes is damaged; follow the runbook DataDamaged",

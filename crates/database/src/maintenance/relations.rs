@@ -98,7 +98,8 @@ impl Relation {
         format!("{command} {only}{}", self.name)
     }
 
-    /// For each relation that the statement covers, a value that differs afterwards, unless PostgreSQL has skipped it.
+    /// A value for each relation that the statement covers. The statement changes it, unless PostgreSQL skips the
+    /// relation.
     pub async fn markers(
         &self,
         session: &mut PgConnection,

@@ -36,13 +36,13 @@ pub(super) struct Statements<'a> {
     pub pid: i32,
     /// False if the user has accepted that the application is blocked.
     pub gives_way: bool,
-    /// The process for which the latest attempt waited last.
+    /// The last process that blocked the latest attempt.
     pub blocker: Option<String>,
 }
 
 impl<'a> Statements<'a> {
     pub fn retry(&self, limits: LockLimits) -> LockRetry<'a> {
-        // The progress names the relation and its blocker instead.
+        // No callback is needed: the progress report already names the relation and its blocker.
         LockRetry::new(self.server, self.tenant, limits, &|_| {})
     }
 
@@ -59,7 +59,7 @@ impl<'a> Statements<'a> {
         Ok(())
     }
 
-    /// Tries a statement about `relation`, which may `wait` for each lock. False: it is time to try again.
+    /// Runs a statement on `relation` once, waiting up to `wait` for each lock. Returns false if it should be retried.
     pub async fn attempt(
         &mut self,
         sql: &str,

@@ -20,7 +20,7 @@ pub struct Checked {
 }
 
 impl Masker {
-    /// Gives Reeve's own ledger its rules, and checks all of them.
+    /// Adds the rules for Reeve's own ledger, and checks all rules.
     pub fn check(&mut self, schema: &Schema) -> Checked {
         let mut checked = Checked::default();
         for (name, table) in schema.tables.iter().filter(|(_, table)| table.is_ledger()) {
@@ -83,7 +83,7 @@ impl Masker {
         Ok(())
     }
 
-    /// For the rows of a table or a partition, with the columns that the dump names for them.
+    /// The masker for the rows of a table or a partition, with the columns that the dump lists for it.
     pub(crate) fn for_rows(
         &self,
         schema: &Schema,
@@ -172,7 +172,7 @@ impl Masker {
             match rule_of(column) {
                 Some(Rule::Keep | Rule::Hash | Rule::Fake(Fake::Email | Fake::Phone)) => {}
                 Some(Rule::Shift { by, .. }) if by.as_ref().is_none_or(|by| by != column && columns.contains(by)) => {}
-                // The other columns usually tell the rows apart, as the id does next to a partition's date.
+                // The other columns usually keep the rows distinct, as in a key of an id and a partition's date.
                 Some(Rule::Shift { .. }) if columns.len() > 1 => drop(checked.unchecked.insert(label)),
                 Some(_) => checked.problems.unfit.push(format!(
                     "{label}: it is in a unique key, and its rule can give two rows the same value; use hash, a fake \
@@ -232,7 +232,8 @@ impl Masker {
     }
 }
 
-/// Dates that move by a subject still join if the subject is a part of the key.
+/// Whether a foreign key still joins after masking. Dates that are shifted per subject do if the subject is part of the
+/// key.
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (

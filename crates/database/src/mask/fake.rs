@@ -4,7 +4,7 @@ use reeve_domain::mask::rules::Fake;
 
 use super::keyed::Key;
 
-/// The longest first name, a dot, the letters and the domain.
+/// The length of the longest first name, a dot, the random letters and the domain.
 pub(super) const EMAIL_CHARS_MAX: usize = 6 + 1 + EMAIL_LETTERS + EMAIL_DOMAIN.len();
 /// 75 bits, so that a billion addresses are unlikely to have two alike.
 const EMAIL_LETTERS: usize = 16;
@@ -54,7 +54,8 @@ const VI_NAMES: [([&str; 6], [&str; 20]); 2] = [
     ]),
 ];
 
-/// Values that differ only in case or in trailing spaces get the same fake. It is cut to `length` characters.
+/// Writes a fake value, truncated to `length` characters. Values that differ only in case or in trailing spaces get the
+/// same one.
 pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, out: &mut String) {
     let (value, start) = (value.trim_end_matches(' '), out.len());
     let lower = value.to_lowercase();
@@ -79,7 +80,7 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
         Fake::Email => {
             out.extend(draws.pick(&FIRST_NAMES).chars().map(|c| c.to_ascii_lowercase()));
             out.push('.');
-            // Addresses that differ only in case do so afterwards too, as a unique index on `text` needs.
+            // Addresses that differ only in case still differ in case afterwards, as a unique index on `text` requires.
             let mut cases = (lower != value).then(|| key.draws(b'c', value));
             for _ in 0..EMAIL_LETTERS {
                 let is_upper = cases.as_mut().is_some_and(|cases| cases.below(2) == 1);

@@ -103,7 +103,8 @@ impl<'a> Document<'a> {
         Some(())
     }
 
-    /// `None`: it becomes null, as does a value of a kind that the rule does not take.
+    /// Masks a scalar. `None` means that it becomes null, which includes a value of a kind that the rule does not
+    /// support.
     fn scalar(&self, rule: &Rule, token: &str) -> Option<String> {
         let is_string = token.starts_with('"');
         let quoted = |text: &str| serde_json::to_string(text).ok();
@@ -116,7 +117,7 @@ impl<'a> Document<'a> {
         };
         let kind = match (rule, is_string) {
             (Rule::Hash, false) => Kind::Integer,
-            // As in a column of that type, so that it still joins.
+            // Hash a UUID as a `uuid` column would, so that the two still join.
             (Rule::Hash, true) if text.len() == 36 && uuid::Uuid::try_parse(&text).is_ok() => Kind::Uuid,
             (Rule::Hash | Rule::Fake(_), true) => Kind::Text,
             (Rule::Shift { .. }, true) if dates::is_iso(&text) => Kind::Date,
@@ -129,7 +130,7 @@ impl<'a> Document<'a> {
         if is_string { quoted(&masked) } else { Some(masked) }
     }
 
-    /// Passes the rest of the value that begins with `first`.
+    /// Skips the rest of the value that begins with `first`.
     fn skip(&mut self, first: &str) -> Option<()> {
         let step =
             |token: &str| i64::from(matches!(token, "{" | "[")) - i64::from(matches!(token, "}" | "]"));
@@ -145,7 +146,7 @@ impl<'a> Document<'a> {
         rest.inspect(|rest| self.rest = rest).is_some()
     }
 
-    /// A sign, a string with its quotes, a number or a word.
+    /// The next token: a punctuation character, a string with its quotes, a number or a word.
     fn token(&mut self) -> Option<&'a str> {
         let rest = self.rest.trim_start();
         let is_sign = |c: char| matches!(c, '{' | '}' | '[' | ']' | ',' | ':');

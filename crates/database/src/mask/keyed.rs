@@ -1,5 +1,5 @@
-//! Keyed permutations that keep a value's length and form, so that it fits every column that the original fits and two
-//! values never become one.
+//! Keyed permutations that preserve a value's length and form. The result fits every column that the original fits, and
+//! distinct values stay distinct.
 //!
 //! They are Feistel networks over SipHash. The values cannot be read without the key, but this is not a certified
 //! cipher.
@@ -17,7 +17,8 @@ const TABLES_END: u32 = 0x2000;
 const CHINESE: (u32, u32) = (0x4e00, 0xa000);
 const KOREAN: (u32, u32) = (0xac00, 0xd780);
 
-/// The lower-case letters beyond ASCII that have exactly one upper-case form, and the characters that are neither.
+/// Two alphabets of non-ASCII characters: the lower-case letters that have exactly one upper-case form, and the
+/// characters that are neither such a letter nor its upper-case form.
 static ALPHABETS: LazyLock<[Vec<char>; 2]> = LazyLock::new(|| {
     let all = || (0x80..TABLES_END).filter_map(char::from_u32);
     let letters: Vec<char> = all().filter(|c| upper_of(*c).is_some()).collect();
@@ -29,24 +30,24 @@ static ALPHABETS: LazyLock<[Vec<char>; 2]> = LazyLock::new(|| {
 #[derive(Clone, Copy)]
 pub(super) struct Key([u8; 16]);
 
-/// What a character is permuted among.
+/// The set within which a character is permuted.
 #[derive(Clone, Copy)]
 enum Class {
-    /// ASCII other than letters and digits stays.
+    /// ASCII characters other than letters and digits are not changed.
     Fixed(char),
-    /// From this code point on.
+    /// The range that starts at this code point.
     Range(u32),
     Table(usize),
 }
 
-/// One place of a number with mixed bases.
+/// One digit of a mixed-radix number.
 #[derive(Clone, Copy)]
 struct Digit {
     value: u32,
     base: u32,
 }
 
-/// Numbers that follow from one hash.
+/// A sequence of pseudo-random numbers derived from one hash.
 pub(super) struct Draws {
     key: Key,
     seed: u128,
@@ -84,7 +85,8 @@ impl Key {
         let (low, high) = band(magnitude, number < 0);
         let bits = u64::BITS - (high - low).leading_zeros();
         let (mut offset, mut is_inside) = (magnitude - low, false);
-        // The network permutes a power of two, and is repeated until the result is in the band again.
+        // The network permutes a range whose size is a power of two, so repeat it until the result is in the band
+        // (cycle walking).
         while !is_inside {
             let (mut left, mut right) = (offset >> (bits / 2), offset & ones(bits / 2));
             for round in (0..ROUNDS).step_by(2) {
@@ -97,7 +99,7 @@ impl Key {
         write!(out, "{}", i128::from(number.signum()) * i128::from(low + offset)).ok()
     }
 
-    /// A half has at most 32 bits, so one word holds all inputs.
+    /// The round function. A half has at most 32 bits, so all inputs fit in one `u64`.
     fn round(&self, round: u8, bits: u32, half: u64) -> u64 {
         let word = half | (u64::from(round) << 32) | (u64::from(bits) << 40) | (u64::from(b'i') << 48);
         siphasher::sip::SipHasher13::new_with_key(&self.0).hash(&word.to_le_bytes())
@@ -108,7 +110,7 @@ impl Key {
         out.push_str(random.into_uuid().hyphenated().encode_lower(&mut [0; 36]));
     }
 
-    /// Takes and gives the hex format of `bytea`.
+    /// The input and the output are in the hex format of `bytea`.
     pub(super) fn bytes(&self, text: &str, out: &mut String) -> Option<()> {
         let bytes = hex::decode(text.strip_prefix("\\x")?).ok()?;
         let digit = |byte: &u8| Digit { value: u32::from(*byte), base: 256 };
@@ -118,8 +120,8 @@ impl Key {
         write!(out, "\\x{}", hex::encode(bytes)).ok()
     }
 
-    /// Digits stay digits and letters stay letters. Case and trailing spaces are kept and change nothing else, so values
-    /// that are equal as `citext` or `char(n)` still are.
+    /// Digits stay digits and letters stay letters. Case and trailing spaces are preserved and do not affect the rest,
+    /// so values that are equal as `citext` or `char(n)` stay equal.
     pub(super) fn text(&self, text: &str, out: &mut String) {
         let trimmed = text.trim_end_matches(' ');
         let (mut form, mut digits) = (self.hasher(b'f'), Vec::with_capacity(trimmed.len()));
@@ -176,7 +178,7 @@ impl Key {
         sign * i64::from(1 + draws.below(days))
     }
 
-    /// Which of `count` results a subject's number gets.
+    /// Picks one of `count` results for a subject's value.
     pub(super) fn step(&self, subject: &str, value: &str, count: u128) -> u128 {
         let mut hasher = self.hasher(b'z');
         hasher.write(value.as_bytes());
@@ -194,7 +196,7 @@ impl Draws {
     /// `bound` is at most 2^16.
     pub(super) fn below(&mut self, bound: u32) -> u32 {
         let needed = u32::BITS - bound.leading_zeros();
-        // Some bits stay unused, so that the last number of a word is as even as the first.
+        // Keep 8 spare bits, so that the last number drawn from a 64-bit word is as uniform as the first.
         if self.bits < needed + 8 {
             self.count ^= 1;
             if self.count == 0 {
@@ -212,8 +214,8 @@ impl Draws {
     }
 }
 
-/// The numbers among which a magnitude is permuted: those up to 9,999, or else those with as many digits that fit the same
-/// integer types.
+/// The range within which a magnitude is permuted. Magnitudes up to 9,999 share one range. A larger one stays among the
+/// numbers that have as many digits and fit the same integer types.
 pub(super) fn band(magnitude: u64, is_negative: bool) -> (u64, u64) {
     let (mut low, mut high) = match magnitude {
         0 => (0, 0),

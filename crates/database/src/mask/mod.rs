@@ -55,7 +55,7 @@ struct ColumnMasker {
     of_type: Type,
     /// The position of the column that decides how far a date or a number moves.
     by: Option<usize>,
-    /// Of the rule `json`.
+    /// The paths of the rule `json`.
     paths: Option<json::Node>,
 }
 
@@ -77,7 +77,7 @@ impl Masker {
         })
     }
 
-    /// Whether each column of `schema.table` that both have a rule for has the same one.
+    /// Whether both maskers have the same rule for each column of `schema.table` that both cover.
     pub fn agrees_with(&self, other: &Masker, table: &str) -> bool {
         match (self.rules.tables.get(table), other.rules.tables.get(table)) {
             (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => {
@@ -87,7 +87,8 @@ impl Masker {
         }
     }
 
-    /// Whether the second column's rule shows more of a value than the first's does. Each is `schema.table` and a name.
+    /// Whether the second column's rule reveals more of a value than the first column's rule. Each column is given as
+    /// `schema.table` and a name.
     pub fn shows_more(&self, (table, column): (&str, &str), (other_table, other): (&str, &str)) -> bool {
         let rule = |table: &str, column: &str| match self.rules.tables.get(table)? {
             TableRule::Columns(rules) => rules.get(column),
@@ -126,7 +127,7 @@ impl Masker {
 }
 
 impl TableMasker {
-    /// Whether no row of the table may pass.
+    /// Whether all rows of the table are omitted.
     pub fn is_left_empty(&self) -> bool {
         self.columns.is_none()
     }
@@ -151,7 +152,7 @@ impl TableMasker {
         Ok(Some(masked))
     }
 
-    /// Appends what becomes of a value under any rule but `null`.
+    /// Appends the masked value, for any rule except `null`.
     fn write(
         &self,
         column: &ColumnMasker,
@@ -227,7 +228,7 @@ fn write_value(
 }
 
 impl Problems {
-    /// One sentence for each.
+    /// One sentence for each problem.
     pub fn lines(&self) -> Vec<String> {
         let missing = self.without_rule.iter().map(|column| format!("{column} has no rule"));
         let mut seen = std::collections::BTreeSet::new();

@@ -40,7 +40,7 @@ impl Capacity {
         }
     }
 
-    /// Says why the settings do not fit.
+    /// Checks that the settings fit the type. The error gives the reason.
     pub(super) fn check(self, noise: &Noise) -> Result<(), &'static str> {
         let is_too_fine = |number: Decimal| self.decimals().is_some_and(|most| number.decimals() > most);
         let is_too_large = |number: Decimal| i128::from(number.0).abs() > self.largest(Decimal::SCALE);
@@ -100,7 +100,7 @@ pub(super) fn write(
         -1 => (-largest, -1),
         _ => (0, 0),
     };
-    // It draws among the allowed values. Clamping a draw would pile results up at the bounds.
+    // Draw among the allowed values. Clamping a draw would pile results up at the bounds.
     let low = low.max(units - reach).max(min.map_or(low, |(_, min)| min));
     let high = high.min(units + reach).min(max.map_or(high, |(_, max)| max));
     let units = low + key.step(subject, value, high.abs_diff(low) + 1) as i128;
@@ -148,7 +148,7 @@ fn rounded_down(number: Decimal, scale: i32) -> i128 {
     scaled.max(-i128::MAX).div_euclid(power(Decimal::SCALE - scale))
 }
 
-/// Of ten, from 1 to the most that fits.
+/// Ten to the power of `exponent`. A negative exponent gives 1, and an overflow saturates.
 fn power(exponent: i32) -> i128 {
     10i128.saturating_pow(exponent.max(0).unsigned_abs())
 }

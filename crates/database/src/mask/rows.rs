@@ -10,7 +10,7 @@ use crate::error::Error;
 const NULL: &str = "\\N";
 
 impl TableMasker {
-    /// Masks whole rows, each with its line break. Also returns how many there are.
+    /// Masks complete rows, each with its line break. Also returns how many there are.
     pub(crate) fn mask_rows(&self, rows: Vec<u8>) -> Result<(Vec<u8>, u64), Error> {
         let Some(columns) = &self.columns else {
             return Ok((Vec::new(), 0));

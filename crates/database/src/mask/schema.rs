@@ -18,13 +18,13 @@ const SEQUENCES: &str = "SELECT n.nspname || '.' || c.relname, s.seqmax FROM pg_
 /// Tables and sequences are named `schema.name`, without quotes.
 #[derive(Debug, Default)]
 pub struct Schema {
-    /// Without partitions.
+    /// The tables, excluding partitions.
     pub tables: BTreeMap<String, Table>,
     /// The partitioned table of each partition.
     pub(super) roots: BTreeMap<String, String>,
     pub(super) unique_keys: BTreeSet<UniqueKey>,
     pub(super) foreign_keys: BTreeSet<ForeignKey>,
-    /// The highest value that each can have.
+    /// Each sequence's maximum value.
     pub(super) sequences: BTreeMap<String, i64>,
 }
 
@@ -57,7 +57,7 @@ pub struct Attribute {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UniqueKey {
     pub(super) table: String,
-    /// Also those in its expressions.
+    /// The key's columns, including those used in its expressions.
     pub(super) columns: Vec<String>,
     /// The columns in the `WHERE` of a partial index.
     pub(super) condition: Vec<String>,

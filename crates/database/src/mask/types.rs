@@ -19,11 +19,11 @@ pub(super) enum Kind {
     Other,
 }
 
-/// A type, or for an array that of its elements.
+/// A column's type, or the element type of an array.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Type {
     pub(super) kind: Kind,
-    /// Of text, in characters.
+    /// The maximum length of a text type, in characters.
     pub(super) length: Option<usize>,
     /// `None`: it is not a number.
     pub(super) capacity: Option<Capacity>,
@@ -72,7 +72,7 @@ impl Type {
         }
     }
 
-    /// Says why a rule does not fit.
+    /// Checks that a rule fits the type. The error gives the reason.
     pub(super) fn check(&self, rule: &Rule) -> Result<(), String> {
         let has_less_than = |chars: usize| self.length.is_some_and(|length| length < chars);
         let why = match (rule, self.kind) {

@@ -1,8 +1,8 @@
 //! Closes a tenant's database for the switch of a move, by taking `CONNECT` from the tenant's roles.
 //!
 //! The change is in the WAL, so a standby that is promoted has it too. The dump role keeps its own `CONNECT`, and takes
-//! the last backup. On a shared server the agent's admission changes the privilege and the mark instead of [`close`] and
-//! [`reopen`].
+//! the last backup. On a shared server, the agent's admission logic changes the privilege and the mark, and [`close`]
+//! and [`reopen`] are not used.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::identifiers::literal;
 use crate::marks::{MARKED, SUPERUSER};
 use crate::server::{Server, Statement};
 
-/// The comment on the migration role of a tenant that is closed. It tells checks and repairs that this is intended.
+/// The comment on the migration role of a closed tenant. It shows checks and repairs that the missing privilege is
+/// intended.
 pub const MARK: &str = "reeve: closed for a move";
 
 /// The backends that are logging in to the databases `$1`. Each holds this lock from before its check of `CONNECT` until
@@ -30,10 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A login that takes longer is stalling, as with `post_auth_delay`, and is ended.
 const LOGIN_MAX: Duration = Duration::from_secs(1);
 const ENDING_MAX: Duration = Duration::from_secs(5);
-/// Long enough for a script that only looks at something, so that it does not fail a move.
+/// How long to wait for a superuser's session to end, so that a short script does not fail a move.
 const SUPERUSER_WAIT: Duration = Duration::from_secs(1);
 
-/// A regular expression for the names of the tenant's logins: its services', its migrations' and personal ones.
+/// A regular expression for the names of the tenant's service, migration and personal logins.
 pub fn logins_of(tenant: &TenantId) -> String {
     format!("^{tenant}_(a|b|mig|r[ow][0-9a-f]{{12}})$")
 }
@@ -71,7 +72,8 @@ pub async fn is_marked(server: &Server, tenant: &TenantId) -> Result<bool, Error
     Ok(query.fetch_one(server).await?)
 }
 
-/// Follows statements that grant `CONNECT` to the tenant, in their transaction.
+/// A statement that revokes `CONNECT` again if the tenant is marked as closed. Run it after statements that grant
+/// `CONNECT`, in the same transaction.
 pub fn keep_closed(tenant: &TenantId) -> Statement {
     let if_closed = format!("CASE WHEN {} THEN {} END", has_mark(tenant), database(tenant));
     admission::change(tenant, &if_closed, "false")
@@ -84,7 +86,8 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
         let query = sqlx::query_scalar::<_, i32>(LOGGING_IN);
         query.bind(&databases[..]).fetch_all(server)
     };
-    // Later logins are refused, and clients that reconnect would never let this end.
+    // Wait only for the logins that are already in progress. Later ones are refused, and reconnecting clients would
+    // keep the list from ever emptying.
     let (began, mut starting) = (Instant::now(), logging_in().await?);
     loop {
         let end =
@@ -103,14 +106,14 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
         }
         if began.elapsed() >= LOGIN_MAX {
             let end = sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid");
-            // The account may not end a superuser's login. Then the limit above applies.
+            // The account may be unable to end a superuser's login. The `ENDING_MAX` timeout above then applies.
             let _ = end.bind(&starting).execute(server).await;
         }
     }
 }
 
-/// Fails if a person works in the database as the superuser of an own server. Neither closing nor freezing would stop
-/// that session's writes.
+/// Fails if a person is connected to the database as the superuser of a server that the agent runs. Neither closing nor
+/// freezing would stop that session's writes.
 ///
 /// Ending the session would not help, because psql connects again. An emergency session that begins later is refused;
 /// see [`is_moving_query`].
@@ -172,7 +175,7 @@ fn database(tenant: &TenantId) -> String {
     format!("(SELECT oid FROM pg_database WHERE datname = '{tenant}')")
 }
 
-/// A boolean expression.
+/// An SQL expression for whether the tenant is marked as closed.
 fn has_mark(tenant: &TenantId) -> String {
     format!(
         "shobj_description(to_regrole('{tenant}_mig')::oid, 'pg_authid') IS NOT DISTINCT FROM {}",

@@ -1,7 +1,7 @@
 //! Compares the copy with the source at one position, while the source takes writes.
 //!
 //! A temporary slot gives a snapshot of the source and its exact position. The copy is brought to that position, and a
-//! snapshot of it is taken too. Changes are applied again while both are hashed.
+//! snapshot of it is taken too. Applying changes resumes while both snapshots are hashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,20 +27,22 @@ use crate::progress::Progress;
 
 /// The code of the error for a copy that is not the same as its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
-/// An operation cuts a line of proof at 400 bytes.
+/// An operation truncates each line of its proof at 400 bytes.
 pub(super) const LIST_BYTES_MAX: usize = 300;
 
-/// How often a table is compared, if it is truncated each time.
+/// The maximum number of attempts to compare a table that keeps being truncated.
 const ROUNDS_MAX: u32 = 5;
 const DEFINITION_TRIES: u32 = 20;
 const DEFINITION_PAUSE: Duration = Duration::from_millis(250);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-/// `pg_class` is read in the snapshot, and the function answers for the present.
+/// Whether a table was rewritten after the snapshot. `pg_class` shows the snapshot's file, and `pg_relation_filenode`
+/// the current one.
 const IS_REWRITTEN: &str =
     "SELECT relfilenode IS DISTINCT FROM pg_relation_filenode(oid) FROM pg_class WHERE oid = $1::bigint::oid";
 
-/// Edits of the query for definitions: what a move changes or copies later, and what versions record differently.
+/// Edits that make the query for definitions ignore what a move changes or copies later, and what PostgreSQL versions
+/// record differently.
 const ALWAYS: [(&str, &str); 6] = [
     ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
     ("concat(r.relpersistence, r.relreplident)", "r.relpersistence::text"),
@@ -119,12 +121,12 @@ pub(super) async fn run<S: Switch>(
     Ok(proof)
 }
 
-/// A line of proof, if there is anything to name.
+/// A line of proof that lists what was not checked, if anything.
 pub(super) fn not_checked(all: &[String]) -> Option<String> {
     (!all.is_empty()).then(|| format!("not checked: {}", differences::list(all, LIST_BYTES_MAX)))
 }
 
-/// A session that writes the source's values as the login's sessions write the target's.
+/// A session on the source that formats values as the login's sessions on the target do.
 pub(super) async fn reader(source: &Source) -> Result<PgConnection, Error> {
     let mut session = source.reader().await?;
     let set = |(name, value): (&str, &str)| {
@@ -156,7 +158,7 @@ pub(super) async fn hash(
     Ok(sum)
 }
 
-/// Returns how many there are.
+/// Returns the number of definitions.
 async fn compare_definitions(
     [source, target]: &mut [PgConnection; 2],
     is_import: bool,
@@ -251,7 +253,7 @@ async fn open_snapshots<S: Switch>(
     // The slot of an attempt that was cancelled may still exist.
     let name = format!("{}_{:08x}", monitor.source.name(), rand::random::<u32>());
     let mut connection = monitor.source.replication().await?;
-    // The slot's position is known only afterwards, and is not before this one.
+    // The slot's position is known only once it is created, but cannot be before this LSN.
     let before = monitor.flushed().await?;
     monitor
         .reporter
@@ -265,7 +267,8 @@ async fn open_snapshots<S: Switch>(
     execute(target, format!("{BEGIN}; SELECT")).await
 }
 
-/// Ends the snapshots, and leaves in `pairs` those that they cannot show. Returns the number of rows in the others.
+/// Compares the rows, and ends the snapshots. Tables that the snapshots could not read stay in `pairs`. Returns the
+/// number of rows compared.
 async fn compare_rows(
     [source, target]: &mut [PgConnection; 2],
     pairs: &mut Vec<Pair>,
@@ -296,7 +299,8 @@ async fn compare_rows(
     Ok(rows)
 }
 
-/// Locks one table at a time. `None`: it stays locked, or was truncated or rewritten, and so looks empty in the snapshot.
+/// Hashes a relation, locking one table at a time. `None` if the lock was not granted, or if the table was truncated or
+/// rewritten and so looks empty in the snapshot.
 async fn hash_in_snapshot(
     session: &mut PgConnection,
     relation: &Relation,
@@ -330,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_edit_finds_its_one_place_in_the_query() {
+    fn each_edit_matches_the_query_exactly_once() {
         for (part, _) in ALWAYS.into_iter().chain(OF_IMPORT).chain([BEFORE_15, BEFORE_14]) {
             assert_eq!(definitions::DEFINITIONS.matches(part).count(), 1, "{part}");
         }

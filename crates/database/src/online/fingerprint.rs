@@ -12,12 +12,12 @@ pub const SCHEMA_CHANGED: &str = "SCHEMA_CHANGED_DURING_MOVE";
 
 const FINGERPRINT: &str = include_str!("fingerprint.sql");
 
-/// A hash for each kind of object, such as "a column". Only those of one server can be compared.
+/// A hash for each kind of object, such as "a column". Only fingerprints from the same server can be compared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(BTreeMap<String, String>);
 
 impl Fingerprint {
-    /// Of the session's database, and of the tables that this publication lists.
+    /// The fingerprint of the session's database, including the tables that this publication lists.
     pub async fn read(session: &mut PgConnection, publication: &str) -> Result<Fingerprint, Error> {
         let query = sqlx::query_as(FINGERPRINT).bind(publication);
         let rows: Vec<(String, String)> = query.fetch_all(session).await?;

@@ -26,7 +26,7 @@ use crate::cdc::connection::Connection;
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// Errors that keep coming for this long end [`run`].
+/// [`run`] fails if errors keep occurring for this long.
 const RECONNECT_FOR: Duration = Duration::from_secs(120);
 /// An error after this long without one begins a new series.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ pub struct Follow {
     /// The side database, and its login.
     pub target: PgConnectOptions,
     pub progress: Progress,
-    /// An attempt that takes longer from the hold on is called off.
+    /// An attempt is cancelled if it takes longer than this, counted from when the clients are held.
     pub max_pause: Option<Duration>,
     /// How long an attempt waits for open transactions.
     pub transaction_wait: Duration,
@@ -97,7 +97,8 @@ pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>
     }
 }
 
-/// A changed schema shows first as a change that cannot be applied, or as a difference.
+/// Returns the underlying cause of an error, if there is one. A schema change first appears as a change that cannot be
+/// applied, or as a difference.
 async fn cause_of(source: &Source, error: Error) -> Error {
     let Ok(mut admin) = source.admin().await else {
         return error;
@@ -108,7 +109,7 @@ async fn cause_of(source: &Source, error: Error) -> Error {
     }
 }
 
-/// What outlives the sessions.
+/// The state that is kept across reconnections.
 struct Follower<'a, S> {
     follow: Follow,
     is_slot_temporary: bool,
@@ -126,7 +127,7 @@ impl<S: Switch> Follower<'_, S> {
             || self.stream.as_ref().is_some_and(Stream::can_resume)
     }
 
-    /// `None`: an attempt was cut short, so its sessions may be inside a statement.
+    /// Returns `None` if an attempt was interrupted, so that its sessions may still be running a statement.
     async fn with_new_sessions(&mut self) -> Result<Option<Vec<String>>, Error> {
         if !self.can_reconnect() {
             let why = "the replication connection has ended, and its temporary slot with it; start again";

@@ -36,21 +36,21 @@ const IDENTITIES: &str = "
 /// One table that the publication must list.
 pub(super) struct Candidate {
     pub table: Table,
-    /// The identity that it has, if it needs `FULL` instead.
+    /// The table's current identity, if it must be replaced by `FULL`.
     pub former: Option<Former>,
     pub is_published: bool,
-    /// Why it cannot be published, to follow its name.
+    /// Why the table cannot be published, worded to follow its name.
     pub obstacle: Option<&'static str>,
 }
 
 /// A replica identity to put back. It is stored in the publication's comment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Former {
-    /// The table may be renamed meanwhile.
+    /// The table's OID, because it may be renamed meanwhile.
     pub oid: i64,
     pub schema: String,
     pub table: String,
-    /// "default" or "nothing". An identity whose index was dropped counts as "nothing", as which it acts.
+    /// "default" or "nothing". An identity whose index was dropped behaves like "nothing", and is recorded as that.
     pub kind: String,
     /// Empty unless it was `USING INDEX`.
     pub index: String,

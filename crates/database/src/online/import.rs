@@ -7,10 +7,10 @@
 pub const START: u8 = b'S';
 /// Followed by a `MoveProgress`.
 pub const PROGRESS: u8 = b'P';
-/// Followed by lines that say what the client has verified. The source is closed, and the copy is complete.
+/// Followed by lines that list what the client has verified. The source is closed, and the copy is complete.
 ///
-/// The step cannot succeed without it, so a client that has not sent it knows that it may reopen the source.
+/// The step cannot succeed without this message, so a client that has not sent it may safely reopen the source.
 pub const DONE: u8 = b'D';
 
-/// The code with which the step fails if the client is gone before that.
+/// The step's error code if the client disconnects before it sends [`DONE`].
 pub const INTERRUPTED: &str = "IMPORT_INTERRUPTED";

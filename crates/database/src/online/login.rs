@@ -29,16 +29,17 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1 AND
 const END_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
     WHERE usename = $1 AND usesysid IN {our_roles}";
 
-/// The settings that the login gets if the account can give them. The isolation checks list them too.
-/// - A statement that waits for autovacuum cancels it only after `deadlock_timeout`, and it may wait in the pause.
-/// - The source has audited each write to an audited table already.
-/// - A client cannot name `transaction_timeout` when it logs in, unless it knows the server's version.
+/// The settings that the login gets if the account can set them. The isolation checks list them too.
+/// - `deadlock_timeout`: a statement cancels a blocking autovacuum only after this long, perhaps during the pause.
+/// - `pgaudit.role`: the source has audited each write to an audited table already.
+/// - `transaction_timeout`: a client cannot set it when it logs in, unless it knows the server's version.
 const OPTIONAL_SETTINGS: &str = "SELECT format('%s = %L', name, value) \
     FROM (VALUES ('deadlock_timeout', '20ms'), ('pgaudit.role', ''), ('transaction_timeout', '0')) AS s (name, value) \
     WHERE CASE name WHEN 'transaction_timeout' THEN current_setting(name, true) IS NOT NULL \
         ELSE has_parameter_privilege(name, 'SET') END";
 
-/// A migration may have revoked a privilege from the owner, and extensions' configuration tables have another owner.
+/// Grants the table privileges that the login lacks. A migration may have revoked one from the owner, and extensions'
+/// configuration tables have another owner.
 const GRANT_MISSING: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN \
     SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'm') AND c.oid >= 16384 AND c.relpersistence <> 't' \
         AND (pg_has_role(current_database(), c.relowner, 'USAGE') OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)) \

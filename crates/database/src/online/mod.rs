@@ -6,7 +6,7 @@
 //! target:  finish
 //! ```
 //! The source's agent runs this for a move, and the CLI for an import. Both write the target through the login of its
-//! side database, which is no superuser.
+//! side database, which is not a superuser.
 
 pub mod apply;
 pub mod closing;

@@ -15,16 +15,16 @@ use super::switch::{Permission, Switch};
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// How long changes are applied before anything else is looked at.
+/// How long changes are applied between checks of anything else.
 pub(super) const SLICE: Duration = Duration::from_millis(5);
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const CHECK_EVERY: Duration = Duration::from_secs(3);
-/// The time left is estimated from this much of the past.
+/// The remaining time is estimated from this much recent history.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 const WAL_PAGE_BYTES: u64 = 8_192;
 
 const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint";
-/// A commit flushes the WAL only if its transaction has written some. The message is for that alone, and is not read.
+/// Emits a message that is never read, because a commit flushes the WAL only if its transaction has written some.
 const MARK: &str = "SELECT (pg_logical_emit_message(true, 'reeve_move', ''::text) - '0/0')::bigint, \
     set_config('synchronous_commit', 'local', true)";
 
@@ -85,13 +85,15 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         Ok(lsn.unsigned_abs())
     }
 
-    /// A position after every commit so far, also asynchronous ones, up to which the source can send its WAL at once.
+    /// A WAL position after every commit so far, including asynchronous ones. The source can send its WAL up to there
+    /// at once.
     pub(super) async fn mark(&mut self) -> Result<u64, Error> {
         let lsn: i64 = sqlx::query_scalar(MARK).fetch_one(&mut self.admin).await?;
         Ok(lsn.unsigned_abs())
     }
 
-    /// Applies for a moment. Returns whether the target has stored exactly the transactions before `limit`.
+    /// Applies changes for one time slice. Returns whether the target has stored exactly the transactions before
+    /// `limit`.
     pub(super) async fn step(
         &mut self,
         stream: &mut Stream,
@@ -130,7 +132,7 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         Ok(tokio::try_join!(finish(work, &is_done), applying)?.0)
     }
 
-    /// Runs `work` that needs the applier, which stays at the position `reached`.
+    /// Runs `work` that needs the applier, and keeps reporting progress. The applier stays at the position `reached`.
     pub(super) async fn while_reporting<T>(
         &mut self,
         reached: u64,
@@ -165,7 +167,8 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
     }
 }
 
-/// Sets the flag afterwards, so that a loop that runs next to `work` is never cancelled inside a statement.
+/// Runs `work` and then sets the flag, so that a concurrent loop can stop by itself instead of being cancelled inside a
+/// statement.
 async fn finish<T>(work: impl Future<Output = Result<T, Error>>, is_done: &AtomicBool) -> Result<T, Error> {
     let result = work.await;
     is_done.store(true, Ordering::Relaxed);
@@ -174,7 +177,7 @@ async fn finish<T>(work: impl Future<Output = Result<T, Error>>, is_done: &Atomi
 
 #[derive(Default)]
 struct Lag {
-    /// When the source had which position, for those that the copy has not reached.
+    /// The source's positions that the copy has not reached, each with the time at which it was observed.
     pending: VecDeque<(Instant, u64)>,
     /// Recent lags in bytes.
     recent: VecDeque<(Instant, u64)>,

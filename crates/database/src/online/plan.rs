@@ -9,10 +9,11 @@ use super::tables::{self, Table, Tables};
 use crate::error::Error;
 
 const OLDEST_MAJOR: i32 = 13;
-/// The tables that one sentence names.
+/// The maximum number of tables that one sentence names.
 const NAMES_MAX: usize = 3;
 
-/// The estimate of the pause: holding clients, closing the source and the swap; then what is checked or copied in it.
+/// Constants for estimating the pause. `FIXED_MS` covers holding clients, closing the source and the swap. The others
+/// cover what is checked or copied during the pause.
 const FIXED_MS: u64 = 500;
 const TABLES_PER_MS: u64 = 5;
 const SEQUENCES_PER_MS: u64 = 5;
@@ -34,7 +35,7 @@ const OBSTACLES: &str = "SELECT what FROM pg_roles, LATERAL (VALUES
             'the source has fewer than two free WAL senders; raise max_wal_senders'),
         (to_regnamespace('_reeve_move') IS NOT NULL, 'the schema _reeve_move is reserved for Reeve; rename yours')
     ) AS checks (is_obstacle, what) WHERE rolname = current_user AND is_obstacle";
-/// Measuring a relation would wait for an exclusive lock on it, so the planner's figure stands in then.
+/// Measuring a relation that is locked exclusively would block, so the planner's estimate is used for it instead.
 const SIZES: &str = "SELECT pg_database_size(current_database()), (
     SELECT coalesce(sum(CASE WHEN oid IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock')
         THEN relpages::bigint * current_setting('block_size')::bigint ELSE pg_total_relation_size(oid) END), 0)::bigint
@@ -106,7 +107,7 @@ fn describe_identities(candidates: &[Candidate], plan: &mut MovePlan) {
 }
 
 async fn estimate(session: &mut PgConnection, tables: &Tables, plan: &mut MovePlan) -> Result<(), Error> {
-    // A condition leaves out the rows that came with the extension, which are nearly all.
+    // Skip tables with a condition: it excludes the rows that came with the extension, which are nearly all of them.
     let configuration = tables.extension_tables.iter().filter(|one| one.condition.is_empty());
     let copied: Vec<_> = tables.unlogged.iter().chain(&tables.views).chain(configuration).collect();
     let oids: Vec<i64> = copied.iter().map(|table| table.oid).collect();

@@ -1,5 +1,5 @@
-//! What a copy stores about itself: up to where it has the source's changes, which applier may write, and whether it is
-//! complete. It changes in the same transaction as the rows.
+//! The state that a copy stores about itself: its position in the source's WAL, which applier may write, and whether it
+//! is complete. It is updated in the same transaction as the rows.
 //!
 //! The copy's login owns these tables and could replace them with views, so only its own sessions may read them.
 

@@ -1,8 +1,8 @@
 //! Creates, checks and removes a move's publication, and the replica identities that it needs.
 //!
-//! PostgreSQL refuses updates and deletes in a published table that has no replica identity. So the publication lists
-//! each table, from the transaction that gives it an identity, and stops publishing before any identity is put back.
-//! What a later process must know is in the publication's comment.
+//! PostgreSQL refuses updates and deletes in a published table that has no replica identity. So each table is added to
+//! the publication in the transaction that gives it an identity, and publishing stops before any identity is restored.
+//! The state that a later process needs is stored in the publication's comment.
 
 use std::time::Duration;
 
@@ -26,19 +26,22 @@ use crate::server::Server;
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
 const VERSION: u32 = 1;
-/// How long other sessions' statements can queue behind a request for an exclusive lock, and the pause until the next.
+/// The lock timeout, which bounds how long other sessions queue after a request for an exclusive lock, and the pause
+/// before the next request.
 const LOCK_TIMEOUT: &str = "100ms";
 const LOCK_PAUSE: Duration = Duration::from_secs(1);
 /// Longer than the default `deadlock_timeout`, after which PostgreSQL cancels an autovacuum that is in the way.
 const VACUUM_TIMEOUT: &str = "2s";
-/// How long `create` and `remove` go on while they get no lock.
+/// How long `create` and `remove` keep trying without getting a lock.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
-/// Waits for the statement of an attempt that was given up. It ends with the session. The keys spell "reev" and "move".
+/// Takes a session-level advisory lock, and so waits for any statement of an abandoned attempt. The keys spell "reev"
+/// and "move".
 const EXCLUDE_OTHERS: &str = "SET lock_timeout = '10s'; SELECT pg_advisory_lock(1919247734, 1836021349)";
-/// A tenant can create a publication too. `$1`: the role that owns Reeve's, or NULL on a foreign server.
+/// The moves' publications. A tenant can create a publication too, so `$1` is the role that owns Reeve's, or NULL on a
+/// foreign server.
 const PUBLICATIONS: &str = "SELECT pubname::text, obj_description(oid, 'pg_publication') FROM pg_publication \
     WHERE starts_with(pubname, 'reeve_move_') AND coalesce(pg_get_userbyid(pubowner) = $1, true) ORDER BY 1";
 /// `pg_shdepend` is shared, so no tenant's database has to be opened. Change streams' publications count too.
@@ -50,7 +53,7 @@ const HISTORY: &str = "SELECT concat_ws(' ', system_identifier, CASE WHEN pg_is_
     WHEN to_regproc('aurora_version') IS NULL THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END) \
     FROM pg_control_system()";
 const PUBLISHES_GENERATED: &str = "SELECT current_setting('server_version_num')::integer >= 180000";
-/// Those of the tables `$1` that have `FULL`: their names, and whether they still have their index `$2`.
+/// The tables among `$1` that have `FULL`: their names, and whether they still have their index `$2`.
 const STILL_FULL: &str = "SELECT c.oid::bigint, format('%I.%I', n.nspname, c.relname), EXISTS ( \
         SELECT FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid WHERE i.indrelid = c.oid AND x.relname = index) \
     FROM unnest($1::bigint[], $2::text[]) AS former (id, index) JOIN pg_class c ON c.oid = id::oid \
@@ -68,7 +71,7 @@ const IS_UNFIT: &str = "SELECT EXISTS (SELECT FROM pg_publication p JOIN pg_publ
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
     version: u32,
-    /// Stored before any of them is changed.
+    /// The original replica identities, stored before any of them is changed.
     identities: Vec<Former>,
     /// Set once all tables are published.
     baseline: Option<Baseline>,
@@ -86,7 +89,7 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
     let name = source.checked_name()?;
     let mut session = source.admin().await?;
     execute(&mut session, EXCLUDE_OTHERS.to_owned()).await?;
-    // Removing it would take away identities that this one relies on.
+    // Refuse if another move has a publication: its cleanup would remove identities that this move relies on.
     let existing = list(source, &mut session).await?;
     if let Some((other, _)) = existing.iter().find(|(other, _)| other != name) {
         let why =
@@ -136,8 +139,8 @@ pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Er
     baseline.fingerprint.check(&Fingerprint::read(session, source.name()).await?)
 }
 
-/// Stops publishing if DDL has taken a table's identity, so that its updates work again. [`check`] fails from then on.
-/// Returns whether it did.
+/// Stops publishing if DDL has removed a table's replica identity, so that its updates work again. [`check`] fails from
+/// then on. Returns whether it stopped.
 pub async fn stop_if_unfit(source: &Source) -> Result<bool, Error> {
     let name = source.checked_name()?;
     let mut session = source.admin().await?;
@@ -156,15 +159,15 @@ pub async fn remove(source: &Source) -> Result<(), Error> {
     remove_in(source, &mut source.admin().await?).await
 }
 
-/// The same without the slot, in an admin session that is open already: a closed source admits no new one. The session
-/// keeps others from changing a move's publication until it ends.
+/// Like [`remove`], but keeps the slot, and uses an open admin session because a closed source admits no new one. Until
+/// that session ends, no other session can change a move's publication.
 pub async fn remove_in(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let name = source.checked_name()?;
     execute(session, EXCLUDE_OTHERS.to_owned()).await?;
     let Some(record) = read(source, session).await? else {
         return Ok(());
     };
-    // It is dropped last, because its comment says what is left to do.
+    // The publication is dropped last, because its comment records what is left to do.
     execute(session, publish_nothing(name)).await?;
     put_back(session, &record.identities).await?;
     execute(session, format!("DROP PUBLICATION {name}")).await
@@ -218,7 +221,7 @@ async fn unpublished(session: &mut PgConnection, name: &str) -> Result<Vec<Candi
     Ok(candidates)
 }
 
-/// One table in each transaction, so that it can be part of no deadlock.
+/// Publishes one table per transaction, so that it cannot take part in a deadlock.
 async fn publish(
     session: &mut PgConnection,
     name: &str,
@@ -294,8 +297,8 @@ async fn put_back(session: &mut PgConnection, identities: &[Former]) -> Result<(
     }
 }
 
-/// A change stream may have published the table while it had `FULL`. One without event triggers would notice only at
-/// its next poll that the identity is gone, and until then the table's updates would fail.
+/// Removes a table from a polling stream's publication, to which it may have been added while it had `FULL`. The stream
+/// would notice the lost identity only at its next poll, and the table's updates would fail until then.
 async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) -> Result<(), Error> {
     let publication = polling::PUBLICATION;
     let is_listed = sqlx::query_scalar(IS_LISTED).bind(oid).bind(publication);
@@ -305,7 +308,8 @@ async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) 
     }
 }
 
-/// Begins a transaction with a script that locks one table. False, with no transaction, if another session has the lock.
+/// Begins a transaction with a script that locks one table. Returns false, with no open transaction, if another session
+/// holds the lock.
 async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> Result<bool, Error> {
     // A later commit flushes the WAL.
     let begin =
@@ -314,8 +318,8 @@ async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> R
     if run_unless_locked(session, attempt.clone()).await? {
         return Ok(true);
     }
-    // This lock holds up no read or write. It is released first: a session that upgrades its own lock could otherwise
-    // fail with a deadlock.
+    // Waiting for this lock cancels autovacuum, and blocks no reads or writes. It is released before the retry, because
+    // upgrading a lock can deadlock.
     let cancel_vacuum =
         format!("{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT", begin(VACUUM_TIMEOUT));
     Ok(run_unless_locked(session, cancel_vacuum).await? && run_unless_locked(session, attempt).await?)
@@ -355,7 +359,7 @@ async fn read(source: &Source, session: &mut PgConnection) -> Result<Option<Reco
     record.filter(|it| it.version == VERSION).map(Some).ok_or_else(unreadable)
 }
 
-/// It locks no table.
+/// A statement that stops all publishing. It locks no table.
 fn publish_nothing(name: &str) -> String {
     format!("ALTER PUBLICATION {name} SET (publish = '')")
 }

@@ -27,7 +27,8 @@ const IN_USE: &str = "55006";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const UNDEFINED_OBJECT: &str = "42704";
 
-/// `pg_class` is read in the snapshot, and the function answers for the present.
+/// Whether a table was rewritten after the snapshot. `pg_class` shows the snapshot's file, and `pg_relation_filenode`
+/// the current one.
 const IS_REWRITTEN: &str = "SELECT EXISTS (SELECT FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid))";
 const STATE: &str = "SELECT wal_status IS NOT DISTINCT FROM 'lost', (confirmed_flush_lsn - '0/0')::bigint, \
@@ -35,7 +36,7 @@ const STATE: &str = "SELECT wal_status IS NOT DISTINCT FROM 'lost', (confirmed_f
     FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database() AND NOT pg_is_in_recovery()";
 const RETAINED: &str = "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0)::bigint \
     FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database()";
-/// With the temporary slots that a move names after its own.
+/// The move's slot, and its temporary slots, whose names begin with the same text.
 const OF_MOVE: &str = "SELECT slot_name::text FROM pg_replication_slots \
     WHERE starts_with(slot_name, $1) AND database = current_database()";
 /// A slot in another database belongs to another program or cluster, whatever its name.
@@ -44,7 +45,7 @@ const ON_SERVER: &str = "SELECT slot_name::text, database::text, pg_is_in_recove
         pg_size_bytes(current_setting('max_slot_wal_keep_size')) \
     FROM pg_replication_slots WHERE datoid IN {our_databases} AND slot_name ~ '^reeve_move_[0-9a-f]{16}'";
 
-/// A new slot, and the database as it was where the slot begins.
+/// A new slot, with a snapshot of the database at the slot's start.
 pub struct Start {
     /// `snapshot_id` is valid while this is idle. A temporary slot ends with it.
     pub connection: Connection,
@@ -88,9 +89,11 @@ pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> 
     Err(Error::retry(TABLE_LOCKED, why))
 }
 
-/// False if a table has been truncated or rewritten since the snapshot, in which it then looks empty, or may be soon.
-/// Materialized views stay free for `REFRESH`, since the pause copies those that differ.
-/// It waits for no lock: that could close a deadlock, in which PostgreSQL may cancel the tenant's statement.
+/// Locks the tables in the snapshot. Returns false if a lock is unavailable, or if a table was truncated or rewritten
+/// since the snapshot and so looks empty in it.
+///
+/// Materialized views are not locked against `REFRESH`, since those that differ are copied during the pause. It never
+/// waits for a lock: that could cause a deadlock, in which PostgreSQL may cancel the tenant's statement.
 async fn lock_in_snapshot(
     session: &mut PgConnection,
     snapshot_id: &str,

@@ -117,7 +117,8 @@ impl Source {
     }
 }
 
-/// They are set after the login, because PostgreSQL refuses a login that names a setting of a later version.
+/// Settings that are applied after the login, because PostgreSQL refuses a login that names a setting of a later
+/// version.
 fn foreign_settings(extra: (&'static str, &str)) -> SessionSettings {
     // Not every operating system supports this one.
     let settings = SessionSettings::unprivileged(u32::MAX).without("client_connection_check_interval");
@@ -130,7 +131,8 @@ async fn open_foreign(
 ) -> Result<PgConnection, Error> {
     let mut session = connect(options).await.map_err(|error| match error {
         sqlx::Error::Database(_) => Error::from(error).of("cannot log in to the source"),
-        // Such as a certificate that cannot be verified, which the server's log does not explain.
+        // For example an unverifiable certificate. Keep the text, because the server's log does not explain such
+        // errors.
         other => Error::retry("CONNECTION", format!("cannot connect to the source: {other}")),
     })?;
     sqlx::raw_sql(ours(foreign_settings(extra).statement())).execute(&mut session).await?;

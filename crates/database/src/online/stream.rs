@@ -15,7 +15,8 @@ use crate::error::Error;
 pub(super) const NO_LIMIT: u64 = u64::MAX;
 
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
-/// The most changes that are kept for a target that restarts. Only a single larger transaction exceeds it.
+/// The maximum size of the changes that are buffered in case the target restarts. Only a single larger transaction
+/// exceeds it.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 
 /// One replication connection, which outlives the target's sessions.
@@ -29,13 +30,13 @@ pub(super) struct Stream {
     is_in_transaction: bool,
     /// The first message of a transaction beyond the limit.
     held_back: Option<Bytes>,
-    /// The messages since `stored`, each after its length. `None`: there were too many.
+    /// The messages since `stored`, each prefixed by its length. `None` if there were too many.
     unstored: Option<BytesMut>,
     /// The source describes each table only once.
     relations: BTreeMap<u32, Bytes>,
     is_connected: bool,
     flushed_at: Instant,
-    /// The changed rows up to `stored`, and those of them that earlier appliers took.
+    /// The number of changed rows up to `stored`. The next field counts those that earlier appliers wrote.
     rows_stored: u64,
     rows_of_earlier_appliers: u64,
 }
@@ -151,7 +152,7 @@ impl Stream {
         read.map(|()| true)
     }
 
-    /// The state changes before the applier is awaited, so that [`Stream::resume`] is right whenever that fails.
+    /// Updates the state before it awaits the applier, so that [`Stream::resume`] is correct if the applier fails.
     async fn pass_on(&mut self, message: Bytes, limit: u64) -> Result<(), Error> {
         let kind = Kind::of(&message);
         match kind {
@@ -187,7 +188,7 @@ impl Stream {
         }
     }
 
-    /// Between two transactions.
+    /// Call only between two transactions.
     async fn flush(&mut self) -> Result<(), Error> {
         if self.reached > self.stored {
             self.stored = self.applier.flush(self.reached).await?;
@@ -215,7 +216,7 @@ impl Kind {
     fn of(message: &[u8]) -> Kind {
         match message.split_first() {
             Some((b'B', mut rest)) if rest.len() >= 8 => Kind::Begin { commit_lsn: rest.get_u64() },
-            // After the flags, and where the record begins.
+            // The end LSN follows the flags and the commit LSN.
             Some((b'C', rest)) if rest.len() >= 17 => Kind::Commit { end_lsn: (&rest[9..]).get_u64() },
             Some((b'R', mut rest)) if rest.len() >= 4 => Kind::Relation(rest.get_u32()),
             _ => Kind::Other,

@@ -3,7 +3,7 @@
 //! ```text
 //! hold ─► wait for open transactions ─► close ─► check the schema ─► apply to the end ─► remainder ─► complete
 //! ```
-//! Closing the source is what makes it safe. The hold only spares the clients errors.
+//! Closing the source is what makes the switch safe. The hold only protects clients from errors.
 
 use std::time::Duration;
 
@@ -24,12 +24,14 @@ use crate::error::Error;
 const NOTICE: Duration = Duration::from_millis(100);
 /// How long clients that ignore the hold are waited for, once the earlier transactions have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
-/// An attempt begins when catching up takes no longer than this. Each round that is slower raises it, up to the second.
+/// The initial and the maximum threshold. An attempt begins when a catch-up round takes no longer than the threshold,
+/// which each slower round raises.
 const SMALL_LAG: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
-/// An attempt that makes no progress for this long is called off. The next one gets twice as long, up to the second.
+/// The initial and the maximum stall timeout. An attempt that makes no progress for that long is cancelled, and the
+/// next one gets twice as long.
 const STALL_MAX: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(40)];
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-/// Each of them is an outage for the tenant.
+/// The maximum number of attempts that may exceed `max_pause`. Each one is an outage for the tenant.
 const OVERRUNS_MAX: u32 = 3;
 const WAIT_SLICE: Duration = Duration::from_millis(100);
 const REOPEN_MAX: Duration = Duration::from_secs(20);
@@ -45,11 +47,11 @@ const OWN_PIDS: &str = "SELECT pg_backend_pid() \
 /// if it has called `close`, and `hold(false)`. A future may be dropped when the pause has lasted too long, so `reopen`
 /// must also undo a `close` that was cut short. A caller that drops [`super::follow::run`] reopens the source itself.
 pub trait Switch: Send {
-    /// Asked twice a second, from the start. It must answer at once: the changes wait meanwhile.
+    /// Called twice a second, from the start. It must return at once, because no changes are applied meanwhile.
     fn permission(&mut self) -> impl Future<Output = Result<Permission, Error>> + Send;
 
-    /// Asks the clients to hold new transactions, or ends that. Returns whether they are held; if not, the attempt is
-    /// called off. Where there are no clients to ask, it returns `is_on`.
+    /// Asks the clients to hold new transactions, or releases them. Returns whether they are held; if not, the attempt
+    /// is called off. If there are no clients to ask, it returns `is_on`.
     fn hold(&mut self, is_on: bool) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Makes the source refuse new sessions, ends all others that could write, and verifies that. The sessions
@@ -59,8 +61,8 @@ pub trait Switch: Send {
     /// Undoes `close`. Safe to repeat.
     fn reopen(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// An SQL condition on the columns of `pg_stat_activity`: the switch waits for this session's transaction. The
-    /// follower adds that it is a client's session in the source's database, and not one of its own.
+    /// An SQL condition on `pg_stat_activity` that selects the sessions whose transactions the switch waits for. The
+    /// follower further limits it to client sessions in the source's database, other than its own.
     fn tenant_sessions(&self) -> String;
 
     /// Called twice a second, and when the phase changes.
@@ -73,7 +75,7 @@ pub struct Permission {
     pub may_switch: bool,
     /// Transactions that outlast the wait are ended.
     pub force: bool,
-    /// Why it may not, in words for the operator.
+    /// Why the switch may not begin, as a message for the operator.
     pub waiting_for: String,
 }
 
@@ -85,7 +87,7 @@ pub(super) struct Attempts {
     backoff: Backoff,
     /// Why the last one was called off.
     called_off: String,
-    /// How many have closed the source, and then exceeded `max_pause`.
+    /// The number of attempts that closed the source and then exceeded `max_pause`.
     overruns: u32,
 }
 
@@ -105,14 +107,14 @@ struct Attempt<'a, 'b, 'c, S> {
 enum Ending {
     Complete,
     CalledOff,
-    /// After this long, inside a statement.
+    /// Interrupted after this long, while a statement was running.
     CutShort(Duration),
 }
 
 /// A session of the tenant that is in a transaction, or has just been.
 struct Busy {
     role: String,
-    /// Of its transaction.
+    /// The age of its transaction.
     age: Option<Duration>,
 }
 
@@ -228,7 +230,7 @@ impl Attempts {
         let (progress, began) = (reporter.progress.clone(), Instant::now());
         let (max_pause, stall_max) = (self.max_pause, self.stall_max);
         let has_all = tokio::select! {
-            // The limits come first, because a fast copy uses up the task's budget, and so would starve them.
+            // Poll the timeouts first. A fast copy uses up the task's Tokio budget, and would starve them.
             biased;
             () = sleep(max_pause.unwrap_or_default()), if max_pause.is_some() => None,
             () = progress.stalled(began, stall_max) => {
@@ -278,7 +280,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         }
     }
 
-    /// Returns whether the target has all of the closed source. If not, `doing` has the reason.
+    /// Returns whether the source is closed and the target has all of its data. If not, `doing` has the reason.
     async fn close_and_copy(&mut self) -> Result<bool, Error> {
         self.now_waits_for("the hold of the clients");
         if !self.monitor.reporter.switch.hold(true).await? || !self.wait_for_transactions().await? {
@@ -287,7 +289,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         self.now_waits_for("the source to close");
         self.closed_at = Some(Instant::now());
         self.monitor.reporter.switch.close(&self.own_pids).await?;
-        // Any session could commit it later.
+        // A prepared transaction blocks the switch, because any session could commit it later.
         if let Some(prepared) = prepared(&mut self.monitor.admin).await? {
             self.doing = prepared;
             return Ok(false);
@@ -390,7 +392,7 @@ impl std::fmt::Display for Busy {
     }
 }
 
-/// The oldest prepared transaction, in words.
+/// Describes the oldest prepared transaction.
 async fn prepared(admin: &mut PgConnection) -> Result<Option<String>, Error> {
     let oldest: Option<(Option<String>, i64)> = sqlx::query_as(PREPARED).fetch_optional(admin).await?;
     Ok(oldest.map(|(role, age_ms)| {

@@ -1,4 +1,4 @@
-//! Sorts a database's relations by how their contents reach the copy.
+//! Groups a database's relations by how their contents reach the copy.
 
 use sqlx::PgConnection;
 
@@ -42,7 +42,7 @@ pub struct Table {
     pub oid: i64,
     pub schema: String,
     pub name: String,
-    /// Unquoted, and without generated ones. Empty for a sequence.
+    /// The column names, unquoted, excluding generated columns. Empty for a sequence.
     pub columns: Vec<String>,
     /// False only for a materialized view `WITH NO DATA`.
     pub is_populated: bool,

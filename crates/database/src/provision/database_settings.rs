@@ -59,7 +59,7 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
     Ok(())
 }
 
-/// Gives the tenant's database the settings and the large objects that its channel has got since it was created.
+/// Applies the settings and large-object support that the tenant's channel has gained since the database was created.
 pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error> {
     let query = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
         FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \
@@ -115,7 +115,7 @@ fn statements(tenant: &TenantId, database: &str, settings: &DatabaseSettings) ->
     for (name, value) in settings {
         let (is_list, name, value) = (name == "search_path", quoted(name), literal(value));
         statements.push(match is_list {
-            // SET would take the whole list for the name of one schema.
+            // `SET` would read the entire list as the name of one schema.
             true => format!(
                 "SELECT set_config('search_path', {value}, true); {alter} SET {name} FROM CURRENT; \
                  SET LOCAL search_path TO DEFAULT"

@@ -48,7 +48,8 @@ pub fn revocations(server: &Server, roles: &[String]) -> Vec<Statement> {
     statements
 }
 
-/// Runs [`revocations`] in a database that names the roles. On a shared server, that may be closed to the account.
+/// Runs [`revocations`] in a database that refers to the roles. On a shared server, the account may have no access to
+/// that database.
 pub(crate) async fn revoke_in(
     server: &Server,
     database: &str,
@@ -67,7 +68,7 @@ const LEND_ALL_DATA: [&str; 2] = [
     "EXECUTE format('GRANT pg_read_all_data TO %s', given.giver);",
     "EXECUTE format('REVOKE pg_read_all_data FROM %s', given.giver);",
 ];
-/// For an account that may be unable to grant that role.
+/// The alternative for an account that may be unable to grant `pg_read_all_data`.
 const LEND_SCHEMAS: [&str; 2] = [
     "lent := (SELECT string_agg(quote_ident(nspname), ', ') FROM pg_namespace WHERE nspowner IN {our_roles}
         AND NOT has_schema_privilege(given.giver::oid, oid, 'USAGE'));
@@ -75,9 +76,9 @@ const LEND_SCHEMAS: [&str; 2] = [
     "IF lent IS NOT NULL THEN EXECUTE format('REVOKE USAGE ON SCHEMA %s FROM %s', lent, given.giver); END IF;",
 ];
 
-/// `DROP OWNED` revokes only what an object's owner granted. A privilege that another role passed on must be revoked as
-/// that role, which runs no tenant's code. That role needs access to the schema and the owner's grant option, and may
-/// have lost both, so this transaction lends them.
+/// Revokes privileges that were granted by a role other than the object's owner, which `DROP OWNED` misses. They must
+/// be revoked as the grantor; this runs no tenant's code. The grantor needs access to the schema and the owner's grant
+/// option. It may have lost both, so this transaction grants them temporarily.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

@@ -7,7 +7,7 @@ use crate::identifiers::Ident;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Each takes a lock until its transaction ends, and PostgreSQL's lock table is small.
+/// Large objects per transaction. Each takes a lock until the transaction ends, and PostgreSQL's lock table is small.
 const BATCH: usize = 1_000;
 const NEXT: &str = "SELECT oid::bigint FROM pg_largeobject_metadata \
     WHERE lomowner IN (to_regrole($1 || '_a')::oid, to_regrole($1 || '_b')::oid) LIMIT $2";

@@ -10,8 +10,8 @@ const ICU_COLLATIONS: &str =
 
 /// The options of `CREATE DATABASE` for a locale; empty for none.
 ///
-/// PostgreSQL accepts almost any text as an ICU locale and then sorts by the root locale, so each part is checked here.
-/// The combination is not: ICU resolves `zh-CN` and `en-VN` without having a collation of that name.
+/// PostgreSQL accepts almost any text as an ICU locale and then sorts by the root locale, so each subtag is checked
+/// here. Their combination is not checked: ICU resolves `zh-CN` and `en-VN` without having a collation of that name.
 pub(super) async fn options(server: &Server, locale: &str) -> Result<String, Error> {
     if locale.is_empty() {
         return Ok(String::new());

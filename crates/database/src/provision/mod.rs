@@ -85,7 +85,7 @@ pub(crate) async fn grant_schemas(server: &Server, database: &str, tenant: &Tena
     })
 }
 
-/// A `REVOKE` on another role's object only warns, so its result is read.
+/// Verifies the revocations, because a `REVOKE` on another role's object only warns.
 async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, Error> {
     if server.capabilities().has(Capability::BuiltInPrivileges) {
         return Ok(Vec::new());
@@ -113,7 +113,7 @@ pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Err
 }
 
 pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), Error> {
-    // FORCE ends the sessions in it, but first waits for those that have locked it.
+    // FORCE ends the database's sessions, but first waits for any session that has locked the database.
     let drop = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", quoted(database));
     let dropped = server.execute_outside_transaction_ending_blockers(drop).await;
     dropped.map_err(|error| match error.code() {
@@ -155,14 +155,16 @@ pub fn database_grants(tenant: &TenantId) -> Vec<Statement> {
     grants_with_connect(tenant.as_str(), tenant, &Ident::of(tenant))
 }
 
-/// The same on any server, for a database of any name. On a shared server they do not admit the tenant.
+/// Like [`database_grants`], for any server and any database name. On a shared server these grants do not admit the
+/// tenant.
 pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Statement> {
     let connects = match server.is_shared() {
         true => Ident::role(tenant, RoleSuffix::Mig),
         false => Ident::of(tenant),
     };
     let mut grants = grants_with_connect(database, tenant, &connects);
-    // Otherwise each of its logins would search all the roles that it has joined, thousands of them, for the owner.
+    // Grant the account `CONNECT` directly. Otherwise each of its logins would search its thousands of role memberships
+    // for the owner role.
     let direct = format!("GRANT CONNECT ON DATABASE {} TO CURRENT_USER", quoted(database));
     grants.extend((!server.capabilities().has(Capability::ActAsAnyRole)).then_some(direct));
     grants

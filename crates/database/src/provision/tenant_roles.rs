@@ -11,7 +11,8 @@ use crate::server::{Server, Statement};
 use crate::tenant::{Slot, TenantSpec};
 
 const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
-/// Something depends on a role, uses it, or was changed while it was revoked ("tuple concurrently updated").
+/// The SQLSTATEs for a role that has dependents or is in use, and for a concurrent change of privileges ("tuple
+/// concurrently updated").
 const IN_USE: [&str; 3] = ["2BP01", "55006", "XX000"];
 const DROPS_MAX: usize = 5;
 
@@ -44,7 +45,7 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
     }
 }
 
-/// What the migration role makes belongs to the owner of objects.
+/// A statement that makes the migration role act as the owner role, which then owns the objects that migrations create.
 pub fn acts_as_owner(tenant: &TenantId) -> Statement {
     format!(
         "ALTER ROLE {} SET role = {}",
@@ -72,7 +73,8 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
             // A database that referred to them at the last attempt may do so again at any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
-            // The roles are dropped in the last database's transaction, so each database is the last in turn.
+            // The roles are dropped in the last database's transaction, so put a different database last at each
+            // attempt.
             let index = tried % naming.len().max(1);
             naming.rotate_left(index);
         }
@@ -112,9 +114,9 @@ async fn drop_with_grants(
     grants::revoke_in(server, last, &statements).await
 }
 
-/// Refuses as long as the tenant's roles own anything outside its own database: a database of another name, or objects in
-/// one. An operator may have restored them on purpose. Default privileges do not count: they go with their role.
-/// Nor do large objects on a shared server, which a tenant can create in any database that is open to `PUBLIC`.
+/// Fails if the tenant's roles own anything outside its own database: another database, or objects in one. An operator
+/// may have restored them on purpose. Default privileges do not count, since they are dropped with their role. Nor do
+/// large objects on a shared server, which a tenant can create in any database that is open to `PUBLIC`.
 pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let owned: Vec<String> = sqlx::query_scalar(
         "SELECT DISTINCT CASE s.dbid WHEN 0 THEN pg_describe_object(s.classid, s.objid, 0) \

@@ -1,7 +1,7 @@
 //! The login that dumps one tenant's databases on a shared server.
 //!
-//! It has the privileges of the tenant's own roles, because `pg_read_all_data` would also open other people's databases.
-//! Only the process that admitted it last knows its password.
+//! It has the privileges of the tenant's own roles, because `pg_read_all_data` would also give access to unrelated
+//! databases. Only the process that admitted it last knows its password.
 
 use super::{create_if_missing, joined};
 use crate::admission;
@@ -11,7 +11,8 @@ use crate::scram::quick_verifier;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// A large object belongs to the login that created it, so the logins are among the roles that it joins.
+/// Makes the dump login a member of the tenant's roles. That includes the logins, because a large object belongs to the
+/// login that created it.
 const JOIN: &str = "DO $reeve$ DECLARE one name; BEGIN FOR one IN SELECT rolname FROM pg_roles \
     WHERE rolname ~ '^$tenant(_ddl|_a|_b|_r[ow][0-9a-f]{12})?$' AND oid IN {our_roles} \
         AND oid NOT IN (SELECT roleid FROM pg_auth_members WHERE member = to_regrole('$tenant_dump')::oid) \

@@ -7,7 +7,7 @@ use crate::identifiers::{Ident, literal};
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
-/// How often to check that terminated sessions are gone.
+/// How many times to check that terminated sessions are gone.
 const POLLS_MAX: u32 = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -28,7 +28,7 @@ pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limi
     if server.capabilities().has(Capability::BypassRls) {
         disabled.push_str(" NOBYPASSRLS");
     }
-    // A session may have changed its own role, and hold that row.
+    // A session may have altered its own role, and still hold the lock on that catalog row.
     server.execute_ending_blockers("postgres", &[disabled]).await
 }
 

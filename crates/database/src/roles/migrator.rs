@@ -38,7 +38,8 @@ pub async fn disable_after_error(server: &Server, tenant: &TenantId) {
     }
 }
 
-/// Enables the role for a migration tool, whose pool may open several sessions. The database has five to spare.
+/// Enables the role for a migration tool, whose pool may open several sessions. The database has five spare connections
+/// for this.
 pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
@@ -68,7 +69,7 @@ async fn enable(
     let until = expiry(server).await?;
     let mut opened = expiring::enable(&Ident::role(tenant, RoleSuffix::Mig), &verifier(&password), &until);
     if server.capabilities().has(Capability::BypassRls) {
-        // It applies only while a session leaves the owner's role; see `schema::row_security`.
+        // `BYPASSRLS` takes effect only while a session is not acting as the owner role; see `schema::row_security`.
         opened.push_str(" BYPASSRLS");
     }
     server.in_one_transaction("postgres", &[opened]).await?;

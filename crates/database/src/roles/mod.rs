@@ -21,7 +21,7 @@ pub(crate) const LOAD_ROLE: &str = "ctl_load";
 /// cluster in addition to its password; see `online::login`.
 pub(crate) const MOVE_ROLE: &str = "ctl_move";
 
-/// Lets the dump role log in to a database. On a server that is not shared, it writes nothing if that can already.
+/// Lets the dump role log in to a database. On a server that is not shared, it writes nothing if the role already can.
 pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
     match server.is_shared() {
         true => dump_login::admit(server, database).await,
@@ -49,8 +49,8 @@ pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Res
     Ok(admitted.fetch_optional(session).await?.unwrap_or(false))
 }
 
-/// The options of `CREATE ROLE` for any of Reeve's roles. On a shared server the cluster's mark joins it, which also
-/// gives the account its privileges.
+/// The options of `CREATE ROLE` for any of Reeve's roles. On a shared server the cluster's mark role becomes a member
+/// of the new role, which also gives the account the new role's privileges.
 pub(crate) fn joined(server: &Server, options: &str) -> String {
     match server.mark_role() {
         Some(mark) => format!("{options} ROLE {mark}"),
@@ -60,7 +60,7 @@ pub(crate) fn joined(server: &Server, options: &str) -> String {
 
 /// Statements that give what these roles own in one database to `heir`, a quoted name, and revoke their privileges.
 ///
-/// `REASSIGN OWNED` also takes databases and tablespaces. On a shared server those would be another's, so the
+/// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server those would not be Reeve's, so the
 /// statements fail if the roles own one.
 pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
     let list = |form: fn(&str) -> String| roles.iter().map(|role| form(role)).collect::<Vec<_>>().join(", ");
@@ -78,7 +78,7 @@ pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
     statements
 }
 
-/// Two sessions may do this at once.
+/// SQL that creates a role unless it exists. It is safe to run in two sessions at once.
 pub(crate) fn create_if_missing(role: &str, options: &str) -> String {
     format!(
         "DO $reeve$ BEGIN IF to_regrole('{role}') IS NULL THEN CREATE ROLE {role} {options}; END IF; \

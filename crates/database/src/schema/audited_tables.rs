@@ -13,7 +13,7 @@ use crate::server::Server;
 
 pub const AUDIT_ROLE: &str = "ctl_audit";
 const UNSEEN: &str = include_str!("audited_tables_unseen.sql");
-/// Its comment holds, as JSON, the list that was last applied.
+/// The ledger table. Its comment holds, as JSON, the list of audited tables that was last applied.
 const LEDGER: &str = "_reeve.schema_migrations";
 const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
@@ -45,8 +45,9 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 
 /// Makes the marks match the channel's list, and returns warnings about what is not audited.
 ///
-/// A table that a migration has renamed or detached keeps its mark. Marks are removed only when the list has lost a
-/// name, and only at the newest version, for which the list is written. There, a name without a table is an error.
+/// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a name was removed
+/// from the list, and only at the newest version, which the list describes. At that version, a name that matches no
+/// table is an error.
 pub async fn settle(
     server: &Server,
     session: &mut PgConnection,
@@ -81,7 +82,7 @@ pub async fn settle(
     }
 }
 
-/// Also notes the list.
+/// SQL that removes the marks that are no longer wanted, and records the list.
 fn unmark_statements(setup: &Setup) -> String {
     let is_empty = patterns(setup).is_empty();
     let list = literal(&serde_json::json!({"version": 1, "audited_tables": patterns(setup)}).to_string());

@@ -11,7 +11,7 @@ use super::ledger::{self, Ledger, Versions};
 use crate::error::Error;
 use crate::identifiers::tenants_own;
 
-/// What a dump says that it has.
+/// The migrations that a dump has.
 pub(crate) enum Found<'a> {
     /// It came from Reeve, and has a ledger of its own.
     Ledger(Ledger),
@@ -44,7 +44,7 @@ pub(crate) async fn read<'a>(
     }
     let of_tool = match read_histories(session, channel).await {
         Err(error) if own.highest() > 0 && error.to_string().contains(applied::AMBIGUOUS) => None,
-        // Reeve does not write Hasura's history, so each of the two has its part.
+        // Reeve does not write Hasura's history, so it and the ledger each hold part of the applied versions.
         Ok(Some((versions, repeatables))) if channel.layout == Layout::Hasura => {
             Some((&versions | &own.0, repeatables))
         }
@@ -59,7 +59,7 @@ pub(crate) async fn read<'a>(
         }
         None => (own, Found::Ledger(ledger)),
         Some((versions, repeatables)) => match own.0.difference(&versions).next() {
-            // A database that left Reeve has been migrated by its tool since.
+            // The database was exported from Reeve, and its tool has migrated it since.
             None => (Versions(versions.clone()), Found::Files { versions, repeatables }),
             Some(version) => {
                 return Err(unknown(format!(
@@ -81,7 +81,7 @@ pub(crate) async fn read<'a>(
     Ok(found)
 }
 
-/// Makes the ledger say what [`read`] finds.
+/// Writes the result of [`read`] to the ledger.
 pub async fn record(
     session: &mut PgConnection,
     channel: &Channel,

@@ -1,6 +1,7 @@
-//! The table `_reeve.migration_progress`, which records how far a file that runs without a transaction has come.
+//! The table `_reeve.migration_progress`, which records the progress of a file that runs without a transaction.
 //!
-//! A unit that can run in a transaction commits together with its checkpoint. Any other is recorded before it starts.
+//! A unit that can run in a transaction commits together with its checkpoint. Any other unit is recorded before it
+//! starts.
 
 use reeve_schema::{Interruption, Unit};
 use sha2::{Digest, Sha256};
@@ -16,7 +17,8 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.migration_progress (vers
     index_table oid, old_indexes oid[])";
 pub(super) const DELETE: &str = "DELETE FROM _reeve.migration_progress";
 
-/// The indexes that the running statement has added, and whether each is valid. After `REINDEX` only its copies count.
+/// The indexes that the running statement has added, and whether each is valid. For `REINDEX`, only its invalid copies
+/// are listed.
 const NEW_INDEXES: &str = "
     SELECT pg_catalog.format('%s.%I', c.relnamespace::regnamespace, c.relname), i.indisvalid
     FROM _reeve.migration_progress p, pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid
@@ -36,7 +38,7 @@ pub enum Running {
     Unknown,
 }
 
-/// How far one file has come.
+/// The progress of one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// 0 for a repeatable file.
@@ -47,9 +49,9 @@ pub struct Checkpoint {
     pub started_ms: i64,
     /// Units that are committed.
     pub done: usize,
-    /// Of their SQL, so that a file can be replaced after the point where it stopped.
+    /// A hash of the committed units' SQL, so that the rest of the file can be replaced.
     pub(super) done_hash: String,
-    /// One of them did more than change a setting.
+    /// A committed unit did more than change a setting.
     pub(super) has_effects: bool,
     pub running: Running,
     /// What `done_hash` becomes when the running unit has ended.

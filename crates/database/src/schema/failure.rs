@@ -12,7 +12,8 @@ use crate::error::Error;
 use crate::redact;
 use crate::server::capabilities::Capability;
 
-/// Connections, resources and shutdowns: the file is not at fault, and the general message says what to do.
+/// SQLSTATE classes for connections, resources and shutdowns. The file is not at fault, and the general message gives
+/// the remedy.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
 /// In a migration it is the file's own transaction that uses the object, so a retry would fail the same way.
 const IN_USE: &str = "55006";
@@ -75,8 +76,8 @@ fn copy_row(context: &str) -> Option<usize> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Reads the catalog only if the file's own words are not enough. It rolls back first: the file may have made names
-/// from rows.
+/// The message with unknown names redacted. It reads the catalog only if the file's own words are not enough, and rolls
+/// back first, because the file may have named objects after row data.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);

@@ -1,7 +1,7 @@
 //! The table `_reeve.schema_migrations`, in which a tenant's database records the files applied to it.
 //!
-//! A version's row has the version's name and its number in the channel. The name decides, since a tenant may have
-//! changed its channel. Numbers may be missing: a tenant that was imported can have a version and lack an earlier one.
+//! A version's row has the version's name and its number in the channel. Rows are matched by name, since a tenant may
+//! have changed its channel. Numbers may have gaps: an imported tenant can have a version and lack an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,12 @@ const STARTED: &str = "started";
 pub struct Versions(pub(crate) BTreeSet<u32>);
 
 impl Versions {
-    /// It has every version up to this one, and lacks the next.
+    /// The highest version up to which none is missing.
     pub fn version(&self) -> u32 {
         (1..).take_while(|number| self.0.contains(number)).count() as u32
     }
 
-    /// Those beyond the first that is missing.
+    /// The applied versions after the first gap.
     pub fn later(&self) -> Vec<u32> {
         self.0.range(self.version() + 1..).copied().collect()
     }
@@ -37,7 +37,7 @@ impl Versions {
         self.0.last().copied().unwrap_or(0)
     }
 
-    /// Those up to `target` that it lacks.
+    /// The missing versions up to `target`.
     pub fn missing(&self, target: u32) -> impl Iterator<Item = u32> {
         (1..=target).filter(|number| !self.0.contains(number))
     }
@@ -88,7 +88,7 @@ impl Ledger {
         self.of(STARTED).next().map(|entry| entry.name.as_str())
     }
 
-    /// The database's version, after checking that what it has is the channel's.
+    /// The database's version, after checking that its applied files match the channel's.
     pub fn version(&self, versions: &[Migration]) -> Result<usize, Error> {
         Ok(self.versions(versions)?.version() as usize)
     }
@@ -98,13 +98,13 @@ impl Ledger {
         Ok(Versions(self.places(versions)?.into_keys().collect()))
     }
 
-    /// SQL that gives each version's row its number in the channel. None if they have it.
+    /// SQL that gives each version's row its number in the channel. `None` if all rows already have it.
     pub fn renumber(&self, versions: &[Migration]) -> Result<Option<String>, Error> {
         let places = self.places(versions)?.into_iter();
         let moved = places.filter(|(number, entry)| *number as i32 != entry.number);
         let cases: Vec<String> =
             moved.map(|(number, entry)| format!("WHEN {} THEN {number}", entry.number)).collect();
-        // The primary key is checked row by row, so the numbers pass through their negatives.
+        // The primary key is checked row by row, so negate the numbers first to avoid collisions.
         Ok((!cases.is_empty()).then(|| {
             format!(
                 "UPDATE _reeve.schema_migrations SET number = -(CASE number {} ELSE number END) WHERE kind = 'version'; \
@@ -180,7 +180,7 @@ impl Ledger {
 }
 
 impl Entry {
-    /// A row beyond the channel's newest version keeps its number.
+    /// The row's version number in the channel. A row beyond the channel's newest version keeps its number.
     fn place(&self, versions: &[Migration]) -> Result<u32, Error> {
         let has_text = |version: &Migration| {
             version.file.matches(&self.checksum) || version.former_checksums.contains(&self.checksum)
@@ -242,7 +242,7 @@ pub(super) fn remove(version: u32) -> String {
     )
 }
 
-/// SQL that dates a version from the start of its file, as it is for a file that runs in one transaction.
+/// SQL that sets a version's time to when its file started, as for a file that runs in one transaction.
 pub(super) fn backdate(version: u32) -> String {
     format!(
         "UPDATE _reeve.schema_migrations SET applied_at = p.started_at FROM _reeve.migration_progress p \

@@ -23,7 +23,7 @@ pub struct Change<'a> {
     pub version: u32,
     /// Set to roll the migration back: its down script, and the version before it.
     pub down: Option<(&'a Script, Option<&'a Migration>)>,
-    /// No further version follows, so the tenant's login must be able to use the result.
+    /// This is the last version to apply, so the tenant's login must be able to use the result.
     pub is_last: bool,
 }
 
@@ -37,7 +37,7 @@ impl Change<'_> {
         down_file.unwrap_or(&self.migration.file)
     }
 
-    /// Whether a checkpoint is of this script.
+    /// Whether a checkpoint belongs to this script.
     pub fn is_of(&self, checkpoint: &Checkpoint) -> bool {
         (self.version, self.down.is_some()) == (checkpoint.version, checkpoint.down)
     }
@@ -118,7 +118,7 @@ impl LiveRunner<'_> {
         checkpoint.running != Running::Unknown && checkpoint.fits(&change.script().units())
     }
 
-    /// Goes on at the unit that did not finish; at the start if the units before it have been replaced.
+    /// Resumes at the unit that did not finish, or at the start if the units before it have been replaced.
     pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
         let units = change.script().units();
         self.reset().await?;
@@ -134,7 +134,7 @@ impl LiveRunner<'_> {
         let settings: Vec<&Statement> =
             done.flat_map(|unit| unit.statements).filter(|one| one.is_setting()).collect();
         for setting in settings {
-            // Outside a transaction, a setting that was local to one has no effect.
+            // Repeating a transaction-local setting outside a transaction has no effect.
             let repeated = self.runner.send(setting).await;
             if let Err(error) = repeated
                 && !self.runner.is_harmless(setting, &error)
@@ -145,7 +145,7 @@ impl LiveRunner<'_> {
         self.apply_units(change, checkpoint).await
     }
 
-    /// Records a file that ran, or that an operator finished, without a transaction.
+    /// Records a file that ran without a transaction, or that an operator finished by hand.
     pub async fn finish(&mut self, change: &Change<'_>, took: Duration) -> Result<(), Error> {
         loop {
             let began = Instant::now();
@@ -230,7 +230,8 @@ impl LiveRunner<'_> {
         let was_dropping = checkpoint.running == Running::DropIndex;
         let interruption = statement.interruption();
         self.execute(&checkpoint.start(unit, &interruption)).await?;
-        // Concurrent index statements wait without blocking others, and an unknown one must not be cut off half-way.
+        // Wait long for locks: concurrent index statements block no other session, and an unknown statement must not be
+        // interrupted.
         let waits_long = interruption != Interruption::Harmless;
         if waits_long {
             self.wait_long(true).await?;
@@ -337,14 +338,14 @@ impl LiveRunner<'_> {
     }
 
     async fn roll_back_and_wait(&mut self, error: Error, began: Instant) -> Result<(), Error> {
-        // If the connection is lost, the first error says more.
+        // If the connection is lost, the original error is the more useful one.
         if self.execute("ROLLBACK").await.is_err() {
             return Err(error);
         }
         self.locks.wait_after(error, began).await
     }
 
-    /// Switches between the short lock timeout and the whole retry time, unless the file has set its own.
+    /// Switches `lock_timeout` between the short timeout and the total retry time, unless the file has set its own.
     async fn wait_long(&mut self, is_long: bool) -> Result<(), Error> {
         let short = self.locks.limits.timeout.as_millis();
         let long = self.locks.limits.retry_for.as_millis().max(short);

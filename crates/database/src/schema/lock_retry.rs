@@ -12,10 +12,11 @@ use crate::server::Server;
 /// A lock timeout, a deadlock, a serialization failure.
 const CONFLICTS: [&str; 3] = ["55P03", "40P01", "40001"];
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Tries after which autovacuum is asked to give way.
+/// The number of tries after which a blocking autovacuum is cancelled.
 const TRIES_BEFORE_CANCEL: u32 = 3;
 
-/// PostgreSQL cancels autovacuum for a session that has waited `deadlock_timeout`, which a migration never does.
+/// Cancels autovacuum. PostgreSQL does so itself only for a session that has waited `deadlock_timeout`, and a
+/// migration's lock timeout is shorter.
 const CANCEL_AUTOVACUUM: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
     WHERE datname = $1 AND backend_type = 'autovacuum worker' AND query NOT LIKE '%(to prevent wraparound)'";
 const OLDEST_TRANSACTION: &str = "SELECT format('process %s (%s, open for %s s)', pid, \
@@ -26,9 +27,9 @@ const OLDEST_TRANSACTION: &str = "SELECT format('process %s (%s, open for %s s)'
 /// How long a migration waits for locks.
 #[derive(Clone, Copy, Debug)]
 pub struct LockLimits {
-    /// In one try. The tenant's own statements queue behind the migration for at most this long.
+    /// The lock timeout of one try. The tenant's own statements queue behind the migration for at most this long.
     pub timeout: Duration,
-    /// In all tries of one transaction.
+    /// The total time for all tries of one transaction.
     pub retry_for: Duration,
 }
 
@@ -42,7 +43,7 @@ pub struct LockRetry<'a> {
     backoff: Backoff,
     /// When the current transaction first failed, and how often it has.
     waiting: Option<(Instant, u32)>,
-    /// Of all transactions.
+    /// The number of retries across all transactions.
     pub retries: u32,
 }
 
@@ -85,7 +86,7 @@ impl<'a> LockRetry<'a> {
         if tries + 1 >= TRIES_BEFORE_CANCEL {
             let cancel = sqlx::query(CANCEL_AUTOVACUUM).bind(self.tenant.as_str());
             match cancel.execute(self.server).await.map_err(Error::from) {
-                // An account that is no superuser may have to wait for autovacuum.
+                // An account that is not a superuser may be unable to cancel autovacuum, and has to wait.
                 Err(error) if error.code() != "42501" => return Err(error),
                 _ => {}
             }
@@ -93,7 +94,7 @@ impl<'a> LockRetry<'a> {
         Ok(())
     }
 
-    /// The transaction got its locks; the next one has the whole time again.
+    /// Records that the transaction got its locks. The next transaction gets the full retry time.
     pub(super) fn succeeded(&mut self) {
         if self.waiting.take().is_some() {
             self.backoff.reset();

@@ -1,6 +1,6 @@
 //! Applies a channel's migration files to a tenant's database.
 //!
-//! Files run in a session of the tenant's migration role, never in a superuser session: `SET ROLE` is no sandbox,
+//! Files run in a session of the tenant's migration role, never in a superuser session: `SET ROLE` is not a sandbox,
 //! because a trigger may `RESET ROLE`.
 
 pub mod audited_tables;
@@ -44,7 +44,7 @@ pub struct Channel {
     pub drift_ignore: Vec<String>,
     /// Set if the migrations are code. The versions then hold no SQL.
     pub templates: Option<templates::Templates>,
-    /// The objects that each version builds, as far as a drift check has needed them.
+    /// The objects that each version builds, cached when a drift check needs them.
     pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
 }
 
@@ -63,7 +63,7 @@ impl Channel {
         }
     }
 
-    /// Whether its files may leave the application with other privileges than the automatic ones.
+    /// Whether its files may give the application privileges that differ from the automatic ones.
     pub fn states_privileges(&self) -> bool {
         let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
         let files = self.versions.iter().chain(&self.repeatables).chain(&self.bootstrap).chain(dumps);
@@ -77,10 +77,11 @@ impl Channel {
             })
     }
 
-    /// Makes the files ready to run: sorts out the callbacks, and allows for the schemas that the agent creates.
+    /// Prepares the files to run: arranges the callbacks, and lets `CREATE SCHEMA` fail for schemas that the agent
+    /// creates.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
-        // The baseline runs as a version does.
+        // Prepare the baseline like any other version.
         let baseline = self.baseline.take();
         let (file, squashed) = baseline.map(|one| (one.migration, one.versions)).unzip();
         self.versions.extend(file);

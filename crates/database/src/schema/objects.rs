@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::server::Server;
 
 const OBJECTS: &str = include_str!("objects.sql");
-/// A dump and restore moves these casts, and parentheses, around in an expression.
+/// Casts and parentheses that are ignored in expressions, because a dump and restore moves them around.
 const NOISE: [&str; 5] = ["::character varying", "::text[]", "::text", "(", ")"];
 
 /// What the files of one version build.
@@ -18,7 +18,7 @@ pub struct Expected {
     pub objects: Objects,
     /// The objects that repeatable files make or change.
     pub of_repeatables: BTreeSet<String>,
-    /// The same of seeds, which a tenant gets only once.
+    /// The objects that seeds make or change. A tenant runs its seeds only once.
     pub of_seeds: BTreeSet<String>,
 }
 
@@ -54,7 +54,8 @@ impl Objects {
         names.filter(|name| self.0.get(*name) != other.0.get(*name)).cloned().collect()
     }
 
-    /// One line for each difference from `expected`. A missing or unexpected table stands for its columns and indexes.
+    /// One line for each difference from `expected`. The columns and indexes of a missing or unexpected table are not
+    /// listed separately.
     pub fn differences(&self, expected: &Objects, ignored: &BTreeSet<String>) -> Vec<String> {
         let line = |name: &String| match (self.0.get(name), expected.0.get(name)) {
             (Some(_), Some(_)) => Some(format!("changed {name}")),
@@ -65,7 +66,7 @@ impl Objects {
         self.unequal(expected).difference(ignored).filter_map(line).collect()
     }
 
-    /// The objects that a pattern names, with or without their kind, and all that belongs to those.
+    /// The objects that a pattern matches, with or without their kind, and the objects that belong to them.
     pub fn matching(&self, patterns: &[String]) -> impl Iterator<Item = String> {
         let is_named = move |name: &String| {
             let name = name.replace('"', "");

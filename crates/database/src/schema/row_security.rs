@@ -4,8 +4,8 @@
 //! repeated as the migration login, which has `BYPASSRLS` while a step runs. The owner never has that attribute: the
 //! application's views and `SECURITY DEFINER` functions would bypass their policies too.
 //!
-//! Where the account cannot give that attribute, the tables stop forcing row-level security for that one statement,
-//! inside the file's transaction. That locks them until the transaction ends.
+//! If the account cannot grant that attribute, `FORCE ROW LEVEL SECURITY` is turned off for that one statement, inside
+//! the file's transaction. That locks the tables until the transaction ends.
 
 use reeve_schema::Statement;
 use sqlx::Row;
@@ -21,9 +21,9 @@ const CALLS: [&str; 3] = ["do", "call", "select"];
 const OTHER_READERS: [&str; 10] =
     ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
-/// Stands in for PostgreSQL's error, which cannot be raised before the table is forced.
+/// Raises an error in place of PostgreSQL's own, which cannot be triggered until the table forces row-level security.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
-/// Stands in for a statement that needs `BYPASSRLS` where the migration role lacks it.
+/// Runs instead of a statement that needs `BYPASSRLS`, and fails, if the migration role lacks that attribute.
 const REFUSE_BYPASS: &str = "DO $$ BEGIN RAISE feature_not_supported USING COLUMN = 'reeve_bypass'; END $$";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
@@ -39,19 +39,19 @@ pub(super) struct RowSecurity {
 }
 
 struct Facts {
-    /// False if the file has switched roles, or sets a value that a policy may read. It may then count on the policy to
-    /// choose its rows, and would change too many without it.
+    /// False if the file has switched roles, or sets a value that a policy may read. The file may then rely on the
+    /// policy to select its rows, and would change too many without it.
     may_bypass: bool,
     catches_errors: bool,
     /// A table with forced row security that the statement may reach.
     table: Option<String>,
-    /// One that it reaches through a view or a `SECURITY DEFINER` function, where `BYPASSRLS` does not help.
+    /// Such a table that it reaches through a view or a `SECURITY DEFINER` function, where `BYPASSRLS` does not help.
     table_as_owner: Option<String>,
-    /// One that it reaches through a materialized view, which holds only the rows that the policies allow.
+    /// Such a table that it reaches through a materialized view, which holds only the rows that the policies allow.
     table_as_stored: Option<String>,
     /// Whether the statement itself may force row security on a table, and then use that table.
     forces_meanwhile: bool,
-    /// If it also writes rows: whether it may reach that table as its owner.
+    /// Set if such a statement also writes rows. True if it may reach that table as the table's owner.
     writes_meanwhile_as_owner: Option<bool>,
     /// The OIDs of all tables with forced row security that it may reach, as the text of an array.
     tables: String,
@@ -97,7 +97,7 @@ impl Runner<'_> {
                     || statement.creates_table_from_query()))
         {
             let facts = self.facts(statement).await?;
-            // PostgreSQL's error would come too late here, or never.
+            // PostgreSQL's row security error would come after a commit, or be caught by the statement.
             let hides_error = may_commit || facts.catches_errors;
             let unnoticed = facts.table.filter(|_| hides_error);
             let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
@@ -107,7 +107,7 @@ impl Runner<'_> {
                 facts.table_as_stored.as_ref().filter(|_| !only_refreshes),
             ];
             if let Some(table) = missed.iter().flatten().next().filter(|_| is_in_use) {
-                // This raises that error.
+                // Trigger the row security error now.
                 self.execute(format!("SELECT FROM {table} LIMIT 0")).await?;
             } else if let Some(as_owner) = facts.writes_meanwhile_as_owner
                 && is_in_use
@@ -146,7 +146,7 @@ impl Runner<'_> {
         }
     }
 
-    /// What the statement creates ends up as if the owner had created it.
+    /// Runs a statement with `BYPASSRLS`. The objects that it creates end up as if the owner role had created them.
     async fn send_bypassing(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
         if !self.can_bypass {
             return self.send_unforced(statement, in_transaction).await;
@@ -215,7 +215,7 @@ impl Runner<'_> {
         );
         let row =
             sqlx::raw_sql(tenants_own(FACTS.replace("$texts", &texts))).fetch_one(&mut *self.session).await?;
-        // Checking a constraint against more rows harms none.
+        // `ALTER` is exempt, because validating a constraint against more rows is harmless.
         let relies_on_policy = earlier.is_some() && row.try_get(1)? && !statement.has_verb(&["alter"]);
         Ok(Facts {
             may_bypass: row.try_get(0)? && !relies_on_policy,

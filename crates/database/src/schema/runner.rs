@@ -19,8 +19,8 @@ use crate::identifiers::{Ident, RoleSuffix, tenants_own};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Errors that the same statement does not raise outside a transaction block: it cannot run in one, it commits, it uses
-/// a new enum value, or its table has pending trigger events.
+/// SQLSTATEs that a statement raises only inside a transaction block: it cannot run in one, it commits, it uses a new
+/// enum value, or its table has pending trigger events.
 pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
 /// An undefined table, column, function, type or schema.
 pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
@@ -37,7 +37,8 @@ pub struct Runner<'a> {
     pub created: Created,
     /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
     pub set_role: String,
-    /// The file's commit waits neither for the disk nor for standbys. A later commit of this session must, and covers it.
+    /// The file's commit waits neither for the disk nor for standbys. A later commit of this session must wait for
+    /// both, which makes this one durable too.
     pub defers_flush: bool,
     /// Whether nothing of the current file has been committed.
     in_transaction: bool,
@@ -210,7 +211,7 @@ impl<'a> Runner<'a> {
         copy.finish().await.map(drop)
     }
 
-    /// Runs SQL whose failure is the whole file's, such as its commit.
+    /// Runs SQL whose failure is reported for the entire file, such as its commit.
     pub(super) async fn execute_for(&mut self, file: &File, sql: String) -> Result<(), Error> {
         match self.execute(sql).await {
             Ok(()) => Ok(()),

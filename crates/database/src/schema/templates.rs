@@ -47,8 +47,8 @@ pub fn parse(
     Ok(channel(versions, dumps))
 }
 
-/// For building an empty database at `version`: the same versions, with that one's dump as their baseline. None if the
-/// channel's own files do that.
+/// A channel for building an empty database at `version`: the same versions, with that version's dump as the baseline.
+/// `None` if the channel's own files can build it.
 pub fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> {
     let Some(Templates(dumps)) = from.templates.as_ref().filter(|_| version > 0) else {
         return Ok(None);

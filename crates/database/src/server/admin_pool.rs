@@ -182,7 +182,7 @@ mod tests {
         for session in 0..6 {
             admin_pool.add(session, began + Duration::from_secs(session));
         }
-        assert_eq!(admin_pool.take(), Some(3), "the last that found a place");
+        assert_eq!(admin_pool.take(), Some(3), "the last session that fitted into the pool");
         admin_pool.close_old(began + IDLE_TIMEOUT);
         assert_eq!(admin_pool.take(), Some(2));
         admin_pool.close_old(began + IDLE_TIMEOUT * 2);

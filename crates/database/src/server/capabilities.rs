@@ -12,7 +12,7 @@ use crate::error::Error;
 /// The code of the error with which a feature refuses to start.
 pub const MISSING_CAPABILITY: &str = "MISSING_CAPABILITY";
 
-/// What the account lacks of the rights that every feature needs.
+/// Lists the basic privileges, needed by every feature, that the account lacks.
 const LACKING: &str = "SELECT what FROM pg_roles, LATERAL (VALUES \
         ('CREATEROLE', rolcreaterole), ('CREATEDB', rolcreatedb), ('INHERIT', rolinherit), \
         ('the role pg_monitor', pg_has_role('pg_monitor', 'USAGE')), \
@@ -72,7 +72,7 @@ impl Capability {
         Capability::WriteCatalogs,
     ];
 
-    /// Says that `what` cannot be done without it, and what provides it.
+    /// A message that `what` needs this capability, and what provides it.
     pub fn needed_for(self, what: impl fmt::Display) -> String {
         let Description { name, needs, .. } = self.description();
         format!("{what} needs the capability {name}, which takes {needs}")
@@ -139,13 +139,14 @@ impl fmt::Display for Capability {
 pub struct Capabilities([bool; Capability::ALL.len()]);
 
 impl Capabilities {
-    /// Those of a superuser on a server of this major version, which need not be running.
+    /// The capabilities of a superuser on a server of this major version, which need not be running.
     pub fn of_superuser(major: u32) -> Capabilities {
         let has = |one| one != Capability::FailoverSlots || major >= FAILOVER_SLOTS_SINCE;
         Capabilities(Capability::ALL.map(has))
     }
 
-    /// Those of the session's role. Changes nothing. Fails if the role lacks what every feature needs.
+    /// Measures the capabilities of the session's role. Changes nothing. Fails if the role lacks what every feature
+    /// needs.
     pub(super) async fn measure(
         session: &mut PgConnection,
         major: u32,
@@ -179,7 +180,7 @@ impl Capabilities {
         Ok(measured)
     }
 
-    /// The names of those that it has.
+    /// The names of the capabilities that the account has.
     pub fn names(self) -> Vec<String> {
         let present = Capability::ALL.into_iter().filter(|one| self.has(*one));
         present.map(|one| one.to_string()).collect()
@@ -198,7 +199,8 @@ impl Capabilities {
     }
 }
 
-/// Runs Reeve's own statements and rolls them back. Returns the server's message if it refuses them for good.
+/// Runs Reeve's own statements and rolls them back. Returns the server's message if it refuses them with a permanent
+/// error.
 pub(crate) async fn refusal_of(session: &mut PgConnection, sql: &str) -> Result<Option<String>, Error> {
     let trial = sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {sql}")));
     let tried = trial.execute(&mut *session).await;

@@ -97,7 +97,7 @@ impl Connector {
 }
 
 impl Programs {
-    /// A command that runs as their user. A relative name is one of PostgreSQL's programs.
+    /// A command that runs as the programs' user. A relative name is one of PostgreSQL's programs.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin_dir.join(program));
         if let Some((uid, gid)) = self.run_as {

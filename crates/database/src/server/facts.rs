@@ -8,7 +8,8 @@ use super::connector::Connector;
 use super::settings::SessionSettings;
 use crate::error::Error;
 
-/// Each provider is known by its administrators' role. Aurora has that of RDS, and a function of its own.
+/// Each provider is recognised by its administrator role. Aurora has the same role as RDS, and is recognised by a
+/// function.
 const FACTS: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     CASE WHEN to_regrole('rds_superuser') IS NOT NULL \
             THEN CASE WHEN to_regproc('aurora_version') IS NULL THEN 'rds' ELSE 'aurora' END \
@@ -31,7 +32,8 @@ pub(super) async fn measure(connector: &Connector) -> Result<(u32, Facts), Error
     let mut session: PgConnection = connect(&options).await.map_err(|error| {
         let error = match error {
             sqlx::Error::Database(_) => Error::from(error),
-            // Such as a certificate that cannot be verified, which the server's log does not explain.
+            // For example an unverifiable certificate. Keep the text, because the server's log does not explain such
+            // errors.
             other => Error::retry("CONNECTION", other),
         };
         error.of(format!("cannot log in as {}", connector.account))

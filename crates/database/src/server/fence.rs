@@ -1,6 +1,6 @@
 //! Checks each new session on a shared server: this process holds the acting agent's lock, and the database is Reeve's.
 //!
-//! A takeover ends the sessions that are open. Together, that keeps an agent that was replaced from changing anything.
+//! A takeover also ends the open sessions. The two together keep a replaced agent from changing anything.
 
 use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, PgConnection, Row};
@@ -22,7 +22,8 @@ pub(crate) enum Holder {
     /// It has never asked for the lock.
     #[default]
     Unknown,
-    /// Its session took the lock, and a second one on `token`, because another server may have a process of this id.
+    /// The session `pid` holds the lock. It also holds a second lock on `token`, because another server may have a
+    /// process with the same pid.
     Session {
         pid: i32,
         token: i32,
@@ -35,7 +36,7 @@ pub(crate) fn not_acting() -> Error {
 }
 
 impl Server {
-    /// Fails before a login if the outcome is known.
+    /// Fails without logging in if the lock is already known to be lost.
     pub(super) fn refuse_if_lost(&self) -> Result<(), Error> {
         match self.holder() {
             Holder::Lost => Err(not_acting()),
@@ -43,8 +44,8 @@ impl Server {
         }
     }
 
-    /// One round trip, which any role can make. It avoids `pg_stat_activity`, for which PostgreSQL first lists all the
-    /// roles that the account has joined.
+    /// Checks a new session in one round trip, as any role. It avoids `pg_stat_activity`, which makes PostgreSQL first
+    /// list all of the account's role memberships.
     pub(super) async fn check_session(
         &self,
         session: &mut PgConnection,

@@ -37,7 +37,7 @@ use crate::marks;
 use crate::redact::Names;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a login is polled before other tasks get their turn.
+/// How many times a login is polled before it yields to other tasks.
 const POLLS_PER_TURN: usize = 64;
 /// The interval between checks for blocking sessions. An incidental blocker is gone by then.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -171,7 +171,8 @@ impl Server {
         self.facts.lock().provider
     }
 
-    /// False if TLS ends at a proxy in front of PostgreSQL, so that `pg_stat_ssl` says nothing about clients.
+    /// False if TLS ends at a proxy in front of PostgreSQL, so that `pg_stat_ssl` does not describe the clients'
+    /// connections.
     pub fn sees_tls(&self) -> bool {
         self.facts.lock().sees_tls
     }
@@ -191,8 +192,8 @@ impl Server {
         &self.reserved
     }
 
-    /// The options for a session that may take as long as its data needs, as in a dump or a load. [`DUMP_ROLE`] stands
-    /// for the database's dump login.
+    /// The options for a session that may take as long as its data needs, as in a dump or a load. [`DUMP_ROLE`] is
+    /// replaced by the database's dump login.
     pub fn bulk_options(&self, role: &str, database: &str) -> PgConnectOptions {
         let connector = self.connector();
         let settings = match role == connector.account {
@@ -268,7 +269,7 @@ impl Server {
         if opened.is_ok() || !self.admin_pool.close_all() {
             return opened;
         }
-        // Each idle session used a connection slot, and a smart shutdown waits for it.
+        // Wait for the closed idle sessions to exit. Each held a connection slot, and would delay a smart shutdown.
         tokio::time::sleep(SLOT_FREE_AFTER).await;
         connect(&options).await
     }
@@ -357,7 +358,7 @@ impl Server {
 
     async fn run_script(&self, session: &mut PgConnection, script: String) -> Result<(), Error> {
         self.refuse_foreign(session, &script).await?;
-        // In a message of its own, since PostgreSQL logs a message before it runs any of it.
+        // Send the announcement in a separate message, since PostgreSQL logs a message before it runs any of it.
         if self.capabilities().has(Capability::LogSettings)
             && let Some(announcement) = marks::announcement(&script)
         {

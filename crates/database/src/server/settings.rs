@@ -10,7 +10,7 @@ use sqlx::postgres::PgConnectOptions;
 use super::capabilities::{Capabilities, Capability};
 use crate::identifiers::literal;
 
-/// What can end or refuse a session's work, or change how its SQL is parsed.
+/// The settings that can end or refuse a session's work, or change how its SQL is parsed.
 const COMMON: [(&str, &str); 18] = [
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
@@ -33,14 +33,14 @@ const COMMON: [(&str, &str); 18] = [
     ("transform_null_equals", "off"),
 ];
 
-/// What changes the meaning or the speed of Reeve's own SQL, or the text of its results.
+/// The settings that change the meaning or the speed of Reeve's own SQL, or the text of its results.
 const OWN_SQL: [(&str, &str); 25] = [
     // Objects in a tenant's schemas must not shadow PostgreSQL's own.
     ("search_path", "pg_catalog,pg_temp"),
     ("xmloption", "content"),
     ("gin_fuzzy_search_limit", "0"),
     ("stats_fetch_consistency", "cache"),
-    // Rows hash alike on every server.
+    // These make rows hash identically on every server.
     ("DateStyle", "ISO,MDY"),
     ("TimeZone", "UTC"),
     ("IntervalStyle", "postgres"),
@@ -101,12 +101,13 @@ impl SessionSettings {
         SessionSettings::common(major).with(OWN_SQL).with(own)
     }
 
-    /// For Reeve's own SQL on another member. The setting of version 17 is left out, because its version may be unknown.
+    /// For Reeve's own SQL on another member. `transaction_timeout`, new in version 17, is left out because the
+    /// member's version may be unknown.
     pub fn peer() -> SessionSettings {
         SessionSettings::unprivileged(0)
     }
 
-    /// For a tenant's migrations, which mean what they mean in the application's sessions.
+    /// For a tenant's migrations, whose SQL must behave as it does in the application's sessions.
     pub fn migration(major: u32) -> SessionSettings {
         // With `row_security` off, a statement fails instead of missing the rows that a policy hides.
         SessionSettings::common(major).with([("synchronous_commit", "on"), ("row_security", "off")])
@@ -138,7 +139,7 @@ impl SessionSettings {
         self.added_to(PgConnectOptions::new_without_pgpass())
     }
 
-    /// They take precedence over the settings that the options already have.
+    /// Adds the settings to `options`. They take precedence over those already there.
     pub fn added_to(self, options: PgConnectOptions) -> PgConnectOptions {
         options.options(self.0)
     }

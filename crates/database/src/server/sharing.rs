@@ -1,4 +1,4 @@
-//! Tells Reeve's databases and roles from all others on a server that it shares.
+//! Distinguishes Reeve's databases and roles from all others on a shared server.
 //!
 //! A database is this cluster's if the cluster's owner role owns it. A role is this cluster's if the cluster's mark, a
 //! role without a login, is its member. Both are set by the statement that creates the object, and no tenant can
@@ -40,11 +40,11 @@ const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \
     UNION ALL SELECT 'role ' || rolname FROM pg_roles r WHERE rolname = ANY ($1::text[]::name[]) \
         AND NOT EXISTS (SELECT FROM {our_roles} AS ours (id) WHERE ours.id = r.oid) ORDER BY 1";
 
-/// Whose objects on a shared server are Reeve's.
+/// Identifies Reeve's objects on a shared server.
 pub(crate) struct Sharing {
     pub(crate) cluster_id: String,
     pub(crate) group: String,
-    /// A hash of the cluster's id. Its first half is in the names.
+    /// A hash of the cluster's id. Its first half appears in the names of the cluster's control objects.
     pub(crate) number: u64,
     pub(crate) mark: String,
     owner: String,
@@ -85,7 +85,8 @@ impl Server {
         }
     }
 
-    /// A handle whose sessions do not need the acting agent's lock, and that a takeover leaves open. Only for looking.
+    /// A handle whose sessions do not need the acting agent's lock, and that a takeover leaves open. Use it only to
+    /// read.
     pub fn observer(&self) -> Server {
         let pool = self.sharing().map(|sharing| &sharing.observer_pool);
         Server { fence: None, admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)), ..self.clone() }
@@ -99,7 +100,7 @@ impl Server {
         self.sharing.as_deref()
     }
 
-    /// For what makes sense only on a shared server.
+    /// Fails unless the server is shared.
     pub(crate) fn require_sharing(&self) -> Result<&Sharing, Error> {
         self.sharing().ok_or_else(|| Error::permanent("NOT_SHARED", "this is only for an external server"))
     }

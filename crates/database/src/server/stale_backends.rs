@@ -11,8 +11,8 @@ use crate::marks::EMERGENCY_SESSION;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Control and migration sessions other than this one; ending one again does no harm. A person's session, whose
-/// name begins with `$1`, stays.
+/// Terminates the control and migration sessions other than this one. Terminating one twice is harmless. A person's
+/// session, whose name begins with `$1`, is spared.
 const END: &str = "SELECT count(*) FROM (
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE pid <> pg_backend_pid()

@@ -5,11 +5,11 @@ const VERBS: &str = "abort alter analyse analyze begin call checkpoint close clu
     move notify prepare reassign refresh reindex release reset revoke rollback savepoint security select set show \
     start table truncate unlisten update vacuum values with";
 
-/// They stand between CREATE and the kind of object.
+/// Keywords that can appear between CREATE and the object type.
 const MODIFIERS: &str =
     "or replace temp temporary unlogged global local unique recursive constraint trusted procedural";
 
-/// A longer name comes before one that it begins with.
+/// The object types. A name comes before any other name that is a prefix of it.
 const OBJECTS: &str = "access method,aggregate,cast,collation,conversion,database,default privileges,domain,\
     event trigger,extension,foreign data wrapper,foreign table,function,group,index,language,large object,\
     materialized view,operator class,operator family,operator,owned,policy,procedure,publication,role,routine,rule,\
@@ -76,7 +76,7 @@ pub(super) struct Changes {
     found: Vec<&'static str>,
     /// The last token, if it may begin such a command.
     verb: Option<&'static str>,
-    /// After the last token, such a word is a name or part of a clause.
+    /// After the previous token, a word such as UPDATE is a name or part of a clause, not a command.
     is_in_clause: bool,
 }
 
@@ -95,7 +95,7 @@ impl Changes {
         self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."].into_iter().any(is);
     }
 
-    /// Names a WITH or an EXPLAIN ANALYZE after the first change that it makes. Returns the other changes.
+    /// Renames a WITH or an EXPLAIN ANALYZE command to the first row change that it makes. Returns the other changes.
     pub(super) fn apply(self, command: &mut Command, words: &[String]) -> Vec<String> {
         let is_analyzed = words.iter().any(|word| word == "analyze" || word == "analyse");
         let runs_them = match words.first().map_or("", String::as_str) {

@@ -1,7 +1,7 @@
 //! Splits SQL into statements, replaces their literals and unknown names by `?`, and removes comments.
 //!
-//! The log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string. Text with
-//! such a pair is read both ways, and only what is code in both is kept.
+//! The log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string. Text that
+//! contains `\'` is parsed both ways, and only what is code under both settings is kept.
 
 pub mod command;
 
@@ -12,13 +12,13 @@ use reeve_schema::lexer::{Class, Lexer, Token};
 
 use self::command::{Changes, Command};
 
-/// In one text. Further statements are left out.
+/// The maximum number of statements in one text. Further statements are left out.
 pub const STATEMENTS_MAX: usize = 20_000;
 pub const WORDS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8_000;
-/// How much of that is the end of a longer text.
+/// How many of those bytes are taken from the end of a longer text.
 const END_BYTES: usize = 2_000;
-/// The values, or tuples of values, that are shown of a list.
+/// The maximum number of values, or tuples of values, that are shown from one list.
 const VALUES_MAX: usize = 10;
 
 /// One statement.
@@ -29,11 +29,11 @@ pub struct Statement {
     pub command: Command,
     /// The other commands in it that change rows, such as "DELETE".
     pub other_actions: Vec<String>,
-    /// Its first keywords and names, as PostgreSQL folds them. They are not for a record.
+    /// Its first keywords and names, as PostgreSQL folds them. They must not be written to an audit record.
     pub words: Vec<String>,
     /// Where it is in the original text.
     pub range: Range<usize>,
-    /// Part of it is a literal in the other reading.
+    /// Part of it would be a literal under the other value of `standard_conforming_strings`.
     pub is_ambiguous: bool,
     pub has_unknown_name: bool,
 }
@@ -41,7 +41,8 @@ pub struct Statement {
 /// Whether a keyword or a name, with its quotes if it has any, may be shown.
 type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
-/// `is_valid`: PostgreSQL has parsed this very text, which rules out a reading that leaves a quote open.
+/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text, which rules out an
+/// interpretation that leaves a quote open.
 pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
         |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unterminated);
@@ -227,7 +228,8 @@ pub fn visible(c: char) -> char {
     }
 }
 
-/// The name that a token of `pg_dump` stands for. Its case is kept, which tells a name from a keyword.
+/// The name that a token written by `pg_dump` represents. Its case is kept, because case distinguishes a name from a
+/// keyword.
 pub(crate) fn written_name(token: Token<'_>) -> Option<String> {
     match token.class {
         Class::Word => Some(token.text.to_owned()),
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_is_replaced() {
+    fn unterminated_quotes_and_comments_are_replaced() {
         for start in ["'", "E'\\", "\"", "$t$", "/*", "/* /* */"] {
             assert_eq!(redacted(&format!("SELECT {start}secret")), "SELECT ?", "{start}");
         }

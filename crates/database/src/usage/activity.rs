@@ -30,7 +30,8 @@ const SESSIONS: &str = "
     FROM s ORDER BY CASE WHEN blockers <> '{}' THEN 2 WHEN pid IN (SELECT unnest(blockers) FROM s) THEN 1 ELSE 3 END,
         xact_start NULLS LAST, pid LIMIT 200";
 
-/// Of the tenant's services. Its two logins run the same statements in turn, so their rows are added up.
+/// The statements of the tenant's services. Its two logins alternate and run the same statements, so their rows are
+/// summed.
 const STATEMENTS: &str = "
     SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
         sum(s.rows)::bigint
@@ -39,7 +40,8 @@ const STATEMENTS: &str = "
     GROUP BY s.queryid ORDER BY 3 DESC LIMIT 20";
 const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
     (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')";
-/// No tenant can connect to the database `postgres`. The library counts also while its view does not exist.
+/// Creates the view in the database `postgres`, to which no tenant can connect. The library collects statistics even
+/// without the view.
 const CREATE_VIEW: [&str; 2] = [
     "SET LOCAL synchronous_commit = local",
     "CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA public",
@@ -56,7 +58,8 @@ const SIGNAL: &str = "
     FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2 AND pid = $3
         AND ($5::bigint IS NULL OR (extract(epoch FROM backend_start) * 1000000)::bigint = $5)";
 
-/// Matches the services' two logins and personal logins. A migration's operation would only try again.
+/// Matches the services' two logins and personal logins. Migrations are excluded, because their operation would just
+/// retry.
 fn cancellable_roles(tenant: &TenantId) -> String {
     format!("^{tenant}_(a|b|r[ow][0-9a-f]+)$")
 }
@@ -66,7 +69,7 @@ pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> R
     let mut activity = MemberActivity::default();
     let sessions =
         sqlx::query(SESSIONS).bind(tenant.as_str()).bind(cancellable_roles(tenant)).fetch_all(server).await?;
-    // If its catalog is locked, the names that are known already have to do.
+    // If the database's catalog is locked, use the names that are already cached.
     let known = server.names();
     let open = async {
         let mut session = server.control(tenant.as_str()).await?;

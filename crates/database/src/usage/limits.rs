@@ -14,14 +14,15 @@ use crate::server::capabilities::Capability;
 /// How the names in the agent's schema begin.
 const PREFIX: &str = "quota_";
 const BLOCK: &str = include_str!("block_growth.sql");
-/// This locks no table, so it neither waits for readers nor ends them. The account's name follows.
+/// Lifts a block by replacing the trigger function. This locks no table, so it neither waits for readers nor ends them.
+/// The caller appends the account's name.
 const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
     LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
     ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ";
 const CONVERT_0_2: &str = include_str!("convert_0_2.sql");
 const REMOVE_0_2: &str = "DROP FUNCTION IF EXISTS pg_catalog.reeve_refuse_growth() CASCADE";
 
-/// What a tenant's limits ask for.
+/// A change that a tenant's limits require.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Connections(u32),
@@ -29,7 +30,7 @@ pub enum Change {
     Allow,
 }
 
-/// What a database's size asks for. While the size is not known, a blocked database stays so.
+/// The change that a database's size requires. While the size is unknown, a blocked database stays blocked.
 pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Option<Change> {
     let must_block = match quota.filter(|quota| quota.blocks_growth) {
         Some(quota) => quota.is_reached(load.size_bytes?),
@@ -54,7 +55,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
             let login = |suffix| {
                 format!("ALTER ROLE {} CONNECTION LIMIT {limit}", Ident::role(tenant, suffix).quoted())
             };
-            // As when the database is created.
+            // The same formula as when the database is created.
             let total =
                 format!("ALTER DATABASE {} CONNECTION LIMIT {}", Ident::of(tenant).quoted(), limit * 2 + 5);
             let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
@@ -70,7 +71,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server.in_one_transaction(database, &[define_function(&allow)]).await {
-                // Only release 0.2 can have blocked such a tenant.
+                // The tenant owns a schema with the agent's name, so only release 0.2 can have blocked it.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
                     return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }
@@ -84,7 +85,8 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
     }
 }
 
-/// Drops what a block that has ended left in a database, also one of release 0.2. Fails if a table is in use.
+/// Drops the triggers that a lifted block left in a database, including those of release 0.2. Fails if a table is in
+/// use.
 pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let statements =
         ["SET LOCAL lock_timeout = '50ms'".to_owned(), agent_schema::remove(PREFIX), REMOVE_0_2.to_owned()];

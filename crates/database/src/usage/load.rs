@@ -15,7 +15,7 @@ const DATABASES: &str = include_str!("load.sql");
 const CONNECTIONS: &str = "SELECT count(*), \
     current_setting('max_connections')::bigint - current_setting('superuser_reserved_connections')::bigint \
     FROM pg_stat_activity WHERE backend_type = 'client backend'";
-/// The reported number of connections is the lowest of this time.
+/// The reported number of connections is the minimum over this window.
 const CONNECTIONS_WINDOW: Duration = Duration::from_secs(30);
 
 /// Totals since the database's statistics were reset.
@@ -34,7 +34,7 @@ pub struct Database {
     /// It changes when a restore replaces the database.
     pub oid: u64,
     pub counters: Counters,
-    /// 0 unless both logins and the database have the same one.
+    /// The logins' connection limit. 0 unless both logins and the database agree on it.
     pub connection_limit: u32,
 }
 
@@ -46,7 +46,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Without disks, sizes and quotas.
+    /// Takes a sample, without disks, sizes and quotas.
     pub async fn sample(&mut self, server: &Server) -> Result<Sample, Error> {
         let mut session = server.acquire("postgres").await?;
         let (used, limit): (i64, i64) = sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
@@ -105,7 +105,8 @@ fn rates(before: Option<&(Instant, Database)>, now: Instant, database: &mut Data
         return Load::default();
     };
     let (before, counters) = (before.counters, &mut database.counters);
-    // A statement that has just ended is neither running nor counted yet. Prometheus would take that dip for a reset.
+    // A statement that has just ended is neither running nor counted yet. Prometheus would read that dip as a counter
+    // reset.
     counters.query_ms = counters.query_ms.max(before.query_ms);
     counters.read_bytes = counters.read_bytes.max(before.read_bytes);
     let rate = |is: u64, was: u64| is.saturating_sub(was) as f64 / (now - *at).as_secs_f64();
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_of_the_same_database_and_counters_do_not_dip() {
+    fn rates_compare_only_the_same_database_and_counters_never_decrease() {
         let database = |oid, transactions, query_ms| Database {
             oid,
             counters: Counters { transactions, query_ms, ..Counters::default() },

@@ -28,7 +28,7 @@ pub struct Sample {
     pub quotas: BTreeMap<TenantId, Quota>,
 }
 
-/// PostgreSQL has no unsigned numbers.
+/// Converts a count from PostgreSQL, which has no unsigned integers.
 pub(crate) fn unsigned(count: i64) -> u64 {
     u64::try_from(count).unwrap_or_default()
 }

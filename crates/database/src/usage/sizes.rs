@@ -25,14 +25,14 @@ pub struct Sizes(BTreeMap<TenantId, Measured>);
 struct Measured {
     at: Instant,
     bytes: u64,
-    /// As it was then.
+    /// The database's state when it was measured.
     database: Database,
 }
 
 impl Sizes {
     /// Measures the databases that are most overdue, and adds all known sizes to the sample.
     pub async fn fill(&mut self, server: &Server, sample: &mut Sample) {
-        // A round in which PostgreSQL did not answer must not make it forget every size.
+        // Keep the known sizes if PostgreSQL did not respond in this round.
         if sample.report.connection_limit == 0 {
             return;
         }
@@ -64,7 +64,7 @@ impl Sizes {
 
 /// How long a measurement stays good.
 fn pause(then: &Database, now: &Database, load: &Load, has_quota: bool) -> Duration {
-    // An open transaction is in no counter yet, and vacuum shrinks files without writing rows.
+    // The counters do not include an open transaction's writes yet, and vacuum shrinks files without writing rows.
     let is_written = now.counters.rows_written != then.counters.rows_written || load.oldest_transaction_s > 0;
     let is_used = is_written || now.counters.transactions != then.counters.transactions;
     if load.growth_blocked || (has_quota && is_written) {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_is_measured_more_often_the_more_it_matters() {
+    fn busy_databases_and_those_with_a_quota_are_measured_more_often() {
         for (transactions, rows_written, oldest_transaction_s, has_quota, expected) in [
             (0, 0, 0, true, HOUR),
             (1, 0, 0, true, MINUTE),

@@ -25,7 +25,7 @@ pub struct Run {
     pub pid: i32,
     /// Microseconds since 1970.
     pub start_micros: i64,
-    /// When it was last sampled.
+    /// Its duration at the last sample.
     pub duration_ms: u64,
     pub waited_for_lock: bool,
     /// As the client sent it.

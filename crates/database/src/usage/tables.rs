@@ -11,7 +11,8 @@ use crate::error::Error;
 const TABLES: &str = include_str!("tables.sql");
 /// A table may be locked after the query has looked for locks.
 const LIMITS: &str = "SET lock_timeout = '50ms'; SET statement_timeout = '800ms'";
-/// For both attempts. The sessions, which are sent in the same answer, matter more than the tables.
+/// The total time for both attempts. It is short because the same response carries the sessions, which matter more than
+/// the tables.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 pub(super) const CATALOG_TIMED_OUT: &str = "the database's catalog was not read in time";
 

@@ -57,7 +57,7 @@ async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
 pub async fn row_security_never_hides_rows_from_a_dump(postgres: &Postgres) {
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     dump_session(server, tenant.database()).await.unwrap();
-    // The dump login gets its password back.
+    // Clear the dump login's password. The next dump must set it again.
     let role = server.dump_role(tenant.database());
     postgres.as_operator(&format!("ALTER ROLE {role} PASSWORD NULL")).await;
     let hide =

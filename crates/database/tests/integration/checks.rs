@@ -28,7 +28,7 @@ async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres
     let server = &postgres.server;
     let (tenant, neighbour) = (postgres.tenant_with_patient().await, postgres.tenant().await);
     let (id, other, login) = (&tenant.spec.id, &neighbour.spec.id, tenant.login());
-    // The account's memberships in these roles are no findings.
+    // The account's memberships in these roles are not findings.
     roles::admit_dump(server, id.as_str()).await.unwrap();
     logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite)).await.unwrap();
     let allowed = AllowedObjects { extensions: vec!["plpgsql".to_owned()], ..AllowedObjects::default() };
@@ -73,7 +73,8 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     before.put(&mut measured);
     assert_eq!(measured.connections, 1);
     run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'").await.unwrap();
-    // An account that cannot read passwords sees the change in the statistics, which an idle session sends within 10 s.
+    // An account that cannot read passwords detects the change through the statistics, which an idle session flushes
+    // within 10 s.
     for statement in ["SELECT pg_stat_force_next_flush()::text", "SELECT ''"] {
         run(&mut session, statement).await.unwrap();
     }
@@ -103,7 +104,7 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
         statement_start_time: own.statement_start_time,
         ..Default::default()
     };
-    // What a caller sends who saw an earlier session with this pid, or an earlier statement.
+    // Requests from a caller that saw an earlier session with this pid, or an earlier statement.
     let (mut earlier_session, mut earlier_statement) = (exact.clone(), exact.clone());
     earlier_session.session_start_time.as_mut().unwrap().seconds -= 1;
     earlier_statement.statement_start_time.as_mut().unwrap().seconds -= 1;

@@ -27,10 +27,11 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row};
 use tempfile::TempDir;
 use zeroize::Zeroizing;
 
-/// The ordinary account, and the superuser of its server. Neither has the name of the agent's own superuser.
+/// The names of the ordinary account and of its server's superuser. Both differ from the name of the agent's own
+/// superuser.
 pub const ADMIN: &str = "admin";
 pub const PROVIDER: &str = "provider";
-/// One that a migration can create, and one that only a superuser can.
+/// One extension that a migration can create, and one that only a superuser can.
 pub const EXTENSIONS: [&str; 2] = ["citext", "pageinspect"];
 pub const CLUSTER: &str = "test";
 pub const GROUP: &str = "main";
@@ -59,7 +60,7 @@ pub struct Tenant {
     pub spec: TenantSpec,
     pub password: Zeroizing<String>,
     pub verifier: String,
-    /// From the creation of its database.
+    /// The warnings from the creation of its database.
     pub warnings: Vec<String>,
 }
 
@@ -94,7 +95,8 @@ impl Postgres {
         postgres
     }
 
-    /// A new account over TLS. Its defaults are a provider's, and would end any session that kept them.
+    /// Creates an account that connects over TLS. Its default settings imitate a provider's, and would end any session
+    /// that did not override them.
     pub async fn account(&self, name: &str, options: &str) -> Server {
         let password = random_password();
         self.as_operator(&format!(
@@ -181,7 +183,8 @@ impl Postgres {
         self.log_in(&tenant.login(), &tenant.password, tenant.database()).await.unwrap()
     }
 
-    /// The superuser's result. The ordinary account must have been refused for lack of this capability.
+    /// Returns the result for the superuser. For the ordinary account, asserts that it was refused for lack of this
+    /// capability.
     #[track_caller]
     pub fn needs<T>(&self, capability: Capability, result: Result<T, Error>) -> Option<T> {
         if self.is_superuser {
@@ -276,7 +279,7 @@ impl Process {
              wal_level = logical\nfsync = off\nshared_buffers = 16MB\nshared_preload_libraries = pg_stat_statements\n"
         );
         fs::write(process.path("pg/postgresql.auto.conf"), settings).unwrap();
-        // Only PostgreSQL's OS user and root can reach the socket. The ordinary account has no use of it.
+        // Only PostgreSQL's OS user and root can reach the socket. The ordinary account does not use it.
         let mut rules = format!("hostssl all all {HOST}/32 scram-sha-256\nlocal all {superuser} trust\n");
         if superuser != PROVIDER {
             rules.push_str("local all ctl_dump trust\nlocal all all scram-sha-256\n");

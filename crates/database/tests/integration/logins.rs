@@ -23,7 +23,7 @@ pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     assert_eq!(run(&mut session, INSERT).await.unwrap(), ["Mai"]);
     assert!(roles::all(server).await.unwrap()[0].matches(&wanted));
 
-    // What the account cannot log or check, it warns of.
+    // The warning lists what the account cannot log or check.
     let warning = roles::warning(server);
     let is_logged = run(&mut session, "SHOW log_statement").await.unwrap() == ["all"];
     assert_eq!([is_logged, !warning.contains("log_settings")], [postgres.is_superuser; 2]);

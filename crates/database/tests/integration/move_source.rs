@@ -313,7 +313,7 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
     assert_eq!(counted[0].rows, 1);
     start.connection.start(NAME, start.lsn).await.unwrap();
     assert_eq!(changes(&mut start.connection, 1).await, "I");
-    // An idle source sends only a few keepalives unasked.
+    // An idle source sends only a few unsolicited keepalives.
     for _ in 0..10 {
         start.connection.request_keepalive().await.unwrap();
         loop {

@@ -39,7 +39,7 @@ pub async fn a_tenant_is_created_closed_to_others_and_dropped_without_a_trace(po
         "CREATE SCHEMA ward; CREATE TABLE ward.bed (); DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;"
     );
     postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
-    // Nor does a privilege that a role passed on, before it lost the schema.
+    // Nor does a privilege granted by a role that has since lost access to the schema.
     let passed_on = format!(
         "GRANT USAGE ON SCHEMA ward TO {other}_a; GRANT SELECT ON ward.bed TO {other}_a WITH GRANT OPTION; \
          SET ROLE {other}_a; GRANT SELECT ON ward.bed TO {id}_b; RESET ROLE; REVOKE USAGE ON SCHEMA ward FROM {other}_a, {other}"

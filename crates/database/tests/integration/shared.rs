@@ -44,7 +44,7 @@ async fn an_ordinary_account_changes_nothing_foreign() {
     foreign_objects_are_never_changed(&Postgres::start(Account::Ordinary).await).await;
 }
 
-/// The account itself creates them, so it has every right to change them.
+/// The account itself creates the foreign objects, so its privileges would allow it to change them.
 async fn foreign_objects_are_never_changed(postgres: &Postgres) {
     let server = &postgres.server;
     let (one, two) = (spec(TenantId::from_random(1)), spec(TenantId::from_random(2)));
@@ -81,7 +81,7 @@ async fn foreign_objects_are_never_changed(postgres: &Postgres) {
         assert_eq!(error.code(), FOREIGN, "attempt {index}: {error}");
         assert!(error.to_string().contains("t_00000000000"), "{error}");
     }
-    // So an operation that failed on them can be rolled back.
+    // Foreign objects count as absent, so an operation that failed on them can be rolled back.
     assert!(!provision::exists(server, &one.id).await.unwrap());
     assert!(!admission::set(server, &one.id, false).await.unwrap());
     SideDatabase::drop_all(server, &one.id, false).await.unwrap();
@@ -181,7 +181,7 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
         migrator::open(server, id).await.unwrap();
     }
 
-    // A grant that Reeve cannot revoke is not reported as closed.
+    // If a grant that Reeve cannot revoke remains, the database is not reported as closed.
     let detour = format!("CREATE ROLE detour ROLE {id}_a; GRANT CONNECT ON DATABASE {id} TO detour");
     postgres.as_operator(&detour).await;
     assert_eq!(code(admission::set(server, id, false).await), "ADMISSION");
@@ -257,7 +257,7 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     for session in &mut spared {
         run(session, "SELECT ''").await.unwrap();
     }
-    // The first has not noticed yet.
+    // The first agent has not noticed yet that it lost the lock.
     let error = first.in_one_transaction("postgres", &change).await.unwrap_err();
     assert_eq!((error.code(), error.is_permanent()), (NOT_PRIMARY, false));
     assert_eq!(code(lock.check().await), NOT_PRIMARY);

@@ -10,12 +10,14 @@ use crate::error::Error;
 
 pub(crate) const DEFINITIONS: &str = include_str!("definitions.sql");
 
-/// In a session of the dump role. `as_before_17` is for a comparison with what an earlier version recorded.
+/// Reads the definitions, in a session of the dump role. Set `as_before_17` to compare with definitions recorded before
+/// PostgreSQL 17.
 pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<Definition>, Error> {
     read_edited(session, as_before_17, &[]).await
 }
 
-/// Replaces parts of the query first, for a comparison that must leave something out. Such hashes are never stored.
+/// Like [`read`], but first replaces parts of the query, for a comparison that must ignore something. Such hashes are
+/// never stored.
 pub(crate) async fn read_edited(
     session: &mut PgConnection,
     as_before_17: bool,
@@ -29,7 +31,8 @@ pub(crate) async fn read_edited(
     Ok(rows.into_iter().map(definition).collect())
 }
 
-/// Each major version of PostgreSQL renders expressions in its own way, so texts are compared only within one.
+/// Compares two lists. Each major version of PostgreSQL renders expressions differently, so their text is compared only
+/// within the same major version.
 pub(crate) fn compare(
     expected: &[Definition],
     found: &[Definition],
@@ -39,7 +42,7 @@ pub(crate) fn compare(
     let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
-            // Its table is named.
+            // The missing table is already reported.
             None if wanted.name.starts_with("column order of ") => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoting_is_no_difference_and_text_is_one_only_within_a_major_version() {
+    fn quoting_is_ignored_and_text_is_compared_only_within_a_major_version() {
         let list = |all: &[(&str, &str, &str)]| -> Vec<Definition> {
             let definition = |(name, structure, text): &(&str, &str, &str)| Definition {
                 name: format!("view {name}"),

@@ -1,6 +1,6 @@
 //! Hashes rows in `COPY`'s text format, and large objects, so that their order does not matter.
 //!
-//! The hash finds accidents. The store's encryption is what finds tampering.
+//! The hash detects accidental damage. The store's encryption detects tampering.
 
 use std::hash::Hasher;
 
@@ -19,7 +19,7 @@ impl Sum {
         self.add(SipHasher13::new().hash(row).as_u128());
     }
 
-    /// Adds whole rows. With `fields`, only those fields of each, in that order.
+    /// Adds complete rows. With `fields`, only those fields of each row are hashed, in that order.
     pub(in crate::backup) fn add_rows(&mut self, rows: &[u8], fields: Option<&[usize]>) {
         let mut start = 0;
         for end in memchr::memchr_iter(b'\n', rows) {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_rows_and_columns_does_not_matter_and_values_do() {
+    fn the_hash_depends_on_values_but_not_on_row_or_column_order() {
         let expected = sum("1\ta\n2\tb\n", None);
         assert_eq!(sum("2\tb\n1\ta\n", None), expected);
         assert_eq!(sum("b\tx\t2\na\ty\t1\n", Some(&[2, 0])), expected);

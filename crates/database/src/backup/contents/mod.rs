@@ -5,6 +5,6 @@ pub(crate) mod hash;
 pub mod record;
 pub mod relations;
 
-/// Raise it when a hash changes its meaning, also by an edit of `definitions.sql`. A backup of another version is
-/// compared by its row counts only.
+/// The version of the hashes. Raise it whenever their meaning changes, including through an edit of `definitions.sql`.
+/// A backup of another version is compared by its row counts only.
 pub const VERSION: u32 = 1;

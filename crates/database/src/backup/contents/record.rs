@@ -1,4 +1,4 @@
-//! Hashes a dump's rows while it passes on to the store, and appends the computed rows that `pg_dump` leaves out.
+//! Hashes a dump's rows while it streams to the store, and appends the computed rows that `pg_dump` leaves out.
 //!
 //! The appended blocks have ids that no entry has. `pg_restore` stops before them, so a backup stays an ordinary dump.
 
@@ -85,7 +85,8 @@ async fn next_chunk((mut dump, out): Pipes<'_>) -> Result<Option<(Bytes, Pipes<'
     Ok(Some((chunk.freeze(), (dump, out))))
 }
 
-/// Where a partition's rows have the relation's columns, unless they have just those.
+/// The position of each of the relation's columns in a partition's dumped rows. `None` if the column lists are
+/// identical.
 fn fields(entry: &Entry, relation: &Relation) -> Option<Vec<usize>> {
     let (_, dumped) = archive::copy_target(&entry.copy)?;
     let place = |column: &String| dumped.iter().position(|other| other == column);
@@ -94,7 +95,7 @@ fn fields(entry: &Entry, relation: &Relation) -> Option<Vec<usize>> {
 
 async fn hash_rows(archive: &mut Archive<'_>, sum: &mut Sum, fields: Option<&[usize]>) -> Result<(), Error> {
     let mut data = Vec::new();
-    // Doubling keeps a very long row from being searched for its end again and again.
+    // Double the read size, so that a very long row is not scanned for its end again and again.
     let mut wanted = PIECE_BYTES;
     while archive.read(&mut data, wanted).await? {
         let length = archive::whole_rows(&data);

@@ -13,8 +13,9 @@ use crate::identifiers::quoted;
 
 const RELATIONS: &str = include_str!("relations.sql");
 
-/// Whether the names `$2` still mean the relations `$1`, and the planner can call none of the tenant's functions for them.
-/// The dump role may execute such a function only if the tenant has granted it to PUBLIC, or on a shared server.
+/// Whether the names `$2` still refer to the relations `$1`, and planning a query on them cannot call a tenant's
+/// function. The dump role may execute such a function only if the tenant has granted it to PUBLIC, or on a shared
+/// server.
 const IS_SAFE_TO_PLAN: &str = "
     SELECT NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::text[]) AS r (id, name) WHERE to_regclass(name) IS DISTINCT FROM id::oid)
     AND NOT EXISTS (
@@ -27,7 +28,8 @@ const IS_SAFE_TO_PLAN: &str = "
         WHERE f.prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('internal', 'c'))
             AND has_function_privilege(f.oid, 'EXECUTE'))";
 
-/// A view that has taken a table's name is not expanded. Minor versions from before August 2024 lack the first setting.
+/// The first setting stops PostgreSQL from expanding a view that has taken a table's name. Minor versions from before
+/// August 2024 lack it.
 const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
     WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
     SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";
@@ -42,12 +44,12 @@ pub struct Relation {
     pub(crate) is_view: bool,
     /// It has values that a dump leaves out, and that could come out differently if they were computed again.
     pub(crate) is_computed: bool,
-    /// Of what holds the rows: itself, or its partitions.
+    /// The OIDs of the relations that store the rows: this one, or its partitions.
     pub(crate) leaf_oids: Vec<i64>,
     pub(crate) leaf_names: Vec<String>,
-    /// Without generated ones.
+    /// The columns, excluding generated ones.
     pub columns: Vec<String>,
-    /// With stored generated ones.
+    /// The columns, including stored generated ones.
     pub(crate) stored_columns: Vec<String>,
 }
 
@@ -74,7 +76,8 @@ impl Relation {
         label(&self.name, self.is_view)
     }
 
-    /// `current` is another session of the dump role: the planner sees today's indexes, and not those of the snapshot.
+    /// Whether a query on the relation is safe. `current` is a second session of the dump role. It is needed because
+    /// the planner uses the current indexes, not those of the snapshot.
     pub(in crate::backup) async fn can_be_queried(
         &self,
         session: &mut PgConnection,
@@ -87,7 +90,7 @@ impl Relation {
         self.try_query(session).await
     }
 
-    /// The same in a transaction that is `READ COMMITTED`, and so sees today's indexes itself.
+    /// Like [`Relation::can_be_queried`], in a `READ COMMITTED` transaction, which sees the current indexes itself.
     pub(crate) async fn can_be_queried_now(&self, session: &mut PgConnection) -> Result<bool, Error> {
         sqlx::raw_sql(BEFORE_QUERY).execute(&mut *session).await?;
         Ok(self.is_safe_to_plan(session, 0..self.leaf_oids.len()).await? && self.try_query(session).await?)
@@ -106,7 +109,8 @@ impl Relation {
         }
     }
 
-    /// For some of its leaves. A migration can change the answer at any time, so ask just before each query.
+    /// Whether a query on some of its leaves is safe to plan. A migration can change the result at any time, so call it
+    /// just before each query.
     pub(in crate::backup) async fn is_safe_to_plan(
         &self,
         current: &mut PgConnection,
@@ -118,7 +122,7 @@ impl Relation {
         Ok(query.fetch_one(current).await?)
     }
 
-    /// One for each leaf: the statements that send these columns of all its rows.
+    /// The `COPY` statements that read these columns of all rows, one statement per leaf.
     pub fn copies(&self, columns: &[String], uses_query: bool) -> Vec<String> {
         let copy = |leaf: &String| match uses_query {
             true => format!("COPY (SELECT {} FROM ONLY {leaf}) TO STDOUT", joined(columns)),
@@ -132,7 +136,7 @@ pub(in crate::backup) fn label(name: &str, is_view: bool) -> String {
     format!("{} {name}", if is_view { "materialized view" } else { "table" })
 }
 
-/// For `COPY`. A table may have no columns.
+/// The column list for `COPY`. A table may have no columns.
 pub(crate) fn column_list(columns: &[String]) -> String {
     match columns {
         [] => String::new(),

@@ -1,4 +1,4 @@
-//! Takes `CHECK` constraints off before the rows are loaded, to add them again afterwards.
+//! Drops `CHECK` constraints before the rows are loaded, and adds them again afterwards.
 //!
 //! A dump creates them with their tables. But a constraint may read a table that is loaded later, or no longer hold for
 //! old rows.
@@ -34,7 +34,8 @@ struct Check {
 pub(super) struct Checks(Vec<Check>);
 
 impl Checks {
-    /// Drops all that can be validated again. PostgreSQL cannot validate a domain that is inside an array or a row.
+    /// Drops every constraint that can be validated again later. PostgreSQL cannot validate a domain that is used
+    /// inside an array or a composite type.
     pub(super) async fn drop_all(session: &mut PgConnection, path: &SearchPath) -> Result<Checks, Error> {
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         let rows: Vec<(String, String, String, bool, String, String)> =
@@ -56,7 +57,7 @@ impl Checks {
         Ok(Checks(checks))
     }
 
-    /// Drops a constraint that stayed and has now rejected a row. Returns whether there is one.
+    /// Drops a constraint that was kept and has now rejected a row. Returns whether such a constraint was found.
     pub(super) async fn drop_violated(
         &self,
         session: &mut PgConnection,

@@ -1,6 +1,6 @@
-//! Lets a load store the backup's own rows in materialized views and generated columns, which no SQL statement can.
+//! Lets a load write the backup's rows into materialized views and generated columns, which plain SQL cannot do.
 //!
-//! A superuser changes the catalogs for the time of the load, and neither reads nor writes a row: the loader does that.
+//! A superuser edits the catalogs for the duration of the load. Only the loader reads and writes rows.
 //! - A generated column is an ordinary one meanwhile.
 //! - A materialized view selects from a staging table meanwhile, and is refreshed.
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::identifiers::quoted;
 use crate::server::{Server, Statement};
 
-/// The tenant's relation `$1`, if it is a materialized view just when `$2`.
+/// Finds the tenant's relation `$1`. It must be a materialized view if `$2` is true, and a table otherwise.
 const FIND: &str = "SELECT oid::bigint, oid::regclass::text FROM pg_class \
     WHERE oid = to_regclass($1) AND relkind IN ('r', 'p', 'm') AND (relkind = 'm') = $2 AND pg_get_userbyid(relowner) = $3";
 
@@ -25,7 +25,7 @@ pub struct CatalogEdits {
     pub make_ordinary: &'static str,
     /// Undoes what the transaction `$1` did.
     pub make_generated: &'static str,
-    /// The statements that give a materialized view, by its OID, the `ev_action` that a query returns.
+    /// Builds the statements that set the `ev_action` of a materialized view, given by OID, to the result of a query.
     pub set_query: fn(i64, &str) -> String,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Computed<'a> {
 }
 
 impl<'a> Computed<'a> {
-    /// Also returns, for each set whose relation exists, the table to copy its rows into.
+    /// Edits the catalogs. Also returns, for each set whose relation exists, the table to copy its rows into.
     pub(super) async fn prepare<'s>(
         server: &'a Server,
         side: &'a SideDatabase<'a>,

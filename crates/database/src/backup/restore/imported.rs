@@ -1,7 +1,8 @@
 //! Gives an imported database its owners and privileges.
 //!
-//! If the dump grants something to a role that the channel maps to the application, the dump decides. Otherwise the
-//! channel's files do, so that a table which they make append-only is so in an imported tenant too.
+//! If the dump grants something to a role that the channel maps to the application, the dump's grants apply. Otherwise
+//! those of the channel's files apply, so that a table which they make append-only is also append-only in an imported
+//! tenant.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ use crate::identifiers::quoted;
 use crate::schema::privileges;
 use crate::server::Server;
 
-/// Takes the automatic grants away, except on routines: a dump's grants are changes to PostgreSQL's own defaults.
+/// Revokes the automatic grants, except on routines, because a dump's grants are relative to PostgreSQL's defaults.
 const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
     SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm', 'S') \
     UNION ALL SELECT 'SCHEMA ' || oid::regnamespace FROM pg_namespace \
@@ -31,7 +32,7 @@ const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
 
 /// The privileges that an imported database is to get.
 pub struct Grants {
-    /// If not, [`Grants::apply`] needs those that the channel's files grant.
+    /// Whether the dump's grants apply. If not, [`Grants::apply`] needs the grants of the channel's files.
     pub dump_decides: bool,
     ownership: Vec<String>,
     of_dump: Vec<Mapped>,
@@ -45,7 +46,7 @@ pub async fn prepare(
     session: &mut PgConnection,
     entries: &[Entry],
 ) -> Result<Grants, Error> {
-    // An export has its tenant's comment, without the privileges that it describes.
+    // An export includes the comment that records its tenant's privileges, but not the privileges themselves.
     attempt(session, format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL")).await?;
     privileges::prepare(server, session, tenant, setup).await?;
 
@@ -63,7 +64,7 @@ pub async fn prepare(
         entries.iter().filter_map(|entry| give_to_application(entry, setup, roles.clone())).collect();
     if dump_decides {
         statements.push(REVOKE_AUTOMATIC.to_owned());
-        // The owner takes the place of the application for these.
+        // The owner role gets the schemas and materialized views that the application owned, so grant access to them.
         let owned = entries.iter().filter(|entry| roles.get(&entry.owner) == Some(Role::Application));
         statements.extend(owned.filter_map(|entry| match entry.kind.as_str() {
             "SCHEMA" => Some(format!("GRANT USAGE ON SCHEMA {} TO {TENANT}", quoted(&entry.name))),
@@ -77,7 +78,7 @@ pub async fn prepare(
 }
 
 impl Grants {
-    /// Runs the statements, and names those that fail as differences.
+    /// Runs the statements, and records those that fail as differences.
     pub async fn apply(
         self,
         of_files: Vec<String>,
@@ -89,7 +90,8 @@ impl Grants {
         let Grants { dump_decides, ownership: mut statements, of_dump } = self;
         statements.extend(of_files);
         statements.extend(of_dump.into_iter().map(|one| {
-            // The application had a routine through PUBLIC there, and has it by an automatic grant here.
+            // On the source, the application could call routines through PUBLIC. Here it has an automatic grant, so
+            // revoke that too.
             let is_routine = one.sql.starts_with("REVOKE ALL ON FUNCTION")
                 || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
             match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
@@ -105,7 +107,8 @@ impl Grants {
     }
 }
 
-/// The dump's owners stand for the tenant's, unless the channel maps them. A channel without a map gets none.
+/// Maps the owners of the dump's tables to the tenant's owner role, unless the channel already maps them. An empty map
+/// stays empty.
 pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     let mut all = roles.clone();
     for entry in entries.iter().filter(|entry| entry.kind == "TABLE" && !roles.is_empty()) {
@@ -114,7 +117,8 @@ pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     all
 }
 
-/// A policy with the tenant's roles. The error is a name that the map lacks, and that this server may know as another role.
+/// Rewrites a policy to use the tenant's roles. Fails with the first unmapped name, which could be an unrelated role on
+/// this server.
 pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
     let mapped = map_roles(sql, roles);
     match mapped.unknown.into_iter().find(|name| !name.starts_with(tenant.as_str())) {
@@ -134,8 +138,8 @@ fn without_create(sql: &str) -> Option<String> {
     (!is_too_wide).then(|| sql.to_owned())
 }
 
-/// The map for owners and grants. A role that owns every table ran the migrations, so there it stands for the owner,
-/// even if it was the application too.
+/// The role map for owners and grants. A role that owns every table must have run the migrations, so it maps to the
+/// owner role even if it was also the application's role.
 fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
     let owners: BTreeSet<&String> =
         entries.iter().filter(|entry| entry.kind == "TABLE").map(|entry| &entry.owner).collect();
@@ -150,7 +154,7 @@ fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
 }
 
 fn give_to_application(entry: &Entry, setup: &Setup, mut roles: RoleMap) -> Option<String> {
-    // In an export, the application's role has its tenant's id as its name.
+    // In an export, the application's role is named after its tenant's id.
     if TenantId::parse(&entry.owner).is_ok() {
         roles.add(&entry.owner, Role::Application);
     }

@@ -1,4 +1,4 @@
-//! Loads a dump's large objects under their own OIDs, by which rows refer to them.
+//! Loads a dump's large objects with their original OIDs, because rows refer to them by OID.
 
 use sqlx::PgConnection;
 
@@ -10,7 +10,8 @@ use crate::error::Error;
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Only a tenant whose channel allows large objects has this privilege, unless the account could not revoke it.
+/// Whether the session may create large objects. It may if the tenant's channel allows them, or if the admin account
+/// could not revoke the privilege.
 pub(super) async fn are_allowed(session: &mut PgConnection) -> Result<bool, Error> {
     let query = "SELECT pg_catalog.has_function_privilege('pg_catalog.lo_from_bytea(oid, bytea)', 'EXECUTE')";
     Ok(sqlx::query_scalar(query).fetch_one(session).await?)

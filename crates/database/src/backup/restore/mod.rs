@@ -1,4 +1,5 @@
-//! Builds a side database from a dump, in the order of [`Phase`]. What fails is named, and the rest is still loaded.
+//! Builds a side database from a dump, in the order of [`Phase`]. Objects that fail are reported, and the rest is still
+//! loaded.
 //!
 //! All of the dump's SQL runs in the loader's sessions, with the privileges of the tenant's migration role.
 
@@ -44,7 +45,7 @@ use crate::server::capabilities::Capability;
 /// Hosted databases often have this extension. It holds no data, so it is left out unless it is allowed.
 const STATISTICS: &str = "pg_stat_statements";
 const DUPLICATE_SCHEMA: &str = "42P06";
-/// As `pg_restore` sets them. The two sessions wait for each other's locks.
+/// The settings that `pg_restore` uses. There is no lock timeout, because the two sessions wait for each other's locks.
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
@@ -62,14 +63,14 @@ pub struct Restore<'a> {
     pub progress: &'a Progress,
     pub side: &'a SideDatabase<'a>,
     pub loader: &'a Loader<'a>,
-    /// The tenant's channel, if the dump is an upload. An upload's owners and privileges name another server's roles, so
-    /// only those of a backup are restored.
+    /// The tenant's channel, if the dump is an upload. An upload's owners and privileges name another server's roles,
+    /// so they are restored as written only for a backup.
     pub upload_channel: Option<&'a Channel>,
     pub order: &'a LoadDatabase,
-    /// From the manifest, if that has any.
+    /// The manifest's row sets, if it has any.
     pub row_sets: &'a [RowSet],
-    /// Without them, generated columns and materialized views are computed again, and the comparison names those that
-    /// come out differently.
+    /// Without these edits, generated columns and materialized views are recomputed, and the comparison reports those
+    /// that differ.
     pub catalog_edits: Option<&'a CatalogEdits>,
     pub accepts_differences: bool,
 }
@@ -77,7 +78,7 @@ pub struct Restore<'a> {
 /// What is still needed to analyze the database.
 pub struct Restored {
     pub set_path: String,
-    /// To be run afterwards.
+    /// Statements to run after the analysis.
     pub cleanup: Vec<String>,
     /// How many rows were loaded, if they were masked.
     pub masked_rows: Option<u64>,
@@ -179,7 +180,7 @@ impl Restore<'_> {
         })
     }
 
-    /// The comparison could not read such a table, and no backup could afterwards.
+    /// Refuses a table with `FORCE ROW LEVEL SECURITY`. Neither the comparison nor a later backup could read it.
     fn refuse_forced_row_security(&self, entries: &[Entry]) -> Result<(), Error> {
         let enabled: BTreeSet<(&String, &String)> = entries
             .iter()
@@ -246,7 +247,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// For what the operator can allow: it is better to hear of that before a long load than after it.
+    /// Records a permanent error as a difference if the operator accepts differences. Otherwise fails now, not after a
+    /// long load.
     fn go_on_without(&self, object: &str, error: Error, differences: &mut Differences) -> Result<(), Error> {
         if !(self.accepts_differences && error.is_permanent()) {
             return Err(error);
@@ -293,10 +295,11 @@ impl Restore<'_> {
         };
         self.server.in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()]).await?;
         if let Some(channel) = self.upload_channel {
-            // The client sends these first if it can.
+            // The client sends the history tables first if it can.
             let history = script.history_blocks(&channel.setup);
             rows.load(archive, sessions, Some(history), differences).await?;
-            // Otherwise the history itself may be incomplete, and what is missing is the better reason.
+            // Check the history only if nothing is missing so far. It could otherwise be incomplete, and the missing
+            // object is the more useful error.
             if has_all_tables && differences.all().is_empty() {
                 baseline::read(&mut sessions[0], channel, self.order).await?;
             }
@@ -375,8 +378,8 @@ impl Script {
         self.of_phase(Phase::Rows).filter(|entry| entry.kind == "TABLE DATA").map(target).collect()
     }
 
-    /// The tenant's schemas are left off the path where possible: a function there could be a closer match for a call
-    /// than the one of PostgreSQL's own that the source used.
+    /// Creates the definitions, without the tenant's schemas on the `search_path` where possible. A function in them
+    /// could be a closer match for a call than the built-in function that the source used.
     async fn create_definitions(&self, session: &mut PgConnection) -> Result<Failed, Error> {
         let mut failed = Vec::new();
         for job in self.jobs(Phase::Definitions) {
@@ -391,7 +394,8 @@ impl Script {
     }
 }
 
-/// Names what has failed for good. A constraint is added without validation if it can be, so that it holds for new rows.
+/// Reports the objects that still fail. Where possible a constraint is added as `NOT VALID`, so that it applies to new
+/// rows.
 async fn give_up(
     session: &mut PgConnection,
     failed: Failed,

@@ -4,7 +4,7 @@ use reeve_domain::TenantId;
 
 use crate::backup::archive::Entry;
 
-/// In the order in which they run.
+/// The phases of a restore, in execution order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Schemas and extensions, some of which exist already or need a superuser.
@@ -15,9 +15,9 @@ pub(super) enum Phase {
     /// Sequences' values, triggers, rules and the like.
     AfterRows,
     ForeignKeys,
-    /// They name roles, and would hide rows from the checks of constraints.
+    /// Policies name roles, and come late because they would hide rows from constraint validation.
     Policies,
-    /// They name roles.
+    /// Privileges name roles.
     Privileges,
     /// A refresh must see only what the policies allow.
     Refresh,
@@ -39,7 +39,7 @@ pub(super) fn phase(entry: &Entry) -> Phase {
         kind if kind.starts_with("PUBLICATION") || kind.starts_with("SUBSCRIPTION") => Phase::Never,
         "COMMENT" if is_on(&["DATABASE ", "EXTENSION ", "PUBLICATION ", "SUBSCRIPTION "]) => Phase::Never,
         "ACL" if is_on(&["DATABASE ", "LARGE OBJECT"]) => Phase::Never,
-        // An upload has them if it was dumped from a frozen or blocked tenant.
+        // An upload has such triggers if it was dumped from a frozen or blocked tenant.
         "TRIGGER" if entry.is_agent_trigger() => Phase::Never,
         "SCHEMA" | "EXTENSION" => Phase::Extensions,
         "TABLE DATA" | "BLOB" | "BLOB METADATA" | "BLOBS" => Phase::Rows,
@@ -54,7 +54,7 @@ pub(super) fn phase(entry: &Entry) -> Phase {
     }
 }
 
-/// The name that the comparison of definitions has for it, so that it is not listed twice.
+/// The entry's name as the comparison of definitions spells it, so that the object is not listed twice.
 pub(super) fn object(entry: &Entry) -> String {
     let (kind, schema, name) = (entry.kind.to_lowercase(), &entry.schema, &entry.name);
     let prefix = if schema.is_empty() { String::new() } else { format!("{schema}.") };
@@ -70,7 +70,8 @@ pub(super) fn object(entry: &Entry) -> String {
     }
 }
 
-/// Whether SQL from a dump may rely on the `search_path` for an operator. These forms cannot name its schema.
+/// Whether SQL from a dump may find an operator through the `search_path`. These syntax forms cannot schema-qualify the
+/// operator.
 pub(super) fn has_implicit_operator(sql: &str) -> bool {
     ["IS DISTINCT FROM", "NULLIF(", "USING (", "CASE ", " IN (", "ROW("].iter().any(|form| sql.contains(form))
 }
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_names_of_tenants_roles_are_replaced() {
+    fn only_complete_tenant_role_names_are_replaced() {
         let sql = "GRANT ALL ON t_0123456789ab_notes, at_0123456789ab, bệnh_nhân_mới TO t_0123456789ab, t_0123456789ab_ddl";
         assert_eq!(
             with_roles_of(&TenantId::from_random(1), sql),

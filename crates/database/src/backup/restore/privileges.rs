@@ -11,12 +11,13 @@ use crate::backup::differences::Differences;
 use crate::error::Error;
 use crate::identifiers::{Ident, quoted};
 
-/// A privilege on an object that the tenant does not own, or for a role or an object that this server lacks.
+/// The SQLSTATEs of a grant on an object that the tenant does not own, or with a role or an object that this server
+/// lacks.
 const NOT_GRANTABLE: [&str; 5] = ["42501", "42704", "42883", "42P01", "3F000"];
 
 /// The kinds of entry that the logins' group role can own.
 pub(super) const OWNABLE: [&str; 6] = ["TABLE", "SEQUENCE", "VIEW", "FUNCTION", "PROCEDURE", "AGGREGATE"];
-/// What the tenant may grant, but the isolation check refuses; and how to revoke it.
+/// Finds privileges that the tenant may grant but the isolation check refuses, with the statements that revoke them.
 const TOO_WIDE: &str = "
     SELECT format('privilege CREATE on schema %I', nspname), format('REVOKE CREATE ON SCHEMA %I FROM PUBLIC', nspname)
     FROM pg_namespace, aclexplode(nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
@@ -34,7 +35,7 @@ pub(super) async fn restore(
     let keeps_reader = names_reader(entries);
     attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
     for entry in entries {
-        // The comparison of definitions names an owner that stays wrong.
+        // If this fails, the comparison of definitions reports the wrong owner.
         if let Some(sql) = give_to_group(tenant, entry) {
             attempt(session, sql).await?;
         }
@@ -69,7 +70,8 @@ pub(super) async fn grant(
     Ok(())
 }
 
-/// The comment of [`crate::schema::privileges`]. A backup that has it gets exactly its own privileges, and no automatic ones.
+/// The comment that [`crate::schema::privileges`] wrote, if the backup has it. Such a backup gets exactly its own
+/// privileges, and no automatic ones.
 pub fn options(entries: &[Entry]) -> Option<&str> {
     let is_it = |entry: &&Entry| {
         entry.kind == "COMMENT"
@@ -86,8 +88,8 @@ pub(super) fn names_reader(entries: &[Entry]) -> bool {
 
 /// Row-level security applies to the logins' group role, so it matters whether that owns a view or a function.
 ///
-/// A dump has no grant for what an owner may do. So the group gets `SELECT` on a materialized view that it owned, and
-/// [`crate::schema::privileges::grant`] then decides who owns it on this version of PostgreSQL.
+/// A dump has no grants for an owner's implicit privileges. So the group gets `SELECT` on a materialized view that it
+/// owned, and [`crate::schema::privileges::grant`] then chooses the view's owner for this version of PostgreSQL.
 fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     TenantId::parse(&entry.owner).ok()?;
     let object = entry.drop.strip_prefix("DROP ")?.trim_end().strip_suffix(';')?;

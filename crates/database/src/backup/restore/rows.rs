@@ -1,4 +1,4 @@
-//! Loads a dump's rows in batches, in two sessions. A row that cannot be loaded does not take the others with it.
+//! Loads a dump's rows in batches, in two sessions. A bad row does not prevent the other rows from loading.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +25,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// PostgreSQL's own limit for a line of `COPY`.
 const ROW_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_BYTES: usize = 64 << 10;
-/// Finds about 500 bad rows in a table. After that, a batch with one is left out as a whole.
+/// Enough splits to isolate about 500 bad rows in a table. After that, an entire batch with a bad row is left out.
 const SPLITS_MAX: u32 = 8_000;
-/// Also of a row that belongs in another partition.
+/// Also raised for a row that belongs in another partition.
 const CHECK_VIOLATION: &str = "23514";
 
 /// Where the rows of one block go.
@@ -38,16 +38,16 @@ pub(super) struct Target {
     /// The table and its columns. `None`: the block holds `INSERT` statements.
     copy: Option<(String, Vec<String>)>,
     splits: AtomicU32,
-    /// How many rows were left out, and why the first was.
+    /// How many rows were left out, and the reason for the first one.
     lost: Mutex<Option<(usize, Rejection)>>,
 }
 
 type Batch<'a> = (&'a Target, Vec<u8>);
 
 pub(super) struct Rows<'a> {
-    /// By the id of the block. Other blocks are skipped.
+    /// The targets, by block id. Other blocks are skipped.
     pub(super) targets: BTreeMap<i64, Target>,
-    /// Set: rows reach PostgreSQL only through it.
+    /// If set, every row is masked before it reaches PostgreSQL.
     pub(super) masking: Option<&'a Plan>,
     pub(super) checks: &'a Checks,
     /// `None`: large objects are skipped.
@@ -73,7 +73,7 @@ impl Target {
 }
 
 impl Rows<'_> {
-    /// Reads the archive to its end, or only until it has had the blocks in `until`.
+    /// Reads the archive to its end, or only until the blocks in `until` have been loaded.
     pub(super) async fn load(
         &self,
         archive: &mut Archive<'_>,
@@ -142,7 +142,7 @@ impl Rows<'_> {
                     if let Some(plan) = self.masking {
                         rows = plan.mask(id, rows).await?;
                     }
-                    // It fails only after a worker has, whose error ends the load.
+                    // Sending fails only after a worker has failed, and that worker's error ends the load.
                     let _ = batches.send((target, rows)).await;
                 }
                 let reported = self.reported.swap(archive.position(), Ordering::Relaxed);
@@ -242,7 +242,8 @@ impl Rows<'_> {
 
 /// The offset after each semicolon outside quotes and comments.
 fn statement_ends(data: &[u8]) -> Vec<usize> {
-    // The data may be in another encoding, or end inside a character. One letter for each byte keeps the offsets.
+    // The data may be in another encoding, or end inside a character. Mapping each byte to one ASCII character
+    // preserves the offsets.
     let ascii = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { '_' };
     let text: Cow<'_, str> = match std::str::from_utf8(data) {
         Ok(text) => Cow::Borrowed(text),

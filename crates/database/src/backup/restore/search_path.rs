@@ -9,7 +9,7 @@ use crate::backup::archive::Entry;
 use crate::error::Error;
 use crate::identifiers::quoted;
 
-/// As a dump expects it, and for the agent's own queries.
+/// The path that a dump expects, and that the agent's own queries use.
 pub(crate) const SET_CATALOG_ONLY: &str = "SET search_path = pg_catalog, pg_temp";
 
 const SET_FROM_DATABASE: &str = "SELECT set_config('search_path', coalesce(( \
@@ -19,7 +19,8 @@ const CURRENT: &str = "SELECT pg_catalog.current_schemas(false)::pg_catalog.text
 const ALL: &str = "SELECT nspname::text FROM pg_namespace \
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent', '_reeve_move') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
 
-/// Since PostgreSQL 17, index builds, refreshes and `ANALYZE` ignore the session's path. These functions rely on it.
+/// The functions that rely on the session's path. Since PostgreSQL 17, index builds, refreshes and `ANALYZE` ignore
+/// that path.
 const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::text \
     FROM pg_proc f JOIN pg_namespace n ON n.oid = f.pronamespace JOIN pg_language l ON l.oid = f.prolang \
     WHERE current_setting('server_version_num')::integer >= 170000 AND l.lanname NOT IN ('internal', 'c') \
@@ -28,7 +29,7 @@ const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::tex
 
 #[derive(Debug, Default)]
 pub(crate) struct SearchPath {
-    /// The source database's.
+    /// The source database's path.
     first: Vec<String>,
     /// Every schema, since a client may set a path of its own.
     all: Vec<String>,
@@ -53,7 +54,7 @@ impl SearchPath {
         Ok(path)
     }
 
-    /// Of a database that is loaded.
+    /// The path for a database that is already loaded.
     pub(crate) async fn of_database(session: &mut PgConnection) -> Result<SearchPath, Error> {
         SearchPath::after(session, None).await
     }
@@ -65,7 +66,7 @@ impl SearchPath {
             attempt(session, set).await?;
         }
         let mut first: Vec<String> = sqlx::query_scalar(CURRENT).fetch_one(&mut *session).await?;
-        // Unlisted, it is searched first, as the dump's definitions expect.
+        // When it is not listed, `pg_catalog` is searched first, as the dump's definitions expect.
         first.retain(|schema| schema != "pg_catalog");
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         Ok(SearchPath { first, all })
@@ -80,7 +81,8 @@ impl SearchPath {
         format!("SET search_path = {}", path.join(", "))
     }
 
-    /// Gives the path to the functions that need it for the time of the load. Returns the statements that undo that.
+    /// Sets the path on the functions that need it, for the duration of the load. Returns the statements that undo
+    /// that.
     pub(crate) async fn lend_to_functions(&self, session: &mut PgConnection) -> Result<Vec<String>, Error> {
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         let functions: Vec<(String, String)> =

@@ -24,7 +24,7 @@ pub struct Rejection {
 impl Rejection {
     /// Fails if the connection or the server is at fault, so that the step is tried again.
     ///
-    /// The reason may show words of `definition`.
+    /// The reason may include names that occur in `definition`.
     pub fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
         let rejected = error.as_database_error();
         let Some(rejected) = rejected.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) else {
@@ -40,7 +40,7 @@ impl Rejection {
             }
             _ => {
                 let mut known = redact::names_of(rejected, definition);
-                // The dump defines every object, so these were in its source's catalog.
+                // The dump defines every object, so these names come from the source's catalog and are safe to show.
                 let attached =
                     [rejected.table(), rejected.column(), rejected.data_type(), rejected.constraint()];
                 known.add_names(attached.into_iter().flatten());
@@ -62,7 +62,7 @@ impl std::fmt::Display for Rejection {
     }
 }
 
-/// Several statements succeed or fail together. They must hold no rows.
+/// Runs the statements, which succeed or fail together. They must not contain row data.
 pub async fn attempt(session: &mut PgConnection, sql: String) -> Result<Option<Rejection>, Error> {
     match sqlx::raw_sql(tenants_own(sql.clone())).execute(session).await {
         Ok(_) => Ok(None),
@@ -105,7 +105,7 @@ pub(super) async fn in_parallel(
     Ok(failed)
 }
 
-/// Repeats failed jobs for as long as one succeeds. A dump does not know what the body of a function depends on.
+/// Retries failed jobs until none of them succeeds any more. A dump does not record what a function's body depends on.
 pub(super) async fn retry(session: &mut PgConnection, mut failed: Failed) -> Result<Failed, Error> {
     loop {
         let count = failed.len();

@@ -8,7 +8,7 @@ use crate::cdc::pgoutput::Relation;
 use crate::cdc::selection::Selection;
 use crate::cdc::table::{SchemaChange, Table};
 
-/// Of the stored format.
+/// The version of the stored format.
 pub(super) const VERSION: u32 = 1;
 
 /// What all streams of a tenant share. It is stored as JSON, in the comment on their publication.
@@ -27,7 +27,8 @@ pub(in crate::cdc) struct Journal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub table: Table,
-    /// Its row in `pg_publication_rel`, which is another one after each time that it was left out.
+    /// The OID of its row in `pg_publication_rel`. It changes whenever the table is removed from the publication and
+    /// added again.
     pub membership: Option<u32>,
     /// Changes with a rewrite, but also with `TRUNCATE` and `VACUUM FULL`.
     file: u32,
@@ -42,9 +43,10 @@ pub(super) struct Record {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub table: u32,
-    /// The transaction that wrote it, and its marker in the WAL.
+    /// The transaction that wrote this entry and its WAL marker.
     pub xid: u32,
-    /// An LSN after that transaction's commit. A second transaction adds it, and no snapshot of the table starts before.
+    /// An LSN after that transaction's commit. A second transaction sets it, and no snapshot of the table starts until
+    /// then.
     pub lsn: Option<u64>,
     change: SchemaChange,
 }
@@ -53,14 +55,14 @@ pub(super) struct Entry {
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cdc) enum Verdict<'a> {
     Send,
-    /// They have other columns than the sink knows, so this change is announced ahead of its marker.
+    /// The rows have different columns than the sink knows, so announce this change now, before its marker arrives.
     SendAfter {
         old: &'a Table,
         new: &'a Table,
     },
-    /// Those that commit before this LSN are left out. A marker follows that makes the table outdated.
+    /// Skip the rows that commit before this LSN. A later marker makes the table outdated.
     SkipUntil(u64),
-    /// They are left out, and the marker of the table's drop follows.
+    /// Skip the rows. The marker for the table's drop follows.
     Dropped,
     /// The table was in a state that no poll has seen. It needs an entry that makes it outdated.
     Unknown,
@@ -86,7 +88,7 @@ impl Journal {
         differs
     }
 
-    /// The selected tables of which a snapshot must not be taken: they are not published, or not recorded as they are.
+    /// The selected tables that must not be snapshotted yet, because they are not published or their record is stale.
     pub(super) fn unfollowed(&self, live: &BTreeMap<u32, Record>, selection: &Selection) -> Vec<Table> {
         let ids: BTreeSet<&u32> = self.tables.keys().chain(live.keys()).collect();
         let unfollowed = |id: &u32| {
@@ -101,17 +103,19 @@ impl Journal {
         ids.into_iter().filter_map(unfollowed).cloned().collect()
     }
 
-    /// The change that a marker stands for. Any login can write a marker, but not in the transaction of an entry.
+    /// The change that a marker refers to. Any login can forge a marker, but not with the transaction ID of a journal
+    /// entry.
     pub(in crate::cdc) fn change_of(&self, xid: u32, table: u32) -> Option<&SchemaChange> {
         let mut entries = self.entries.iter();
         let entry = entries.find(|entry| (entry.xid, entry.table) == (xid, table));
         entry.map(|entry| &entry.change)
     }
 
-    /// For a `Relation` message in the transaction that commits at `lsn`. The last poll must have seen that transaction.
+    /// The verdict for a `Relation` message in the transaction that commits at `lsn`. The last poll must have seen that
+    /// transaction.
     ///
-    /// The message has only the names of columns, and masking rules go by name. So a masked row is sent only if no
-    /// column can have taken another's name: none was renamed or dropped between that row and the last poll.
+    /// The message has only column names, and masking rules match by name. So a masked row is sent only if no column
+    /// was renamed or dropped between that row and the last poll. Otherwise one column could have taken another's name.
     pub(in crate::cdc) fn judge(&self, relation: &Relation, lsn: u64, is_masked: bool) -> Verdict<'_> {
         let is_later = |entry: &&Entry| entry.table == relation.id && entry.lsn.is_none_or(|end| end > lsn);
         let later: Vec<&Entry> = self.entries.iter().filter(is_later).collect();
@@ -163,7 +167,7 @@ fn change(before: Option<&Record>, after: Option<&Record>, is_unknown: bool) -> 
         after: new.cloned(),
         is_rewritten,
         is_incomplete,
-        // It is not locked, so it may have rows by the time that the marker commits.
+        // The table is not locked, so it may have rows by the time that the marker commits.
         is_empty: false,
         former_names: after.iter().flat_map(|it| &it.former_names).cloned().collect(),
     })
@@ -255,7 +259,7 @@ mod tests {
             // a was called b for a while.
             ("ka", "kb", ["Unknown", "Unknown"]),
             ("ka k_b", "kb", ["Unknown", "Unknown"]),
-            // The first marker would take c away from the sink again.
+            // The first marker would later remove column c from the sink again.
             ("ka kab kabc", "kabc", ["Unknown", "Unknown"]),
         ] {
             let journal = journal(polls.split(' ').map(record));
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewrite_and_a_time_outside_the_publication_are_changes_and_a_truncate_is_none() {
+    fn rewrites_and_publication_gaps_are_changes_but_truncates_are_not() {
         type Edit = fn(&mut Record);
         let cases: [(Edit, bool); 7] = [
             (|it| it.file = 2, false),

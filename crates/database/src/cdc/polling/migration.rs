@@ -1,7 +1,9 @@
-//! Takes the tables out of the publication in which it could make a migration, or the application's writes, fail.
+//! Before a migration, removes tables from the publication if being published could make the migration or the
+//! application's writes fail.
 //!
 //! PostgreSQL refuses updates and deletes in a published table without a replica identity, and refuses to make a
-//! published table unlogged. The script's words decide. A table that is taken out needlessly is only sent again.
+//! published table unlogged. The tables at risk are guessed from the script's keywords. Removing a table needlessly
+//! only causes a resend.
 
 use reeve_domain::TenantId;
 use reeve_schema::Script;
@@ -12,10 +14,10 @@ use crate::cdc::objects;
 use crate::error::Error;
 use crate::server::Server;
 
-/// The migration would need a stronger lock on the same table.
+/// Waiting this long is harmless, since the migration needs a stronger lock on the same table anyway.
 const LOCK_TIMEOUT: &str = "20s";
 
-/// A password that has expired does not end a session.
+/// Whether the migration role is enabled or still has a session. An expired password does not end a session.
 const IS_RUNNING: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = current_database() || '_mig' \
     AND (rolcanlogin AND rolvaliduntil > now() OR oid IN (SELECT usesysid FROM pg_stat_activity)))";
 /// The fields of [`Published`].
@@ -32,7 +34,7 @@ const PUBLISHED: &str = "SELECT c.oid::regclass::text, c.relname::text, \
         LATERAL (SELECT array_agg(attname::text), bool_or(atttypid >= 16384 OR attcollation >= 16384) FROM pg_attribute \
             WHERE attrelid = c.oid AND attnum = ANY (i.indkey)) AS k (names, is_custom) \
     WHERE p.pubname = 'reeve_cdc_tables'";
-/// The tenant's functions that a script could call to the same effect.
+/// The tenant's functions that alter tables, which a script could call.
 const FUNCTIONS: &str =
     r"SELECT proname::text, prosrc FROM pg_proc WHERE oid >= 16384 AND prosrc ~* 'alter\s+table'";
 
@@ -88,7 +90,7 @@ pub(super) async fn is_running(session: &mut PgConnection) -> Result<bool, Error
     Ok(sqlx::query_scalar(IS_RUNNING).fetch_one(session).await?)
 }
 
-/// The statements, and the bodies of the functions that they name, that alter or drop something.
+/// The statements that alter or drop something, and the bodies of such functions that the statements name.
 fn relevant<'a>(statements: impl Iterator<Item = &'a str>, functions: &[(String, String)]) -> Vec<Words> {
     let mut found = Vec::new();
     for statement in statements.map(Words::of) {
@@ -132,10 +134,10 @@ impl Published {
     }
 }
 
-/// The words of some SQL in lower case, each between spaces, without those that are optional after `DROP`.
+/// The words of some SQL in lower case, each surrounded by spaces, without `COLUMN`, `IF` and `EXISTS`.
 struct Words {
     text: String,
-    /// It has PL/pgSQL's `EXECUTE`. There `drop i` and `drop s` are what is left of `DROP COLUMN %I` and `%s`.
+    /// The SQL uses PL/pgSQL's `EXECUTE`. `DROP COLUMN %I` and `DROP COLUMN %s` then appear as `drop i` and `drop s`.
     is_dynamic: bool,
 }
 
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_statement_that_can_take_the_identity_away_puts_a_table_at_risk() {
+    fn only_a_statement_that_can_remove_the_replica_identity_puts_a_table_at_risk() {
         let table = Published {
             quoted: String::new(),
             name: "Visit 1".into(),

@@ -3,11 +3,11 @@
 //! ```text
 //! poll ─► journal, in the publication's comment ─► a marker in the WAL for each change ─► schema_change, and a resend
 //! ```
-//! A poll comes after the statement that changed a table, so the rows in between need a guard: at each `Relation`
-//! message the stream polls, and the journal decides whether its rows are sent. Those that are not come with the resend.
+//! A poll runs later than the statement that changed a table, so the rows in between need a guard. At each `Relation`
+//! message the stream polls, and the journal decides whether the rows are sent. Skipped rows are covered by the resend.
 //!
-//! The publication is the only object. It lists a table from just before the table's snapshot, for as long as
-//! PostgreSQL would refuse nothing because of it; see `migration`. Nothing here runs a tenant's code.
+//! The publication is the only object that polling creates. A table is added just before its snapshot, and removed when
+//! being published could make a statement fail; see `migration`. Nothing here runs a tenant's code.
 
 mod journal;
 pub mod migration;
@@ -41,15 +41,16 @@ const PAUSE_FACTOR: u32 = 20;
 /// A commit can be decoded before other sessions see it, while it waits for a synchronous standby.
 const VISIBLE_POLL: Duration = Duration::from_millis(100);
 const DUPLICATE_OBJECT: &str = "42710";
-/// The table, its schema or its place in the publication is gone.
+/// The SQLSTATEs for a table, a schema or a publication membership that no longer exists.
 const UNDEFINED: [&str; 3] = ["42P01", "3F000", "42704"];
 
 const RECORDS: &str = include_str!("records.sql");
-/// Orders the transactions that read and then write the journal or the publication. The keys spell "reev" and "ecdc".
+/// Serialises the transactions that read and then write the journal or the publication. The keys spell "reev" and
+/// "ecdc".
 const LOCK: &str = "SET LOCAL lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1919247734, 1701012579)";
 const JOURNAL: &str = "SELECT description FROM pg_publication p \
     JOIN pg_description ON (classoid, objoid) = (p.tableoid, p.oid) WHERE pubname = 'reeve_cdc_tables'";
-/// A tenant can create a publication too.
+/// Checks the publication's owner, because a tenant can create a publication too.
 const IS_OURS: &str =
     "SELECT pg_get_userbyid(pubowner) = $1 FROM pg_publication WHERE pubname = 'reeve_cdc_tables'";
 const SNAPSHOT: &str = "SELECT pg_snapshot_xmax(s)::text::bigint, \
@@ -59,12 +60,13 @@ const SLOTS: &str = "SELECT slot_name::text, (restart_lsn - '0/0')::bigint FROM 
 const WRITE_MARKERS: &str = "SELECT pg_current_xact_id()::text::bigint, count(pg_logical_emit_message(true, $1, id)) \
     FROM unnest($2::text[]) AS id";
 const END_OF_WAL: &str = "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint";
-/// Before these minor versions, a transaction that is open while a table is published can hide its later changes too.
+/// Whether the server predates a fix. Without it, a transaction that is open while a table is published can cause later
+/// changes to that table to be missed.
 const NEEDS_WRITERS_GONE: &str = "SELECT version % 10000 < CASE version / 10000 WHEN 15 THEN 13 WHEN 16 THEN 9 \
     WHEN 17 THEN 5 ELSE 0 END FROM CAST(current_setting('server_version_num') AS integer) AS version";
 
-/// Whether streams poll on this server. A shared one gets no event trigger, also from a superuser: the account's rights
-/// may change, and a stream's objects must not.
+/// Whether streams poll on this server. A shared server never gets event triggers, even if the account is a superuser:
+/// the account's privileges may change, and a stream's objects must stay the same.
 pub fn is_used(server: &Server) -> bool {
     server.is_shared() || !server.capabilities().has(Capability::EventTriggers)
 }
@@ -85,7 +87,7 @@ struct Poll {
     open_xids: Vec<u32>,
 }
 
-/// What a poll also writes.
+/// Extra information that a poll writes to the journal.
 #[derive(Clone, Copy)]
 enum Note<'a> {
     Nothing,
@@ -132,7 +134,7 @@ impl<'a> Poller<'a> {
     }
 
     async fn poll_and(&mut self, note: Note<'_>) -> Result<(), Error> {
-        // After an error it may be in a transaction, and is closed.
+        // Take the session out, so that an error closes it: it may still be in a transaction.
         let mut session = match self.session.take() {
             Some(session) => session,
             None => self.server.control(self.database).await?,
@@ -146,7 +148,7 @@ impl<'a> Poller<'a> {
 }
 
 impl Poll {
-    /// Transaction IDs wrap around.
+    /// Whether the poll's snapshot includes this transaction. The comparison allows for transaction ID wraparound.
     fn has_seen(&self, xid: u32) -> bool {
         xid.wrapping_sub(self.next_xid).cast_signed() < 0 && !self.open_xids.contains(&xid)
     }
@@ -213,7 +215,7 @@ pub(super) async fn uninstall(session: &mut PgConnection) -> Result<(), Error> {
     execute(session, format!("DROP PUBLICATION IF EXISTS {PUBLICATION}; COMMIT")).await
 }
 
-/// The tables as they are.
+/// The tables' current descriptions.
 pub(super) async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     let records = read_records(server, session, "true").await?;
     Ok(records.into_values().map(|record| record.table).collect())
@@ -258,7 +260,7 @@ async fn poll(server: &Server, session: &mut PgConnection, note: Note<'_>) -> Re
         begin(session).await?;
         (journal, is_changed) = (read_journal(session).await?, false);
     }
-    // Also those of a poll that was interrupted.
+    // This includes the entries of an interrupted poll.
     if journal.entries.iter().any(|entry| entry.lsn.is_none()) {
         let end: i64 = sqlx::query_scalar(END_OF_WAL).fetch_one(&mut *session).await?;
         for entry in &mut journal.entries {
@@ -284,7 +286,7 @@ async fn poll(server: &Server, session: &mut PgConnection, note: Note<'_>) -> Re
     })
 }
 
-/// Stores the journal, without what no slot needs any more.
+/// Stores the journal, after removing the entries that no slot needs any more.
 async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(), Error> {
     let slots: Vec<(String, Option<i64>)> = sqlx::query_as(SLOTS).fetch_all(&mut *session).await?;
     let oldest = slots.iter().filter_map(|(_, lsn)| *lsn).min();
@@ -296,8 +298,9 @@ async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(),
     execute(session, format!("COMMENT ON PUBLICATION {PUBLICATION} IS {text}; COMMIT")).await
 }
 
-/// Returns false if a migration is running. A table that has changed meanwhile is left out, which its snapshot notices.
-/// It locks one table, and gives up before a statement that waits for it would check for a deadlock.
+/// Adds a table to the publication. Returns false if a migration is running. A table that has changed meanwhile is
+/// skipped, which its snapshot detects. The lock on the table times out before a waiting statement would check for a
+/// deadlock.
 async fn publish(
     server: &Server,
     session: &mut PgConnection,
@@ -334,7 +337,7 @@ async fn publish(
     Ok(!is_migrating)
 }
 
-/// The next poll makes the table outdated. `name` is quoted.
+/// Removes a table from the publication. The next poll marks it as outdated. `name` is quoted.
 async fn unpublish(session: &mut PgConnection, name: &str, lock_timeout: &str) -> Result<(), Error> {
     let remove = format!(
         "SET LOCAL lock_timeout = '{lock_timeout}'; ALTER PUBLICATION {PUBLICATION} DROP TABLE ONLY {name}"
@@ -360,7 +363,7 @@ async fn read_journal(session: &mut PgConnection) -> Result<Journal, Error> {
     })
 }
 
-/// Those for which a condition on their row `c` of `pg_class` holds, by ID.
+/// The records, by ID, of the tables that match a condition on their `pg_class` row `c`.
 async fn read_records(
     server: &Server,
     session: &mut PgConnection,

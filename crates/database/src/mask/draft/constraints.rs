@@ -4,7 +4,8 @@
 
 use reeve_domain::mask::rules::Decimal;
 
-/// The lowest and the highest value allowed. `decimals` is the step after a strict bound.
+/// The lowest and the highest value allowed. A strict bound is moved inwards by one unit of the last of `decimals`
+/// decimal places.
 pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<Decimal>, Option<Decimal>) {
     let step = 10i64.pow((Decimal::SCALE - decimals).max(0).unsigned_abs());
     let (mut lows, mut highs) = (Vec::new(), Vec::new());
@@ -20,7 +21,7 @@ pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<
         };
         let (below, above) = (number.div_euclid(step) * step, -(-number).div_euclid(step) * step);
         match operator {
-            // Noise keeps the sign.
+            // A bound of zero is unnecessary, because noise keeps the sign.
             _ if number == 0 => {}
             ">=" => lows.push(above),
             ">" => lows.push(below + step),

@@ -31,7 +31,7 @@ empty = []
 # The names of the following show no sign of personal data. To keep one, remove its # and delete its section below.
 [keep]
 "#;
-/// Of tools that Reeve runs only as commands.
+/// The history tables of tools that Reeve runs only as external commands.
 const OTHER_HISTORIES: [&str; 7] = [
     "alembic_version",
     "ar_internal_metadata",

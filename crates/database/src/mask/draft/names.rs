@@ -2,7 +2,7 @@
 
 use reeve_domain::mask::rules::Fake;
 
-/// The first row with a word of the name counts.
+/// The first entry that shares a word with the name wins.
 #[rustfmt::skip]
 const FAKES: [(&[&str], Fake); 10] = [
     (&["email", "emails"], Fake::Email),
@@ -24,7 +24,7 @@ const STATUSES: [&str; 24] = [
     "loai", "donvi",
 ];
 const CODE_SYSTEMS: [&str; 9] = ["icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg"];
-/// Before `code`, these name a classification. Any other code may be a person's, such as `patient_code`.
+/// Before `code`, these words name a classification. Any other code may identify a person, such as `patient_code`.
 const CLASSIFIED: [&str; 7] = ["diagnosis", "procedure", "drug", "country", "error", "reason", "result"];
 const BIRTH: [&str; 7] = ["birth", "born", "dob", "birthday", "birthdate", "ngaysinh", "namsinh"];
 const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];
@@ -40,7 +40,7 @@ const PEOPLE: [&str; 16] = [
     "customer", "client", "member", "contact", "benhnhan", "nhanvien",
 ];
 const STAFF: [&str; 7] = ["staff", "employee", "doctor", "nurse", "provider", "practitioner", "nhanvien"];
-/// Free text, and the roles that a person has in a row.
+/// Words for free text, and for the role that a person has in a row.
 #[rustfmt::skip]
 const ABOUT_A_PERSON: [&str; 9] = [
     "message", "note", "notes", "comment", "body", "recipient", "sender", "subject", "owner",
@@ -65,12 +65,13 @@ impl Name {
         self.0.concat()
     }
 
-    /// Each way to end the name, longest first: `unitconceptid`, `conceptid`, `id`.
+    /// Each suffix of the name's words, longest first: `unitconceptid`, `conceptid`, `id`.
     pub(super) fn endings(&self) -> impl Iterator<Item = String> {
         (0..self.0.len()).map(|start| self.0[start..].concat())
     }
 
-    /// A wanted word may be spelled as up to three: `first_name` has `firstname`.
+    /// Whether the name has one of the wanted words. Up to three consecutive words may be joined: `first_name` has
+    /// `firstname`.
     pub(super) fn has(&self, wanted: &[&str]) -> bool {
         let mut runs = (1..=3).flat_map(|length| self.0.windows(length));
         runs.any(|run| wanted.contains(&run.concat().as_str()))
@@ -80,7 +81,7 @@ impl Name {
         self.endings().any(|ending| wanted.contains(&ending.as_str()))
     }
 
-    /// What a table with this name might call one row.
+    /// The possible singular forms of a table's name.
     pub(super) fn singulars(&self) -> Vec<String> {
         let plural = self.joined();
         let endings = [("", ""), ("s", ""), ("es", ""), ("ies", "y"), ("people", "person")];
@@ -120,12 +121,13 @@ impl Name {
         self.has(&BIRTH)
     }
 
-    /// Only a table of people has such a column.
+    /// Whether only a table of people would have a column with this name.
     pub(super) fn describes_a_person(&self) -> bool {
         self.is_birth() || self.has(&SEX)
     }
 
-    /// A table with such a column is not a list of codes. A plain `name` says nothing: codes have names too.
+    /// Whether the column suggests personal data, which rules out a code table. A plain `name` does not, since codes
+    /// have names too.
     pub(super) fn is_personal(&self) -> bool {
         self.describes_a_person()
             || self.is_coordinate()
@@ -135,26 +137,27 @@ impl Name {
             || FAKES[..8].iter().any(|(words, _)| self.has(words))
     }
 
-    /// For a table.
+    /// Whether a table's name suggests people.
     pub(super) fn names_people(&self) -> bool {
         let is_people = |one: &String| PEOPLE.iter().any(|word| one.ends_with(word));
         self.singulars().iter().any(is_people)
     }
 
-    /// For a table.
+    /// Whether a table's name suggests staff.
     pub(super) fn names_staff(&self) -> bool {
         let is_staff = |one: &String| STAFF.iter().any(|word| one.ends_with(word));
         self.singulars().iter().any(is_staff)
     }
 
-    /// For a table, such as `insurance_cards`, whose codes are people's. `card_types` is a list of codes.
+    /// Whether a table's name suggests personal identifiers, as `insurance_cards` does. `card_types` is a list of
+    /// codes.
     pub(super) fn names_identifiers(&self) -> bool {
         let is_identifier =
             |one: &String| IDENTIFIERS.iter().any(|word| word.len() > 3 && one.ends_with(word));
         !self.names_codes() && (self.has(&IDENTIFIERS) || self.singulars().iter().any(is_identifier))
     }
 
-    /// For a table.
+    /// Whether a table's name suggests a list of codes.
     pub(super) fn names_codes(&self) -> bool {
         let is_list = |one: &String| STATUSES.iter().any(|word| one.ends_with(word));
         self.has(&CODE_SYSTEMS) || self.singulars().iter().any(is_list)

@@ -14,22 +14,22 @@ type Place<'a> = (&'a str, &'a str);
 struct Link<'a> {
     from: &'a Attribute,
     to: Place<'a>,
-    /// By a foreign key. Otherwise only its name suggests it.
+    /// A foreign key declares the link. Otherwise only the column's name suggests it.
     is_declared: bool,
 }
 
-/// The column by which a table's dates and numbers move.
+/// The column that determines how far a table's dates and numbers are shifted.
 #[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
     pub(super) column: &'a str,
     pub(super) is_person: bool,
-    /// What a reader should check.
+    /// What the user should review.
     pub(super) doubt: Option<&'static str>,
 }
 
 pub(super) struct Relations<'a> {
     schema: &'a Schema,
-    /// Every table has an entry in these two.
+    /// Every table has an entry in this map and in `links`.
     unique_keys: BTreeMap<&'a str, Vec<&'a UniqueKey>>,
     links: BTreeMap<&'a str, Vec<Link<'a>>>,
     /// Both sides of each foreign key.
@@ -37,7 +37,7 @@ pub(super) struct Relations<'a> {
     pub(super) person: Option<Place<'a>>,
     /// The person's table, and those that refer to it, directly or not.
     of_person: BTreeSet<&'a str>,
-    /// Neither they nor the tables that they refer to show a sign of personal data.
+    /// The tables with no sign of personal data, either in themselves or in the tables that they refer to.
     pub(super) impersonal: BTreeSet<&'a str>,
     pub(super) code_tables: BTreeSet<&'a str>,
 }
@@ -78,7 +78,7 @@ impl<'a> Relations<'a> {
         self.unique_keys[table].iter().copied().filter(has).collect()
     }
 
-    /// Whether a column is the key of a code table, or refers to one. All columns that join get the same answer.
+    /// Whether a column is the key of a code table, or refers to one. Columns that join each other get the same result.
     pub(super) fn is_code_key(&self, table: &'a str, column: &'a str) -> bool {
         let (mut place, mut seen) = ((table, column), BTreeSet::new());
         while seen.insert(place)
@@ -174,13 +174,13 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// The key that most tables with dates refer to. A table that describes people goes before any other.
+    /// The key that most tables with dates refer to. A table that describes people is preferred.
     fn find_person(&self) -> Option<Place<'a>> {
         let mut scores: BTreeMap<Place, usize> = BTreeMap::new();
         for (table, links) in &self.links {
             let has_dates = self.schema.tables[*table].stored().any(|column| kind(column) == Kind::Date);
             for link in links.iter().filter(|link| link.to.0 != *table) {
-                // A row has one owner, but may have several codes or places.
+                // A row belongs to one person, so several links to the same table suggest codes or places instead.
                 let is_only = links.iter().filter(|other| other.to == link.to).count() == 1;
                 let weight = usize::from(has_dates && is_only) * if link.from.not_null { 3 } else { 1 };
                 *scores.entry(link.to).or_default() += weight;
@@ -202,7 +202,7 @@ impl<'a> Relations<'a> {
             let is_named = name.names_people();
             let signs = 2 * usize::from(self.describes_people(place.0)) + usize::from(is_named);
             let is_person = signs > 0 && score > 0;
-            // Many rows refer to the few who work there, so shifting by them would hide little.
+            // Rank staff lower: many rows refer to a few staff members, so shifting per staff member would hide little.
             let rank = usize::from(is_person) + usize::from(is_person && !name.names_staff());
             ((rank, score * (1 + signs), signs), place)
         });

@@ -1,4 +1,4 @@
-//! Suggests the rule for one column, and says what a reader should check about it.
+//! Suggests the rule for one column, with what the user should review about it.
 
 use reeve_domain::mask::rules::{Decimal, Fake, Noise, Rule};
 
@@ -65,7 +65,8 @@ pub(super) fn suggest<'a>(
 }
 
 impl Facts<'_> {
-    /// A value that alone is unique identifies its row, whatever it is called.
+    /// Whether the column holds a code. A column that is unique by itself identifies its row, whatever its name, so it
+    /// is not one.
     fn is_code(&self) -> bool {
         let is_listed = constraints::lists_values(&self.attribute.checks, &self.attribute.column.name);
         is_listed || (self.name.is_code() && self.keys.iter().all(|key| key.columns.len() > 1))
@@ -126,7 +127,7 @@ impl Facts<'_> {
         if name.is_birth() && name.has(&["month", "day"]) {
             return Some((self.null_or("1"), None));
         }
-        // A date as a number, such as 19840213. A weight at birth is a measurement.
+        // A date can be stored as a number, such as 19840213. A birth weight, however, is a measurement.
         let is_date = name.has(&["date", "dob", "birthday", "birthdate", "ngay"]);
         if is_date && is_integer && !name.has(&["year"]) {
             return self.blank();
@@ -147,7 +148,7 @@ impl Facts<'_> {
             min,
             max,
         };
-        // The type is stricter than such a bound.
+        // Drop a bound that the type cannot hold: the type's own limit is stricter.
         min = min.filter(|_| capacity.check(&noise(min, None)).is_ok());
         max = max.filter(|max| capacity.check(&noise(None, Some(*max))).is_ok() && min <= Some(*max));
         let rule =

@@ -39,7 +39,7 @@ fn draft_of(tables: &[&str]) -> String {
     draft
 }
 
-/// The line must begin with `start`, and have the mark exactly if `doubt` is not empty.
+/// Asserts that a line begins with `start`, and is marked for review if and only if `doubt` is not empty.
 fn assert_line(draft: &str, start: &str, doubt: &str) {
     let line = draft.lines().find(|line| line.starts_with(start));
     let line = line.unwrap_or_else(|| panic!("no {start} in {draft}"));

@@ -80,7 +80,7 @@ fn text_keeps_its_form_and_stays_unique() {
     assert_eq!(hash("hn-2024/0017  "), masked.to_lowercase() + "  ");
     assert_eq!(hash("NGUYỄN").to_lowercase(), hash("nguyễn"));
     assert!(!hash("Nguyễn").contains('ễ'));
-    // One changed character changes the whole.
+    // Changing one character changes the entire result.
     let differing = |a: String, b: String| a.chars().zip(b.chars()).filter(|(a, b)| a != b).count();
     assert!(differing(hash(&"a".repeat(100)), hash(&("a".repeat(99) + "b"))) > 80);
 }
@@ -265,7 +265,7 @@ fn generated_columns_and_full_matches_are_checked() {
 }
 
 #[test]
-fn a_draft_keeps_nothing_unmarked() {
+fn a_draft_marks_every_kept_column_for_review() {
     let mut schema = clinic();
     let cases = [
         ("Họ \"tên\"\n", "text", r#""Họ \"tên\"\u000A" = { fake = "text" }"#),

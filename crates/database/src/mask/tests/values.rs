@@ -79,7 +79,7 @@ fn a_rule_that_does_not_fit_its_type_is_refused() {
 }
 
 #[test]
-fn only_named_paths_of_a_document_pass() {
+fn only_named_paths_of_a_document_are_kept() {
     let paths = "json:a=keep\n$.b[*].c=keep\nn=null\nk=constant 0\nf=fake city\nd=shift 180\nw=noise 1 max 5";
     let table = table(paths, "json").unwrap();
     for (document, expected) in [

@@ -11,14 +11,16 @@ use super::statements;
 use crate::cdc::pgoutput::Tuple;
 use crate::error::Error;
 
-/// PostgreSQL parses a whole script before it runs any of it, and needs far more memory than the text for that.
+/// The memory cost of each byte of SQL. PostgreSQL parses an entire script before it runs any of it, which takes far
+/// more memory than the text.
 const SQL_WEIGHT: usize = 16;
 
 /// One statement of a script.
 pub(super) struct Part {
     pub table: Arc<Table>,
     pub sql: String,
-    /// What it reads from the temporary table, under its place in the script. It must hit one row for each.
+    /// The changes that the statement reads from the temporary table, keyed by its index in the script. It must affect
+    /// one row for each.
     pub changes: Vec<Change>,
 }
 
@@ -33,7 +35,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// About the memory that it takes.
+    /// Its approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -59,7 +61,8 @@ impl Batch {
     pub(super) fn truncate(&mut self, tables: &[&Arc<Table>]) {
         self.close_all();
         let oids: BTreeSet<i64> = tables.iter().map(|table| table.definition.oid).collect();
-        // The source also emptied the unlogged and the partitioned tables that reference these, but does not list them.
+        // The source also truncated any unlogged or partitioned tables that reference these, but does not list them.
+        // `TRUNCATE` would fail without those tables, so `DELETE` is used then.
         let mut referencing = tables.iter().flat_map(|table| &table.definition.referenced_by);
         let can_truncate = referencing.all(|oid| oids.contains(oid));
         let names = tables.iter().map(|table| format!("ONLY {}", table.definition.label));
@@ -67,7 +70,7 @@ impl Batch {
         for (at, table) in tables.iter().enumerate() {
             let sql = match (can_truncate, at + 1 == tables.len()) {
                 (true, true) => format!("TRUNCATE {}", names.join(", ")),
-                // The writer disables the triggers of each part's table.
+                // A placeholder, so that the writer disables this table's triggers too.
                 (true, false) => "SELECT".to_owned(),
                 (false, _) => format!("DELETE FROM {}", names[at]),
             };
@@ -94,7 +97,7 @@ impl Batch {
                 }
             }
         }
-        // Every unique value is free before another row takes it.
+        // This order frees each unique value before another row takes it.
         let kinds: [(statements::Build, Vec<Change>); 4] = [
             (statements::delete, deleted),
             (statements::replace, replaced),

@@ -13,7 +13,7 @@ use crate::error::Error;
 
 const TABLES: &str = include_str!("catalog.sql");
 
-/// By schema and name. It is read once, because a move fails if the schema changes.
+/// The copy's tables, by schema and name. They are read once, because a move fails if the schema changes.
 pub(super) struct Catalog(HashMap<(String, String), Arc<Definition>>);
 
 /// A table of the copy.
@@ -35,7 +35,7 @@ pub(super) struct Definition {
 #[derive(Clone, Deserialize)]
 pub(super) struct Column {
     pub name: String,
-    /// With its length or precision.
+    /// The type, with its length or precision.
     pub type_name: String,
     is_generated: bool,
     pub is_always_identity: bool,
@@ -45,9 +45,10 @@ pub(super) struct Column {
 
 #[derive(Deserialize)]
 struct Index {
-    /// Also of an exclusion constraint.
+    /// True for an exclusion constraint's index too.
     is_unique: bool,
-    /// `None`: an expression, or a column that it cannot search for equal values. Empty for a partial index.
+    /// The key columns. `None` is an expression, or a column that the index cannot search by equality. Empty for a
+    /// partial index.
     keys: Vec<Option<IndexKey>>,
 }
 
@@ -68,17 +69,18 @@ pub(super) struct Table {
     pub definition: Arc<Definition>,
     /// How many values the source sends.
     pub width: usize,
-    /// Without generated ones, which the copy computes.
+    /// The columns, excluding generated ones, which the copy computes.
     pub columns: Vec<Column>,
-    /// Where the source's tuples have each of `columns`.
+    /// The position of each of `columns` in the source's tuples.
     pub row_fields: Vec<usize>,
-    /// Where they have the values that identify a row.
+    /// The positions of the key's values in the source's tuples.
     pub key_fields: Vec<usize>,
-    /// The whole row is its key, and several rows may have the same.
+    /// The replica identity is the entire row, so several rows may have the same key.
     pub is_full: bool,
-    /// The index that finds rows, each of its columns with its place in the key. Only a full identity may lack one.
+    /// The columns of the index that finds rows, each with its position in the key. It can be empty only with
+    /// `REPLICA IDENTITY FULL`.
     pub lookup: Vec<(usize, IndexKey)>,
-    /// The places in the row that an `UPDATE` sets. Empty if rows are deleted and inserted instead.
+    /// The positions in the row that an `UPDATE` sets. Empty if rows are deleted and inserted instead.
     pub updated: Vec<usize>,
 }
 
@@ -156,7 +158,7 @@ impl Definition {
 }
 
 impl Index {
-    /// Its first columns, as far as the key has them.
+    /// The index's leading columns that are part of the key.
     fn leading(&self, key: &[&str]) -> Vec<(usize, IndexKey)> {
         let placed = |one: &Option<IndexKey>| {
             let one = one.as_ref()?;
@@ -182,7 +184,8 @@ impl Table {
         self.lookup = index.leading(key);
         let others = self.columns.iter().enumerate();
         let others: Vec<_> = others.filter(|(_, one)| !key.contains(&one.name.as_str())).collect();
-        // One UPDATE cannot swap the unique values of two rows, and none can set such an identity column.
+        // One UPDATE cannot swap the unique values of two rows, and no UPDATE can set a `GENERATED ALWAYS` identity
+        // column.
         let has_other_unique = indexes.iter().any(|index| index.is_unique && !is_of_key(&index));
         if !has_other_unique && others.iter().all(|(_, one)| !one.is_always_identity) {
             self.updated = others.iter().map(|(place, _)| *place).collect();

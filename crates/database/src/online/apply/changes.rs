@@ -27,7 +27,8 @@ pub(super) struct Change {
     pub old: Option<Values>,
     /// `None`: it is deleted.
     pub new: Option<Values>,
-    /// The places in `new` that keep the copy's value: TOAST values, which the source does not send unless they change.
+    /// The positions in `new` that keep the copy's value: TOAST values, which the source does not send unless they
+    /// change.
     pub kept: Vec<usize>,
     pub has_same_key: bool,
     /// The change of another row with the same key.
@@ -37,7 +38,7 @@ pub(super) struct Change {
 pub(super) struct Changes {
     pub table: Arc<Table>,
     pub all: Vec<Change>,
-    /// The rows that exist after these changes, by their keys then.
+    /// The rows that exist after these changes, by their resulting keys.
     present: HashMap<Values, usize>,
 }
 
@@ -46,7 +47,7 @@ impl Changes {
         Changes { table, all: Vec::new(), present: HashMap::new() }
     }
 
-    /// Adds an insert, an update or a delete. Returns the memory that it may have taken.
+    /// Adds an insert, an update or a delete. Returns an estimate of the memory that this added.
     pub(super) fn add(&mut self, old: Option<&Tuple<'_>>, new: Option<&Tuple<'_>>) -> Result<usize, Error> {
         let table = &*self.table;
         if old.iter().chain(&new).any(|tuple| tuple.values.len() != table.width) {

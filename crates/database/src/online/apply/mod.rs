@@ -44,7 +44,7 @@ pub struct Applier {
     /// By the source's OID.
     tables: HashMap<u32, Arc<Table>>,
     batch: Batch,
-    /// `None` while it is writing, and after an error.
+    /// `None` while a batch is being written, and after an error.
     writer: Option<Writer>,
     writing: JoinSet<Result<Writer, Error>>,
     source: Transaction,
@@ -94,7 +94,7 @@ impl Applier {
         self.source == Transaction::None
     }
 
-    /// Takes one message of `pgoutput`. If the call is cancelled while it waits, the message still counts.
+    /// Takes one message of `pgoutput`. If the call is cancelled while it waits, the message is still applied.
     pub async fn push(&mut self, message: Bytes) -> Result<(), Error> {
         let taken = self.take(&message);
         drop(message);
@@ -106,7 +106,7 @@ impl Applier {
         if bytes >= BATCH_BYTES {
             self.start_writing(None).await?;
         }
-        // It has a very large row, and the next message may be another.
+        // The batch has a very large row. Wait until it is written, because the next message may be as large.
         if bytes >= BATCH_BYTES * 3 / 2 {
             self.idle_writer().await?;
         }

@@ -9,11 +9,11 @@ use super::catalog::{IndexKey, Table};
 use super::changes::Change;
 use crate::identifiers::quoted;
 
-/// The temporary table. `part` is the place of a statement in its script.
+/// The temporary table. Its column `part` is the index of a statement in the script.
 pub(super) const CHANGES: &str = "pg_temp._reeve_changes";
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
-/// Builds the statement at a place in the script.
+/// Builds the statement with the given index in the script.
 pub(super) type Build = fn(&Table, usize, &[Change]) -> String;
 
 pub(super) fn insert(table: &Table, part: usize, _: &[Change]) -> String {
@@ -65,7 +65,8 @@ pub(super) fn replace(table: &Table, part: usize, changes: &[Change]) -> String 
     )
 }
 
-/// The changes of one statement, as `s`. Appending to an array reads it once; each subscript would read it again.
+/// A subquery `s` with one statement's changes. `array_cat` reads each array once; otherwise every subscript would read
+/// it again.
 fn staged(part: usize) -> String {
     format!(
         "(SELECT pg_catalog.array_cat(c.old, '{{}}') AS old, pg_catalog.array_cat(c.new, '{{}}') AS new, c.kept \
@@ -73,7 +74,7 @@ fn staged(part: usize) -> String {
     )
 }
 
-/// The same, each with the `id` of the row that has its key.
+/// Like [`staged`], with the `id` of the row that has each change's key.
 fn located(table: &Table, part: usize) -> String {
     let conditions = table.lookup.iter().map(|(place, key)| {
         let value = format!("s.old[{}]::{}", place + 1, key.type_name);
@@ -87,7 +88,8 @@ fn located(table: &Table, part: usize) -> String {
     )
 }
 
-/// For each change, one row that prints as its old values do. That tells `1.0` from `1.00`, and works for every type.
+/// For each change, finds one row whose text form equals the old values. That distinguishes `1.0` from `1.00`, and
+/// works for every type.
 ///
 /// It reads the table at most once. `IS TRUE` makes PostgreSQL hash a subquery instead of joining it.
 fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
@@ -123,7 +125,7 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
             conditions.collect::<Vec<_>>().join(" AND ")
         )
     };
-    // A change has no id. Among equal rows, as many are taken as there are changes.
+    // The changes are the rows with a NULL id. From each group of equal rows, take as many as there are changes.
     format!(
         "WITH wanted AS MATERIALIZED (SELECT {wanted} AS image FROM {staged}) \
          SELECT id FROM (\

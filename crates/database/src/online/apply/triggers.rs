@@ -1,4 +1,4 @@
-//! Turns off what would act on the copy's rows a second time, or reject rows that the source has.
+//! Disables objects that would act on the copy's rows a second time, or reject rows that the source has.
 //!
 //! These are triggers and rules with `ENABLE ALWAYS` or `ENABLE REPLICA`, and checks that are `NOT VALID`. They are turned
 //! on again in the same transaction, so no other session sees a change.
@@ -14,10 +14,12 @@ use crate::online::login::run;
 /// `$1`: the names of tables, or NULL for all.
 const OBJECTS: &str = include_str!("triggers.sql");
 
-/// The table's OID, the statements that turn it off and on, and whether that is needed for the source's new changes.
+/// The table's OID, the statements that disable and enable the object, and whether it must be disabled for the source's
+/// new changes.
 type Object = (i64, String, String, bool);
 
-/// What is turned off in the open transaction: the statement that turns each object on, by the one that turned it off.
+/// The objects that are disabled in the open transaction. Maps the statement that disabled each one to the statement
+/// that enables it.
 #[derive(Default)]
 #[must_use = "run it before the transaction commits"]
 pub struct Suspended(BTreeMap<String, String>);

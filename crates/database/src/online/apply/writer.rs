@@ -19,12 +19,12 @@ use crate::online::position::Token;
 use crate::server::capabilities::Capability;
 
 const APPLICATION_NAME: &str = "reeve-apply";
-/// An earlier applier may hold the position's lock over a connection that is cut.
+/// Ends the session of an earlier applier, which may still hold the lock on the position after its connection broke.
 const END_EARLIER: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = session_user \
     AND application_name = current_setting('application_name') AND pid <> pg_backend_pid()";
 const IS_REPLICA: &str = "SELECT current_setting('session_replication_role') = 'replica'";
 
-/// Without sequential scans, a row is found by its index even if the statistics take the table for empty.
+/// Sequential scans are disabled, so that rows are found by index even if the statistics show the table as empty.
 const PREPARE: &str = "SET temp_buffers = '32MB'; SET enable_seqscan = off; SET enable_bitmapscan = off; \
     CREATE TEMPORARY TABLE _reeve_changes (part integer, old text[], new text[], kept integer[]) ON COMMIT DELETE ROWS; \
     ALTER TABLE _reeve_changes ALTER old SET STORAGE EXTERNAL, ALTER new SET STORAGE EXTERNAL; \
@@ -42,7 +42,7 @@ pub(super) struct Writer {
     path: SearchPath,
     triggers: Triggers,
     state: State,
-    /// As it was last committed.
+    /// The last committed position.
     pub position: u64,
 }
 
@@ -71,7 +71,8 @@ impl Writer {
         Ok((writer, catalog))
     }
 
-    /// With a position, it stores that and commits. It must not be used after an error.
+    /// Writes the parts. With `commit_at`, it also stores that position and commits. The writer must not be used after
+    /// an error.
     pub(super) async fn write(&mut self, parts: Vec<Part>, commit_at: Option<u64>) -> Result<(), Error> {
         let mut suspended = match (std::mem::replace(&mut self.state, State::Idle), commit_at) {
             (State::Lent, _) => return Err(out_of_order()),

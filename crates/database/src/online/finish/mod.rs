@@ -1,7 +1,8 @@
 //! Removes what a move needed from a complete copy, so that it can become the tenant's database.
 //!
 //! Everything that can run the tenant's code runs as the copy's login. The last transaction disables that login and
-//! marks it. The mark tells a repeated step that the copy was complete, and a failover cannot keep it without the rows.
+//! marks it. The mark shows a repeated step that the copy was complete. It is written after the rows, so a promoted
+//! standby that has the mark has the rows too.
 
 mod views;
 

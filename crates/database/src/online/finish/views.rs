@@ -12,7 +12,8 @@ use crate::online::login::run;
 use crate::online::position::{INCOMPLETE, SCHEMA};
 use crate::progress::Progress;
 
-/// The tenant's materialized views that have staged rows. Each comes after those that it reads, also through plain views.
+/// The tenant's materialized views that have staged rows. Each comes after the views that it reads, directly or through
+/// plain views.
 const STAGED: &str = "WITH RECURSIVE staged AS (
         SELECT oid FROM pg_class WHERE relkind = 'm' AND pg_has_role(relowner, 'USAGE')
             AND to_regclass('_reeve_move.view_' || oid) IS NOT NULL
@@ -91,7 +92,8 @@ async fn refresh(
     if attempt(session, script.clone()).await?.is_none() {
         return Ok(());
     }
-    // Since PostgreSQL 17 a refresh ignores the session's path. Lending it to every function is too slow to do always.
+    // Since PostgreSQL 17 a refresh ignores the session's path. Setting the path on every function is slow, so it is
+    // done only when needed.
     run(session, "BEGIN".to_owned()).await?;
     let undo = path.lend_to_functions(session).await?;
     match attempt(session, format!("{script}; {}; COMMIT", undo.join("; "))).await? {

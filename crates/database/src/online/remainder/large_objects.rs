@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::online::apply::Applier;
 use crate::online::compare::{DIFFERS, execute};
 
-/// Removing one or changing its owner takes a lock until the transaction ends, and PostgreSQL's lock table is small.
+/// Large objects per transaction. Removing one or changing its owner takes a lock until the transaction ends, and
+/// PostgreSQL's lock table is small.
 const BATCH: usize = 500;
 const PIECE_BYTES: i32 = 1 << 20;
 
@@ -25,7 +26,8 @@ const HASHES: &str = "SELECT m.oid::bigint, (WITH RECURSIVE piece (next, is_full
             FROM piece, lo_get(m.oid, next, 1048576) AS data WHERE is_full) \
         SELECT ('x' || left(encode(sum, 'hex'), 16))::bit(64)::bigint FROM piece WHERE NOT is_full) \
     FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::bigint[]::oid[])";
-/// One that exists is emptied, so that it keeps its privileges. 131072 opens it for writing.
+/// Empties a large object that exists instead of replacing it, so that it keeps its privileges. The flag 131072 opens
+/// it for writing.
 const EMPTY: &str =
     "SELECT count(lo_truncate64(lo_open(id::oid, 131072), 0)) FROM unnest($1::bigint[]) AS id";
 const REMOVE: &str =
@@ -35,7 +37,7 @@ const REMOVE: &str =
 type Versions = BTreeMap<i64, i64>;
 
 pub(super) struct LargeObjects {
-    /// The target's objects, with the version of the source's that each is known to have.
+    /// The target's large objects, each with the source version that it is known to match.
     of_target: BTreeMap<i64, Option<i64>>,
     /// The query for versions. Without the privilege to read the pages, the hash is the version.
     versions: &'static str,

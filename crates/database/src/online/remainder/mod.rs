@@ -22,17 +22,17 @@ use super::tables::{self, Table, Tables};
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// The remainder of one copy.
+/// Copies the remainder for one move or import.
 pub(super) struct Remainder {
     sides: Sides,
     tables: Tables,
-    /// For each materialized view, the version of the source's that the target has.
+    /// For each materialized view, the source version that the target has.
     views: BTreeMap<i64, String>,
     large_objects: LargeObjects,
     unchecked: BTreeSet<String>,
 }
 
-/// Sessions that read both sides. Writes go through the applier, which an earlier attempt has lost.
+/// Sessions that read both sides. Writes go through the applier, so that a superseded attempt cannot write.
 struct Sides {
     source: PgConnection,
     target: PgConnection,
@@ -40,7 +40,7 @@ struct Sides {
 }
 
 impl Remainder {
-    /// Leaves out what the target lacks. The comparison has named that, and it was accepted.
+    /// Skips the relations that the target lacks. The comparison has reported them, and the differences were accepted.
     pub(super) async fn open(
         source: &Source,
         target: &PgConnectOptions,
@@ -67,7 +67,7 @@ impl Remainder {
         if let Some(table) = missing.first().filter(|_| !accepts_differences) {
             return Err(Error::permanent(DIFFERS, format!("the copy lacks {table}")));
         }
-        // One that is refreshed on the target may select from an older one.
+        // Oldest first, because a view that is refreshed on the target may select from an older one.
         tables.views.sort_by_key(|view| view.oid);
         let unchecked =
             BTreeSet::from_iter(missing.iter().map(|table| format!("{table}, which the copy lacks")));
@@ -109,7 +109,7 @@ impl Remainder {
         }
         let copied = self.large_objects.copy(sides, applier).await;
         copied.map_err(|error| error.of("cannot copy large objects"))?;
-        // Last, since a function of the tenant may have used one on the target.
+        // Sequences come last, since a tenant's function may have advanced one on the target.
         let copied = sequences::copy(sides, applier, &self.tables.sequences).await;
         copied.map_err(|error| error.of("cannot copy sequences"))
     }
@@ -134,7 +134,7 @@ impl Remainder {
     }
 }
 
-/// The error for something that reads differently after it was written.
+/// The error for data that still differs after it was written.
 fn differs() -> Error {
     Error::permanent(DIFFERS, "the target does not return what was written to it")
 }

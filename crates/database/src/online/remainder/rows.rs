@@ -13,7 +13,7 @@ use crate::online::apply::{self, Applier};
 use crate::online::compare::{execute, hash};
 use crate::online::tables::{self, Table};
 
-/// Every refresh, also a concurrent one, writes a new version of the view's row in `pg_class`.
+/// Every refresh, including a concurrent one, writes a new version of the view's row in `pg_class`.
 const VIEW_VERSIONS: &str = "SELECT concat(c.xmin, ' ', c.relfilenode) \
     FROM unnest($1::bigint[]) WITH ORDINALITY AS view (id, place) LEFT JOIN pg_class c ON c.oid = id::oid ORDER BY place";
 const IS_POPULATED: &str = "SELECT relispopulated FROM pg_class WHERE oid = $1::text::regclass";
@@ -37,7 +37,7 @@ pub(super) async fn copy_table(sides: &mut Sides, applier: &mut Applier, table: 
     verify(sides, &read, sent).await
 }
 
-/// One for each view. It changes when the view is refreshed or emptied.
+/// A version for each view, which changes when the view is refreshed or emptied.
 pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<Vec<String>, Error> {
     if views.is_empty() {
         return Ok(Vec::new());
@@ -53,7 +53,7 @@ pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &T
     let relation =
         Relation { leaf_oids: vec![view.oid], leaf_names: vec![name.clone()], ..Relation::default() };
     execute(&mut sides.source, "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY").await?;
-    // From here on its lock keeps it from being emptied.
+    // This locks the view, so it cannot be emptied until the transaction ends.
     let is_readable = relation.can_be_queried_now(&mut sides.source).await?;
     let has_rows = is_populated(&mut sides.source, &name).await?;
     let is_current =

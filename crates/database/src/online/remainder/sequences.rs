@@ -8,7 +8,7 @@ use crate::identifiers::ours;
 use crate::online::apply::Applier;
 use crate::online::tables::Table;
 
-/// Each takes a lock until its transaction ends, and PostgreSQL's lock table is small.
+/// Sequences per transaction. Each takes a lock until the transaction ends, and PostgreSQL's lock table is small.
 const BATCH: usize = 1_000;
 const SET: &str = "SELECT count(setval(name::regclass, value, is_called)) \
     FROM unnest($1::text[], $2::bigint[], $3::boolean[]) AS wanted (name, value, is_called)";

@@ -25,7 +25,7 @@ const AVAILABLE: &str = "
 const SET_ASIDE: &str = include_str!("set_aside.sql");
 const PUT_BACK: &str = include_str!("put_back.sql");
 
-/// What the agent created in advance, so that the files' own statements find it there.
+/// The extensions that the agent created in advance, so that they already exist when the files' own statements run.
 #[derive(Default)]
 pub struct Created {
     extensions: BTreeSet<String>,
@@ -95,7 +95,7 @@ pub async fn create_if_privileged(
     }
 }
 
-/// Returns the extension's schema if the agent has to create it, and none if the file can.
+/// Returns the extension's schema if the agent has to create the extension, and `None` if the file can.
 async fn check(
     session: &mut PgConnection,
     extension: &Extension,

@@ -129,7 +129,7 @@ fn execute_each(query: &str) -> String {
     )
 }
 
-/// SQL, one text for each object, that repeats the privileges of the tenant's database in one of its side databases.
+/// SQL, one text for each object, that copies the privileges of the tenant's database to one of its side databases.
 pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let defaults = DEFAULTS.replace("$role", &literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()));
     let query =
@@ -140,7 +140,7 @@ pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, 
     Ok([clear_defaults()].into_iter().chain(statements).collect())
 }
 
-/// SQL that revokes, in any tenant's database, what the application lacks in this one's.
+/// SQL for any tenant's database that revokes the privileges which the application lacks in this tenant's database.
 pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String, Error> {
     let missing = missing(&Ident::of(tenant), &reeve_schema::Layout::Numbered.into());
     let query = format!(

@@ -222,7 +222,7 @@ async fn a_change_is_applied_once_and_only_by_the_latest_applier() {
 }
 
 #[tokio::test]
-async fn a_change_that_does_not_fit_the_copy_fails_without_a_value() {
+async fn a_change_that_does_not_fit_the_copy_fails_without_quoting_a_value() {
     let postgres = Postgres::start(Account::Superuser).await;
     let tables = "CREATE TABLE t (id text PRIMARY KEY, v int); INSERT INTO t SELECT 'secret' || n, 0 FROM generate_series(1, 3) n; \
         CREATE TABLE keyless AS TABLE t; ALTER TABLE keyless REPLICA IDENTITY FULL; CREATE TABLE other (v text)";
@@ -328,7 +328,7 @@ async fn only_a_complete_copy_is_finished_and_nothing_of_the_move_stays(postgres
         (SELECT tgenabled FROM pg_trigger WHERE tgname = 'refuse'), \
         (SELECT count(*) FROM pg_constraint WHERE conname = 'cache_n_check'), to_regrole(current_database()))";
     assert_eq!(run(&mut pair.copy, state).await.unwrap(), ["-1 1 ind A 1"]);
-    // This is also what a failover of the target leaves if it loses everything after the load.
+    // A failover of the target leaves the same state if it loses everything after the load.
     let refused = finish::prepare(&side, None, &progress).await.unwrap_err();
     assert_eq!(refused.code(), position::INCOMPLETE);
 }
